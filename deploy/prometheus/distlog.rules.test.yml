@@ -259,6 +259,24 @@ tests:
             exp_annotations:
               summary: "n1 cannot read archived records"
               runbook: docs/operate/alerts.md#distlogarchiveunreadable
+  - name: BackupOld
+    interval: 1m
+    input_series:
+      # The test begins at time 0, almost 26 hours after the backup.  n1 then restarts, and the other cluster never had one.
+      - {series: 'distlog_backup_timestamp_seconds{job="distlog", instance="n1"}', values: '-93000x2 0x30'}
+      - {series: 'distlog_backup_timestamp_seconds{job="other", instance="m1"}', values: '0x36'}
+    alert_rule_test:
+      - eval_time: 12m
+        alertname: DistlogBackupOld
+      - eval_time: 20m
+        alertname: DistlogBackupOld
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              job: distlog
+            exp_annotations:
+              summary: "the newest backup of distlog is more than 26 hours old"
+              runbook: docs/operate/alerts.md#distlogbackupold
   - name: SlowSync
     interval: 1m
     input_series:

@@ -121,6 +121,16 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot read archived records"
           runbook: docs/operate/alerts.md#distlogarchiveunreadable
+      - alert: DistlogBackupOld
+        # A node forgets its backups when it restarts, so this looks back.
+        expr: >-
+          time() - max by (job, namespace, release) (max_over_time(distlog_backup_timestamp_seconds[14d]) != 0) > 26 * 3600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the newest backup of {{ $labels.job }} is more than 26 hours old"
+          runbook: docs/operate/alerts.md#distlogbackupold
       - alert: DistlogSlowSync
         expr: >-
           histogram_quantile(0.99, rate(distlog_journal_sync_duration_seconds_bucket[5m])) > 0.1

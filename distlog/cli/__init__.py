@@ -2,6 +2,7 @@
 
     main        finds the command, and prints every error as one line with an exit code
     serve       runs a node; completion: the script for a shell
+    backup      backs a cluster up, and restores it
     admin       commands that manage a running cluster
     bench       measures a cluster
     offline     commands for the data directory of a stopped node

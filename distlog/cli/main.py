@@ -68,6 +68,12 @@ COMMANDS = (
         "bench", "distlog.cli.bench.command", "measure the throughput and the latency of a cluster"
     ),
     Command(
+        "backup",
+        "distlog.cli.backup.command",
+        "back up a running cluster; list, verify and prune backups",
+    ),
+    Command("restore", "distlog.cli.backup.restore_command", "start a new cluster from a backup"),
+    Command(
         "inspect",
         "distlog.cli.offline.inspect",
         "show the contents of the data directory of a stopped node",

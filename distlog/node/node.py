@@ -231,6 +231,7 @@ class Node:
         """Close the data directory and its files, and stop the threads.  `stop` includes this; call it after `abandon`."""
         self.replicated_log.archiver.workers.close()
         self.replicated_log.remote.workers.close()
+        self.replicated_log.backups.workers.close()
         for worker in self._workers:
             worker.close()
         try:

@@ -19,6 +19,7 @@ class On(Enum):
     GROUP = "the group"
     TOPIC = "named topics"
     SOME_TOPIC = "at least one topic"
+    ALL_TOPICS = "all topics"
     TRANSACTION = "the transactional id"
     # These refuse nothing: the response leaves out what the caller may not describe.
     LISTED_GROUP = "listed groups"
@@ -78,6 +79,7 @@ class Operation(Enum):
     CHANGE_MEMBERS = ("change the leader or the members", {On.CLUSTER: ADMINISTER})
     CONFIGURE_CLUSTER = ("change the lifetime of offsets", {On.CLUSTER: ADMINISTER})
     MANAGE_ACCESS = ("read or change rules and users", {On.CLUSTER: ADMINISTER})
+    BACK_UP = ("take a backup", {On.CLUSTER: ADMINISTER, On.ALL_TOPICS: CONSUME})
 
     def __init__(self, title: str, rights: dict[On, Action]) -> None:
         self.title = title
@@ -86,4 +88,4 @@ class Operation(Enum):
         # The node catches up with the leader before it checks these, and the audit log records them.
         self.is_administrative = bool({ADMINISTER, CREATE} & set(rights.values()))
         # Every write of records needs this one, so it saves a lookup.
-        self.topic_action = rights.get(On.TOPIC)
+        self.topic_action = rights.get(On.TOPIC) or rights.get(On.ALL_TOPICS)

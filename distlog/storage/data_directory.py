@@ -103,11 +103,25 @@ class DataDirectory:
         return cls(disk, path, lock, identity)
 
     @classmethod
-    def begin(cls, disk: Disk, path: str, node_id: str, random: Random) -> DataDirectory:
+    def begin(
+        cls, disk: Disk, path: str, node_id: str, random: Random, *, may_repeat: bool = False
+    ) -> DataDirectory:
         """Create a directory on which no node can start before `finish`.  Blocks.
 
+        may_repeat: also take a directory that was begun and never finished.  It keeps its identity, and loses all else.
         Raises DataDirectoryUnusable if the directory is not empty, and as `open`.
         """
+        if may_repeat and _is_unfinished(disk, path):
+            lock = _lock(disk, path)
+            try:
+                # Another process may have finished it before the lock was taken.
+                if _is_unfinished(disk, path):
+                    _remove_tree(disk, f"{path}/{GROUPS_NAME}")
+                    return cls(disk, path, lock, _settle(disk, path, node_id, random))
+            except BaseException:
+                lock.release()
+                raise
+            lock.release()
         if disk.is_directory(path) and not BEFORE_FORMAT.issuperset(disk.list_directory(path)):
             raise DataDirectoryUnusable(path=path, problem="it is not empty: name a new one")
         return cls._open(disk, path, node_id, random, UNFINISHED)
@@ -275,6 +289,19 @@ def _require_usable(disk: Disk, path: str) -> None:
     else:
         problem = f"it is not empty and has no {FORMAT_NAME} file: name an empty or a new one"
     raise DataDirectoryUnusable(path=path, problem=problem)
+
+
+def _is_unfinished(disk: Disk, path: str) -> bool:
+    format_path = f"{path}/{FORMAT_NAME}"
+    return disk.exists(format_path) and _read(disk, format_path) == UNFINISHED
+
+
+def _remove_tree(disk: Disk, path: str) -> None:
+    if disk.is_directory(path):
+        for name in disk.list_directory(path):
+            _remove_tree(disk, f"{path}/{name}")
+    if disk.exists(path):
+        disk.remove(path)
 
 
 def _lock(disk: Disk, path: str) -> DiskLock:

@@ -16,11 +16,17 @@ ReadObject = Callable[[Part, int, int], bytes]
 
 def remote_segment(key: str, listing: SegmentListing, ahead_s: int, read: ReadObject) -> Segment:
     """Return the segment in an object.  The errors of `read` pass through its methods."""
-    disk = cast(Disk, _ObjectFiles(listing, read))
-    segment = Segment(disk, key, listing.base_offset, SegmentCache(open_max=0))
+    segment = Segment(
+        object_disk(listing, read), key, listing.base_offset, SegmentCache(open_max=0)
+    )
     segment.measure(listing.extent)
     segment.ahead_s = ahead_s
     return segment
+
+
+def object_disk(listing: SegmentListing, read: ReadObject) -> Disk:
+    """Return a disk that has the three files of an object, in any directory, and can only read them."""
+    return cast(Disk, _ObjectFiles(listing, read))
 
 
 class _ObjectFiles:
@@ -50,6 +56,11 @@ class _ObjectFile:
     def read_at(self, position: int, size: int) -> bytes:
         size = min(size, self._part.size - position)
         return self._read(self._part, self._part.position + position, size) if size > 0 else b""
+
+    def read_into(self, position: int, buffer: memoryview) -> int:
+        data = self.read_at(position, len(buffer))
+        buffer[: len(data)] = data
+        return len(data)
 
     def close(self) -> None:
         """Nothing is open."""

@@ -7,7 +7,9 @@ upload is repeated, or if two nodes upload the same segment.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+import struct
+from collections.abc import Iterable, Iterator
+from contextlib import closing
 from typing import NamedTuple
 
 from distlog.base.disk import Disk
@@ -17,6 +19,20 @@ from distlog.storage.segment_files import INDEX, STORE, TABLE, segment_path
 
 SEGMENT_NAME = re.compile(r"([0-9]{20})/[0-9]{20}-([0-9]{20})-[0-9a-f]{8}")
 CHUNK_SIZE = 1 << 20
+# log_id, then the fields of the listing.
+LOG_SEGMENT = struct.Struct("<QQQQQIQ")
+
+
+class LogSegment(NamedTuple):
+    """One row in a backup's list of segments."""
+
+    log_id: int
+    listing: SegmentListing
+
+    @property
+    def size(self) -> int:
+        """The bytes of its object."""
+        return sum(self.listing.sizes)
 
 
 class Part(NamedTuple):
@@ -54,14 +70,39 @@ def parse_key(cluster_id: str, key: str) -> tuple[int, int] | None:
 
 
 def object_chunks(disk: Disk, directory: str, listing: SegmentListing) -> Iterator[bytes]:
-    """Yield the bytes of a segment's object from its files.  Blocks.  Raises CorruptBatch if a file is too short."""
-    for suffix, _, size in parts_of(listing):
-        file = disk.open(segment_path(directory, listing.base_offset, suffix), writable=False)
-        try:
-            for position in range(0, size, CHUNK_SIZE):
-                wanted = min(CHUNK_SIZE, size - position)
-                if len(chunk := file.read_at(position, wanted)) != wanted:
-                    raise CorruptBatch(file.path, position, f"the file had {size} bytes")
-                yield chunk
-        finally:
-            file.close()
+    """Yield the bytes of a segment's object from its files.  Blocks.  Raises as `read_object`."""
+    for position in range(0, sum(listing.sizes), CHUNK_SIZE):
+        yield read_object(disk, directory, listing, position, CHUNK_SIZE)
+
+
+def read_object(
+    disk: Disk, directory: str, listing: SegmentListing, position: int, size: int
+) -> bytes:
+    """Return up to `size` bytes of a segment's object from its files.  Blocks.  Raises CorruptBatch if a file is too short."""
+    chunks = []
+    for part in parts_of(listing):
+        start = max(0, position - part.position)
+        wanted = min(part.size, position + size - part.position) - start
+        if wanted > 0:
+            path = segment_path(directory, listing.base_offset, part.suffix)
+            with closing(disk.open(path, writable=False)) as file:
+                chunks.append(file.read_at(start, wanted))
+            if len(chunks[-1]) != wanted:
+                raise CorruptBatch(path, start, f"the file had {part.size} bytes")
+    return b"".join(chunks)
+
+
+def encode_segments(segments: Iterable[LogSegment]) -> bytes:
+    return b"".join([LOG_SEGMENT.pack(log_id, *listing) for log_id, listing in segments])
+
+
+def decode_segments(data: bytes) -> list[LogSegment]:
+    """Parse a list of segments.  Raises ValueError."""
+    if len(data) % LOG_SEGMENT.size:
+        raise ValueError("it ends within a row")
+    rows = LOG_SEGMENT.iter_unpack(data)
+    segments = [LogSegment(log_id, SegmentListing(*listing)) for log_id, *listing in rows]
+    for _, listing in segments:
+        if not 0 < listing.batch_count <= listing.counts.row_count <= listing.store_size:
+            raise ValueError(f"the segment at offset {listing.base_offset} has impossible counts")
+    return segments

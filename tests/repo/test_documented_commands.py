@@ -26,7 +26,6 @@ PLACES = {
     "HOST:PORT": "127.0.0.1:8400",
     "HOST": "127.0.0.1",
     "NODE_ID": "n1",
-    "COPY_DIR": "copy",
     "DATA_DIR": "data",
     "EMPTY_DIR": "data",
     "OFFSET": "5",

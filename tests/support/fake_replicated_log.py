@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
+from types import SimpleNamespace
 from typing import Any
 
 from distlog.base.runtime import SystemClock
@@ -207,8 +209,24 @@ class FakeTails(Tails):
             log._wake()
 
 
+class FakeBackups:
+    """Describes an empty backup.  Tests of backups use real state machines."""
+
+    @asynccontextmanager
+    async def open(self, time_ms: int) -> AsyncIterator[Any]:
+        yield SimpleNamespace(
+            cluster_id="c0ffee",
+            raft_index=2,
+            time_ms=time_ms,
+            topics=[],
+            checkpoint=b"",
+            segment_count=0,
+        )
+
+
 class FakeReplicatedLog:
     def __init__(self) -> None:
+        self.backups = FakeBackups()
         self.policy = FakePolicy()
         self.users = FakeUsers()
         # Keyed by log name, so it includes every partition of a topic.

@@ -61,6 +61,8 @@ class CommandParser(argparse.ArgumentParser):
             formatter_class=HelpFormatter, allow_abbrev=False, epilog=epilog, **options
         )
         self.examples = examples
+        # The action of a command line that names none; "": it must name one.
+        self.default_action = ""
 
     def error(self, message: str) -> NoReturn:
         # argparse says "argument --count: invalid int value: 'x'".
@@ -73,6 +75,8 @@ class CommandParser(argparse.ArgumentParser):
 
     def parse(self, arguments: Sequence[str]) -> argparse.Namespace:
         """Return the arguments.  Raises ConfigurationInvalid for an unknown flag, and suggests the nearest known one."""
+        if self.default_action and arguments and arguments[0] not in self._first_words():
+            arguments = [self.default_action, *arguments]
         namespace, unknown = self.parse_known_args(arguments)
         for argument in unknown:
             flag = argument.partition("=")[0]
@@ -83,6 +87,12 @@ class CommandParser(argparse.ArgumentParser):
             problem = f"one argument too many: {unknown[0]!r}; see {self.prog} --help"
             raise ConfigurationInvalid(self.prog, problem)
         return namespace
+
+    def _first_words(self) -> list[str]:
+        """Return the command's own flags, and the names of its actions."""
+        return [
+            word for each in self._actions for word in each.option_strings or each.choices or ()
+        ]
 
     def flags(self) -> list[str]:
         """Return all flags of the command and of its actions."""

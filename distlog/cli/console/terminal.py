@@ -102,7 +102,7 @@ BAR_WIDTH = 24
 
 
 class ProgressBar:
-    """Shows how many bytes of the stores in a directory are done."""
+    """Shows how many bytes of a known total are done."""
 
     def __init__(self, done: str) -> None:
         """done: a verb for the bytes, such as "checked"."""
@@ -129,9 +129,14 @@ class ProgressBar:
             for file in files
             if file.endswith(suffix)
         )
+        show = self.sized(name)
+        return lambda size: show(size, total)
 
-        def show(size: int) -> None:
-            if time.monotonic() >= self._next:
+    def sized(self, name: str) -> Callable[[int, int], None]:
+        """Return a function that takes the number of bytes done, and their total."""
+
+        def show(size: int, total: int) -> None:
+            if self._shown and time.monotonic() >= self._next:
                 self._next = time.monotonic() + PROGRESS_INTERVAL_S
                 sys.stderr.write(f"{CLEAR_LINE}{line(name, size, total)} {self._done}")
                 sys.stderr.flush()

@@ -15,8 +15,8 @@ from random import Random, SystemRandom
 from distlog.base.disk import Disk, RealDisk
 from distlog.cli.console.terminal import ProgressBar
 from distlog.cli.console.units import count_text
+from distlog.cli.offline.node_settings import add_node_settings, node_settings
 from distlog.errors import DataDirectoryUnusable
-from distlog.node.config import SETTINGS, ServeConfig, load
 from distlog.records.partitions import TopicPartition
 from distlog.state.checkpoint import CheckpointImage, PartitionImage, write_checkpoint
 from distlog.state.commands import NO_OP
@@ -43,18 +43,11 @@ ENTRIES = (JournalEntry(NO_OP, FIRST_INDEX, 0), JournalEntry(NO_OP, FIRST_INDEX 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("seed_dir", metavar="SEED_DIR", help="the directory to import")
-    for row in SETTINGS:
-        if row.name in NEEDED:
-            parser.add_argument(
-                row.flag,
-                dest=row.name,
-                metavar=row.kind.metavar,
-                help=f"{row.help} (default {row.default_text})",
-            )
+    add_node_settings(parser, NEEDED)
 
 
 def run(namespace: argparse.Namespace) -> int:
-    config = _configuration(namespace)
+    config = node_settings(namespace, NEEDED)
     with ProgressBar("copied") as bar:
         mark = adopt(
             RealDisk(),
@@ -69,13 +62,6 @@ def run(namespace: argparse.Namespace) -> int:
     print(f"imported {records} into topic {DEFAULT_TOPIC} of {config.data_dir}")
     print(f"start it with: distlog serve --node-id {config.node_id} --data-dir {config.data_dir}")
     return 0
-
-
-def _configuration(namespace: argparse.Namespace) -> ServeConfig:
-    """Read the two settings like `distlog serve`."""
-    flags = {name: value for name in NEEDED if (value := getattr(namespace, name)) is not None}
-    variables = {row.variable for row in SETTINGS if row.name in NEEDED}
-    return load(flags, {name: os.environ[name] for name in variables if name in os.environ})
 
 
 def adopt(

@@ -23,6 +23,7 @@ from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.raft.space import ENTRY_TOPIC_COUNT_MAX
 from distlog.cluster.replica.access import ReplicatedPolicy, ReplicatedUsers
 from distlog.cluster.replica.archiver import ArchiveInterfaces, Archiver
+from distlog.cluster.replica.backups import Backups
 from distlog.cluster.replica.compaction import CompactionInterfaces, Compactor
 from distlog.cluster.replica.delegation import DELEGATED
 from distlog.cluster.replica.group_coordinator import GroupCoordinator
@@ -180,6 +181,7 @@ class ReplicatedLog:
         )
         self.transactions = self._new_transaction_coordinator()
         self._begin_tiering(archive)
+        self.backups = Backups(lambda: self._replica, archive)
         self.compactor = self._make_compactor(compaction)
         # A progress message while this node opens its files; otherwise "".
         self.opening = ""

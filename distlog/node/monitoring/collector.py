@@ -215,6 +215,7 @@ class NodeCollector(Collector):
             _loop(samples, replica)
         _files(samples, self._sources.node)
         _compaction(samples, self._sources.node)
+        _backups(samples, self._sources.node)
         _archive(samples, self._sources.node)
         return samples.families()
 
@@ -473,6 +474,12 @@ def _archive(samples: MetricSamples, node: Node) -> None:
     samples.put("archive_deleted_objects_total", archiver.deleted_count)
     samples.put("archive_failures_total", archiver.failure_count)
     samples.put("archive_read_failures_total", remote.failure_count)
+
+
+def _backups(samples: MetricSamples, node: Node) -> None:
+    backups = node.replicated_log.backups
+    samples.put("backups_running", backups.open_count)
+    samples.put("backup_timestamp_seconds", backups.completed_ms / 1000)
 
 
 def _files(samples: MetricSamples, node: Node) -> None:

@@ -475,6 +475,16 @@ CHAPTERS = (
         ),
     ),
     MetricGroup(
+        "Backups",
+        (
+            _gauge("backups_running", "Backups that read from this node now."),
+            _gauge(
+                "backup_timestamp_seconds",
+                "The instant of the newest backup that was completed from this node since it started, as Unix time; 0 if there is none.",
+            ),
+        ),
+    ),
+    MetricGroup(
         "Tiered storage",
         (
             _gauge(

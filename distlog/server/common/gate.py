@@ -316,7 +316,9 @@ class Access:
 
     def check_all_topics(self) -> None:
         """As `check`, for all topics at once: the refusal names none of them."""
-        self._check(self.operation.rights[On.TOPIC], TOPICS)
+        action = self.operation.topic_action
+        assert action is not None, "the operation names no topic"
+        self._check(action, TOPICS)
 
     def _check(self, action: Action, resource: str) -> None:
         if self.unconfirmed is not None:

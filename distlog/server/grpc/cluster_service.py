@@ -24,6 +24,8 @@ from distlog.server.common.limits import ServerLimits
 from distlog.server.common.topic_configs import facts_of, further_configs, with_configs
 from distlog.server.grpc.about import NOTHING_KNOWN, About
 from distlog.server.grpc.access_calls import PolicyCalls, UserCalls
+from distlog.server.grpc.backup_call import BackupCall
+from distlog.server.grpc.calls import OpenStreams
 from distlog.server.grpc.requests import check_topic, partition_of
 from distlog.server.grpc.transaction_calls import TransactionCalls
 from distlog.state.settings import NO_CHANGE, SettingsChange, TopicConfiguration
@@ -41,6 +43,7 @@ class ClusterService:
         limits: ServerLimits,
         version: str,
         policy: PolicyCalls,
+        streams: OpenStreams,
         itself: Callable[[], DiscoveredNode | None] = lambda: None,
         view: Callable[[], DiscoverySnapshot] = lambda: NOTHING_SEEN,
         about: Callable[[], About] = lambda: NOTHING_KNOWN,
@@ -58,6 +61,7 @@ class ClusterService:
         transactions = TransactionCalls(log, limits)
         self.list_transactions, self.abort_transaction = transactions.list, transactions.abort
         self.describe_transaction = transactions.describe
+        self.backup = BackupCall(log, streams).run
         self._itself = itself
         self._view = view
         self._about = about

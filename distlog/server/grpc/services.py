@@ -72,7 +72,9 @@ class Services:
         )
         policy = PolicyCalls(log, self.limits, gate.authorizer)
         self.produce = self._log_service.writes
-        self.cluster = ClusterService(log, self.limits, __version__, policy, itself, view, about)
+        self.cluster = ClusterService(
+            log, self.limits, __version__, policy, self.streams, itself, view, about
+        )
         # gRPC looks for a handler in this order, so the most frequent calls come first.
         self.handlers: Sequence[grpc.GenericRpcHandler] = (
             self.calls.handlers(LOG, self._log_service),

@@ -248,6 +248,14 @@ GRPC: dict[str, Callable[[Draw], Fields | list[Fields]]] = {
     "log.v1.Cluster.AbortTransaction": lambda draw: {
         "transactional_id": draw.text(draw.producer[0], LONG)
     },
+    "log.v1.Cluster.Backup": lambda draw: draw.each(
+        lambda number: {
+            "step": draw.signed(number % 5),
+            "segment": draw.unsigned(0, 64),
+            "position": draw.unsigned(0, 64),
+        },
+        100,
+    ),
     "log.v1.Groups.AttendGroup": attend_group,
     "log.v1.Groups.LeaveGroup": lambda draw: {
         name: value for name, value in _sender(draw).items() if name != "generation"

@@ -322,8 +322,8 @@ def test_repeated_names_do_not_multiply_responses(run: Run) -> None:
     async def body(flood: Flood) -> None:
         await flood.send("CreateAcls", flood.draw(50, Names.NEW))
         for name in NAMES:
-            if name.endswith("ServerReflectionInfo"):
-                # Each name is a request of its own.
+            if name.endswith(("ServerReflectionInfo", "Backup")):
+                # Each element is a request of its own.
                 continue
             sizes = []
             for count in (52, 2):

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.fuzz.parsers.archive import archive_parsers
+from tests.fuzz.parsers.backups import backup_parsers
 from tests.fuzz.parsers.console import console_parsers
 from tests.fuzz.parsers.files import file_parsers
 from tests.fuzz.parsers.input_files import input_file_parsers
@@ -31,6 +32,7 @@ def parsers(directory: Path) -> dict[str, Parser[Any]]:
             *finding_parsers(),
             *file_parsers(),
             *archive_parsers(),
+            *backup_parsers(),
             *input_file_parsers(),
             *setting_parsers(directory),
             *argument_parsers(),

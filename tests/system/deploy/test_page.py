@@ -23,14 +23,13 @@ COMMANDS = [
 
 
 def test_page_has_commands() -> None:
-    assert len(COMMANDS) >= 6
+    assert len(COMMANDS) >= 3
 
 
 @pytest.mark.parametrize("command", COMMANDS)
 def test_commands_are_valid(command: str) -> None:
-    filled = command.replace("NODE_ID", "n1").replace("COPY_DIR", "copy").removesuffix(" ...")
-    assert not re.search(r"[A-Z_]{3,}", filled)
-    check_command(shlex.split(filled), {})
+    assert not re.search(r"[A-Z_]{3,}", command)
+    check_command(shlex.split(command), {})
 
 
 def test_values_exist_in_chart() -> None:

@@ -45,6 +45,7 @@ RESOURCES = {
     On.TRANSACTION: f"transaction:{NAME}",
     On.LISTED_TRANSACTION: f"transaction:{NAME}",
     On.TOPIC: NAME,
+    On.ALL_TOPICS: "topic:*",
     On.SOME_TOPIC: NAME,
     On.LISTED_TOPIC: NAME,
 }
@@ -72,6 +73,12 @@ def serve(body: Callable[[Node], Awaitable[None]]) -> None:
 
 def all_rights_but(on: On, action: Action) -> Iterator[Permission]:
     """Yield every right that must not help: all on other kinds and on other names, and the other actions on this resource."""
+    if on is On.ALL_TOPICS:
+        yield from (
+            Permission("*", each, "*") for each in ("cluster:*", "group:*", "default", f"{NAME}*")
+        )
+        yield from (Permission("*", "topic:*", other) for other in Action if other is not action)
+        return
     resource = RESOURCES[on]
     kinds = {"cluster:*": "cluster:*", f"group:{NAME}": "group:*", NAME: "topic:*"}
     kinds[f"transaction:{NAME}"] = "transaction:*"

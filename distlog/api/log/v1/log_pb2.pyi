@@ -14,8 +14,21 @@ class Consistency(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     CONSISTENCY_LINEARIZABLE: _ClassVar[Consistency]
     CONSISTENCY_LOCAL: _ClassVar[Consistency]
+
+class BackupStep(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    BACKUP_STEP_DESCRIBE: _ClassVar[BackupStep]
+    BACKUP_STEP_CHECKPOINT: _ClassVar[BackupStep]
+    BACKUP_STEP_LIST: _ClassVar[BackupStep]
+    BACKUP_STEP_READ: _ClassVar[BackupStep]
+    BACKUP_STEP_COMPLETE: _ClassVar[BackupStep]
 CONSISTENCY_LINEARIZABLE: Consistency
 CONSISTENCY_LOCAL: Consistency
+BACKUP_STEP_DESCRIBE: BackupStep
+BACKUP_STEP_CHECKPOINT: BackupStep
+BACKUP_STEP_LIST: BackupStep
+BACKUP_STEP_READ: BackupStep
+BACKUP_STEP_COMPLETE: BackupStep
 
 class Header(_message.Message):
     __slots__ = ("name", "value", "is_null")
@@ -1058,6 +1071,32 @@ class AbortTransactionRequest(_message.Message):
 class AbortTransactionResponse(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
+
+class BackupRequest(_message.Message):
+    __slots__ = ("step", "segment", "position")
+    STEP_FIELD_NUMBER: _ClassVar[int]
+    SEGMENT_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    step: BackupStep
+    segment: int
+    position: int
+    def __init__(self, step: _Optional[_Union[BackupStep, str]] = ..., segment: _Optional[int] = ..., position: _Optional[int] = ...) -> None: ...
+
+class BackupResponse(_message.Message):
+    __slots__ = ("cluster_id", "raft_index", "time_ms", "checkpoint_size", "segment_count", "data")
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    RAFT_INDEX_FIELD_NUMBER: _ClassVar[int]
+    TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINT_SIZE_FIELD_NUMBER: _ClassVar[int]
+    SEGMENT_COUNT_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    cluster_id: str
+    raft_index: int
+    time_ms: int
+    checkpoint_size: int
+    segment_count: int
+    data: bytes
+    def __init__(self, cluster_id: _Optional[str] = ..., raft_index: _Optional[int] = ..., time_ms: _Optional[int] = ..., checkpoint_size: _Optional[int] = ..., segment_count: _Optional[int] = ..., data: _Optional[bytes] = ...) -> None: ...
 
 class CommitOffsetsResponse(_message.Message):
     __slots__ = ("refused",)

@@ -605,6 +605,11 @@ class ClusterStub:
                 request_serializer=log_dot_v1_dot_log__pb2.AbortTransactionRequest.SerializeToString,
                 response_deserializer=log_dot_v1_dot_log__pb2.AbortTransactionResponse.FromString,
                 _registered_method=True)
+        self.Backup = channel.stream_stream(
+                '/log.v1.Cluster/Backup',
+                request_serializer=log_dot_v1_dot_log__pb2.BackupRequest.SerializeToString,
+                response_deserializer=log_dot_v1_dot_log__pb2.BackupResponse.FromString,
+                _registered_method=True)
 
 
 class ClusterServicer:
@@ -766,6 +771,14 @@ class ClusterServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Backup(self, request_iterator, context):
+        """Read the whole state at one instant, for `distlog backup`: it has everything that was acknowledged before the call.  Any node answers,
+        once for each request.  It ends the stream if a request and its response take more than two minutes.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ClusterServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -878,6 +891,11 @@ def add_ClusterServicer_to_server(servicer, server):
                     servicer.AbortTransaction,
                     request_deserializer=log_dot_v1_dot_log__pb2.AbortTransactionRequest.FromString,
                     response_serializer=log_dot_v1_dot_log__pb2.AbortTransactionResponse.SerializeToString,
+            ),
+            'Backup': grpc.stream_stream_rpc_method_handler(
+                    servicer.Backup,
+                    request_deserializer=log_dot_v1_dot_log__pb2.BackupRequest.FromString,
+                    response_serializer=log_dot_v1_dot_log__pb2.BackupResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -1475,6 +1493,33 @@ class Cluster:
             '/log.v1.Cluster/AbortTransaction',
             log_dot_v1_dot_log__pb2.AbortTransactionRequest.SerializeToString,
             log_dot_v1_dot_log__pb2.AbortTransactionResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Backup(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_stream(
+            request_iterator,
+            target,
+            '/log.v1.Cluster/Backup',
+            log_dot_v1_dot_log__pb2.BackupRequest.SerializeToString,
+            log_dot_v1_dot_log__pb2.BackupResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -98,6 +98,7 @@ ListUsers                       - - - - - - +
 ListTransactions                + + + + + + +
 DescribeTransaction transaction:app - - - - + - +
 AbortTransaction                - - - - - - +
+Backup                          - - - - - - +
 AttendGroup group:jobs          - - - - - - +
 LeaveGroup group:jobs           - - - - - - +
 CommitOffsets group:jobs        - - - - - - +
@@ -200,6 +201,7 @@ REQUESTS: dict[str, Callable[[str], Any]] = {
     "Watch": lambda topic: health_pb2.HealthCheckRequest(),
     "ProduceStream": lambda topic: log_pb2.ProduceRequest(topic=topic, record=b"y"),
     "ProduceBatch": lambda topic: log_pb2.ProduceBatchRequest(topic=topic, block=BLOCK),
+    "Backup": lambda topic: log_pb2.BackupRequest(),
     "ServerReflectionInfo": lambda topic: reflection_pb2.ServerReflectionRequest(list_services=""),
 }
 
@@ -210,7 +212,7 @@ def named(resource: str) -> str:
 
 
 ANSWER_STREAMS = ("ConsumeStream", "ConsumeBatch", "Watch")
-BOTH_STREAMS = ("ProduceStream", "ProduceBatch", "ServerReflectionInfo")
+BOTH_STREAMS = ("ProduceStream", "ProduceBatch", "Backup", "ServerReflectionInfo")
 STUBS = (
     log_pb2_grpc.LogStub,
     log_pb2_grpc.ClusterStub,

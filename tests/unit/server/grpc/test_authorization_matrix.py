@@ -34,7 +34,7 @@ ACTIONS = {
     "create": "CreateTopic",
     "administer": "ConfigureTopic TrimTopic AddPartitions DeleteTopic TransferLeadership AddMember RemoveMember SetTarget "
     "Leave GetPolicy ChangePolicy SetUser RemoveUser ListUsers DeleteGroup DeleteOffsets ResetOffsets SetOffsetLifetime "
-    "AbortTransaction",
+    "AbortTransaction Backup",
 }
 
 
@@ -84,6 +84,27 @@ def test_denial_hides_whether_topic_exists() -> None:
                 assert str(there).replace("bills", "X") == str(not_there).replace("nowhere", "X")
             assert server.fake.asked["read"] == 0
             assert server.fake.asked["topic"] == 0
+
+    asyncio.run(run())
+
+
+def test_backup_needs_the_cluster_and_all_topics() -> None:
+    async def run() -> None:
+        rules = (
+            Permission("keeper", "cluster:*", "administer"),
+            Permission("keeper", "orders-*", "consume"),
+            Permission("reader", "topic:*", "consume"),
+            Permission("exact", "cluster:*", "administer"),
+            Permission("exact", "topic:*", "consume"),
+        )
+        async with asyncio.timeout(60), secured(rules) as server:
+            keeper, reader, exact = [
+                await outcome(server.channel(each), "Backup", "")
+                for each in ("keeper", "reader", "exact")
+            ]
+            assert (keeper.action, keeper.resource) == ("consume", "topic:*")
+            assert (reader.action, reader.resource) == ("administer", "*")
+            assert exact.raft_index == 2
 
     asyncio.run(run())
 

@@ -1,0 +1,242 @@
+"""Back up a running cluster to a directory or to S3, and list, verify and prune its backups.
+
+A backup holds all topics, groups, transactions, users and rules at one instant. It contains password hashes: protect it like a data
+directory. `distlog backup URL` is short for `distlog backup create URL`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import json
+import os
+import time
+from collections.abc import Callable
+from dataclasses import asdict
+from typing import Any
+
+from distlog.base.disk import RealDisk
+from distlog.base.object_store.urls import open_store
+from distlog.cli.admin.cluster import uptime_text
+from distlog.cli.backup.manifest import CLUSTER_ID, NAME, Manifest
+from distlog.cli.backup.prune import prune
+from distlog.cli.backup.repository import Repository
+from distlog.cli.console.arguments import ALIASES, CommandParser, add_action, count
+from distlog.cli.console.connecting import connected
+from distlog.cli.console.terminal import ProgressBar, print_error, print_remark, printable, table
+from distlog.cli.console.units import count_text, kept_age_ms, size_text, time_text
+from distlog.errors import ConfigurationInvalid, DistlogError
+from distlog.node.config import age_text
+
+EXAMPLES = (
+    "distlog backup /mnt/backups",
+    "distlog backup list s3://bucket/prod --max-age 25h",
+    "distlog backup verify s3://bucket/prod",
+    "distlog backup prune s3://bucket/prod --keep 7",
+)
+URL_HELP = (
+    "a directory, or s3://BUCKET/PREFIX with keys in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+)
+COLUMNS = ("BACKUP", "AGE", "TOPICS", "SIZE")
+
+
+def add_arguments(parser: CommandParser) -> None:
+    parser.default_action = "create"
+    actions = parser.add_subparsers(dest="action", required=True, metavar="ACTION")
+    create = add_action(
+        actions, "create", "take a backup; upload only what is missing", EXAMPLES[0]
+    )
+    create.add_argument("url", metavar="URL", help=URL_HELP)
+    listing = _add_store_action(actions, "list", "show the backups, oldest first", EXAMPLES[1])
+    listing.add_argument(
+        "--max-age",
+        type=kept_age_ms,
+        metavar="AGE",
+        help="fail unless a backup is younger than this, such as 25h",
+    )
+    verify = _add_store_action(actions, "verify", "check every byte of a backup", EXAMPLES[2])
+    add_backup_argument(verify)
+    pruning = _add_store_action(actions, "prune", "delete old backups", EXAMPLES[3])
+    pruning.add_argument(
+        "--keep", type=count, required=True, metavar="N", help="keep the newest N of each cluster"
+    )
+    pruning.add_argument(
+        "--cluster", type=cluster_id, default="", metavar="ID", help="only this cluster's backups"
+    )
+    pruning.add_argument("--dry-run", action="store_true", help="only show what would be deleted")
+
+
+def _add_store_action(
+    actions: Any, name: str, summary: str, example: str
+) -> argparse.ArgumentParser:
+    """Add an action that needs no cluster."""
+    parser: argparse.ArgumentParser = actions.add_parser(
+        name,
+        help=summary,
+        description=f"{summary.capitalize()}.",
+        aliases=ALIASES.get(name, ()),
+        examples=(example,),
+    )
+    parser.set_defaults(action=name)
+    parser.add_argument("url", metavar="URL", help=URL_HELP)
+    parser.add_argument("--json", action="store_true", help="print JSON")
+    return parser
+
+
+def add_backup_argument(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--backup",
+        type=backup_name,
+        metavar="NAME",
+        help="a name from `distlog backup list` (default: the newest)",
+    )
+
+
+def backup_name(text: str) -> str:
+    if NAME.fullmatch(text):
+        return text
+    raise argparse.ArgumentTypeError(f"must be a name from `distlog backup list`, not {text!r}")
+
+
+def cluster_id(text: str) -> str:
+    if not text or CLUSTER_ID.fullmatch(text):
+        return text
+    raise argparse.ArgumentTypeError(
+        f"must be the 16 digits that end a backup's name, not {text!r}"
+    )
+
+
+def run(namespace: argparse.Namespace) -> int:
+    return ACTIONS[namespace.action](namespace)
+
+
+def open_repository(url: str, *, create: bool = False) -> Repository:
+    return Repository(open_store(url, RealDisk(), os.environ, create=create))
+
+
+def print_result(namespace: argparse.Namespace, fields: dict[str, Any], *lines: str) -> None:
+    print(json.dumps(fields, indent=2) if namespace.json else "\n".join(lines))
+
+
+def fields_of(manifest: Manifest) -> dict[str, Any]:
+    return {
+        "name": manifest.name,
+        "cluster_id": manifest.cluster_id,
+        "time": time_text(manifest.time_ms),
+        "time_ms": manifest.time_ms,
+        "raft_index": manifest.raft_index,
+        "topic_count": manifest.topic_count,
+        "size": manifest.size,
+    }
+
+
+def summary_of(manifest: Manifest) -> str:
+    return f"{count_text(manifest.topic_count, 'topic')}, {size_text(manifest.size)}"
+
+
+def create_backup(namespace: argparse.Namespace) -> int:
+    # Imported here, because they load gRPC.
+    from distlog.cli.backup.node_stream import NodeStream
+    from distlog.cli.backup.upload import Upload
+
+    # This refuses an invalid URL at once.  A directory is created only when the cluster has answered.
+    open_repository(namespace.url)
+    told: set[str] = set()
+
+    def failed(error: DistlogError) -> None:
+        if str(error) not in told:
+            told.add(str(error))
+            print_remark(f"trying again: {error}")
+
+    with asyncio.Runner() as runner, ProgressBar("uploaded") as bar:
+        stack = contextlib.AsyncExitStack()
+        try:
+            opening = connected(namespace, timeout_s=namespace.timeout)
+            routing = runner.run(stack.enter_async_context(opening))._routing
+            runner.run(routing.learn())
+            upload = Upload(open_repository(namespace.url, create=True), bar.sized("backup"))
+            manifest = upload.from_any(
+                routing.read_order(""),
+                lambda address: NodeStream(runner, routing, address),
+                namespace.timeout,
+                failed,
+            )
+        finally:
+            runner.run(stack.aclose())
+    print_result(
+        namespace,
+        fields_of(manifest) | {"uploaded_size": upload.uploaded_size},
+        f"backup {manifest.name}: {summary_of(manifest)}, uploaded {size_text(upload.uploaded_size)}",
+    )
+    return 0
+
+
+def list_backups(namespace: argparse.Namespace) -> int:
+    repository, now_ms = open_repository(namespace.url), time.time_ns() // 1_000_000
+    found = repository.manifests()
+    backups = [each for each in found.values() if isinstance(each, Manifest)]
+    problems = [each.problem for each in found.values() if not isinstance(each, Manifest)]
+    ages_ms = [max(0, now_ms - each.time_ms) for each in backups]
+    if namespace.max_age and not any(each <= namespace.max_age for each in ages_ms):
+        problems.append(f"no backup is younger than {age_text(namespace.max_age)}")
+    rows = [
+        (each.name, uptime_text(age_ms // 1000), str(each.topic_count), size_text(each.size))
+        for each, age_ms in zip(backups, ages_ms, strict=True)
+    ]
+    print_result(
+        namespace,
+        {"backups": list(map(fields_of, backups)), "problems": problems},
+        table(COLUMNS, rows) if rows else "there are no backups",
+    )
+    for problem in problems:
+        print_error(printable(problem))
+    return 1 if problems else 0
+
+
+def verify_backup(namespace: argparse.Namespace) -> int:
+    repository = open_repository(namespace.url)
+    manifest = repository.choose(namespace.backup)
+    with ProgressBar("checked") as bar:
+        problems = repository.problems(manifest, bar.sized("backup"))
+    verdict = f"backup {manifest.name} is intact: {summary_of(manifest)}"
+    if problems:
+        verdict = (
+            f"backup {manifest.name} cannot be restored: delete the damaged objects and take a new backup, "
+            "which uploads them again if the cluster still has them"
+        )
+    print_result(namespace, fields_of(manifest) | {"problems": problems}, *problems, verdict)
+    return 1 if problems else 0
+
+
+def prune_backups(namespace: argparse.Namespace) -> int:
+    if not namespace.keep and not namespace.cluster:
+        raise ConfigurationInvalid("--keep", "may be 0 only with --cluster")
+    pruned = prune(
+        open_repository(namespace.url),
+        namespace.keep,
+        cluster_id=namespace.cluster,
+        is_dry_run=namespace.dry_run,
+        now=time.time,
+    )
+    verb = "would delete" if namespace.dry_run else "deleted"
+    print_result(
+        namespace,
+        asdict(pruned) | {"dry_run": namespace.dry_run},
+        *(f"{verb} backup {name}" for name in pruned.removed),
+        f"{verb} {count_text(pruned.object_count, 'object')}, {size_text(pruned.freed_size)}; "
+        f"kept {count_text(len(pruned.kept), 'backup')}",
+        *(
+            f"a backup of cluster {each} is running, or was killed lately: a later prune deletes its unused objects"
+            for each in pruned.postponed
+        ),
+    )
+    return 0
+
+
+ACTIONS: dict[str, Callable[[argparse.Namespace], int]] = {
+    "create": create_backup,
+    "list": list_backups,
+    "verify": verify_backup,
+    "prune": prune_backups,
+}

@@ -1,0 +1,107 @@
+"""The manifest of a backup, and the keys of all its objects."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from typing import Annotated
+
+import msgspec
+
+from distlog.cli.console.units import time_text
+from distlog.records.block import crc32c
+from distlog.storage.segment_object import LogSegment, object_key
+
+FORMAT = 1
+MANIFEST_SIZE_MAX = 16 << 10
+# For the checkpoint and for the list of segments, which are read into memory.
+STATE_SIZE_MAX = 1 << 30
+# Nodes archive below their cluster's id, so they can share a URL with backups.
+ROOT = "backups/"
+MANIFESTS, LEASES = f"{ROOT}manifests/", f"{ROOT}leases/"
+CLUSTER_ID = re.compile(r"[0-9a-f]{16}")
+NAME = re.compile(rf"[0-9]{{8}}T[0-9]{{6}}\.[0-9]{{3}}Z-({CLUSTER_ID.pattern})")
+# The end of the year 9999.
+TIME_MAX_MS = 253_402_300_799_999
+
+Count = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
+
+
+class Digest(msgspec.Struct, frozen=True):
+    """The name and the size of a checkpoint, or of a list of segments."""
+
+    sha256: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{64}\Z")]
+    size: Annotated[int, msgspec.Meta(ge=0, le=STATE_SIZE_MAX)]
+
+    @classmethod
+    def of(cls, data: bytes) -> Digest:
+        return cls(hashlib.sha256(data).hexdigest(), len(data))
+
+
+class Manifest(msgspec.Struct, frozen=True, kw_only=True):
+    """One backup.  Its size counts the bytes of all its objects, including those that other backups share."""
+
+    format: int = FORMAT
+    cluster_id: Annotated[str, msgspec.Meta(pattern=rf"\A{CLUSTER_ID.pattern}\Z")]
+    raft_index: Count
+    time_ms: Annotated[int, msgspec.Meta(ge=0, le=TIME_MAX_MS)]
+    topic_count: Count
+    size: Count
+    checkpoint: Digest
+    segments: Digest
+    crc32c: Count = 0
+
+    @property
+    def name(self) -> str:
+        return f"{re.sub('[-:]', '', time_text(self.time_ms))}-{self.cluster_id}"
+
+
+class _Versioned(msgspec.Struct):
+    format: int
+
+
+class NewerFormat(ValueError):
+    """A newer version wrote the manifest."""
+
+
+def encode_manifest(manifest: Manifest) -> bytes:
+    checked = msgspec.structs.replace(manifest, crc32c=_checksum(manifest))
+    return msgspec.json.format(msgspec.json.encode(checked)) + b"\n"
+
+
+def decode_manifest(data: bytes) -> Manifest:
+    """Parse and check a manifest.  Raises ValueError."""
+    try:
+        if (found := msgspec.json.decode(data, type=_Versioned).format) > FORMAT:
+            raise NewerFormat(found)
+        manifest = msgspec.json.decode(data, type=Manifest)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise ValueError(str(error)) from None
+    if manifest.format != FORMAT or manifest.crc32c != _checksum(manifest):
+        raise ValueError("its checksum is wrong")
+    return manifest
+
+
+def _checksum(manifest: Manifest) -> int:
+    return crc32c(msgspec.json.encode(msgspec.structs.replace(manifest, crc32c=0)))
+
+
+def cluster_of(name: str) -> str:
+    """Return the cluster id in the name of a backup."""
+    return name.rpartition("-")[2]
+
+
+def manifest_key(name: str) -> str:
+    return f"{MANIFESTS}{name}.json"
+
+
+def objects_prefix(cluster_id: str) -> str:
+    return f"{ROOT}{cluster_id}/"
+
+
+def state_key(cluster_id: str, digest: Digest) -> str:
+    return f"{objects_prefix(cluster_id)}state/{digest.sha256}"
+
+
+def segment_key(cluster_id: str, segment: LogSegment) -> str:
+    return ROOT + object_key(cluster_id, *segment)

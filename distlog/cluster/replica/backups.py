@@ -1,0 +1,205 @@
+"""The node's side of `distlog backup`: fixes the state at one raft index, and reads it out while the cluster goes on.
+
+    open -> capture the state, and hold the files of all logs (loop) -> list and read (worker) -> release the files
+
+The node writes nothing.  Until a backup has passed a log, retention and deletion do not free that log's disk space.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import AsyncIterator, Callable
+from contextlib import ExitStack, asynccontextmanager
+from typing import NamedTuple, TypeVar
+
+from distlog.cluster.replica.archiver import ArchiveInterfaces
+from distlog.cluster.replica.remote_reads import no_store
+from distlog.cluster.replica.replica import Replica
+from distlog.cluster.replica.store_workers import StoreWorkers
+from distlog.errors import CorruptBatch, DiskFailed, InvalidRequest, Overloaded
+from distlog.state.checkpoint import CheckpointImage, encode_checkpoint
+from distlog.state.machine import StateMachine
+from distlog.storage.listing import TABLES_SIZE_MAX, SegmentListing, checksum_of, first_fault
+from distlog.storage.segment_files import STORE, TABLE, segment_path
+from distlog.storage.segment_object import LogSegment, object_key, read_object
+
+logger = logging.getLogger("distlog.consensus.backup")
+
+Result = TypeVar("Result")
+BACKUP_COUNT_MAX = 2
+# The most bytes, and the most segments, in one response.
+PART_SIZE, PAGE_COUNT = 2 << 20, 1000
+
+
+class _Source(NamedTuple):
+    """Where the node has a segment: in the directory of its log, or else under a key in its object store."""
+
+    log_id: int
+    # A local segment has no checksum here before it is listed.
+    listing: SegmentListing
+    directory: str = ""
+    key: str = ""
+
+
+class Backups:
+    """The backups that one node serves."""
+
+    def __init__(self, replica: Callable[[], Replica], interfaces: ArchiveInterfaces) -> None:
+        """replica(): raises NoLeader while the node has no state."""
+        self._replica = replica
+        self._interfaces = interfaces
+        self.workers = StoreWorkers(interfaces.make_worker, BACKUP_COUNT_MAX)
+        self.open_count = 0
+        # The instant of the newest backup that a caller has completed from this process; 0 if there is none.
+        self.completed_ms = 0
+
+    @asynccontextmanager
+    async def open(self, time_ms: int) -> AsyncIterator[FrozenState]:
+        """Fix the state that this node has applied.  Raises Overloaded, NoLeader, and CorruptBatch for a segment that awaits repair."""
+        if self.open_count >= BACKUP_COUNT_MAX:
+            raise Overloaded("backups from this node", BACKUP_COUNT_MAX)
+        frozen = FrozenState(self._replica(), self._interfaces, self.workers, time_ms)
+        self.open_count += 1
+        try:
+            await frozen.prepare()
+            yield frozen
+        finally:
+            self.open_count -= 1
+            frozen.release()
+            logger.info(
+                "backup ended raft_index=%d is_complete=%s", frozen.raft_index, frozen.is_complete
+            )
+            if frozen.is_complete:
+                self.completed_ms = max(self.completed_ms, time_ms)
+
+
+class FrozenState:
+    """A checkpoint, and the segments that it needs: first the local ones, log by log, and then those that are only archived."""
+
+    def __init__(
+        self, replica: Replica, interfaces: ArchiveInterfaces, workers: StoreWorkers, time_ms: int
+    ) -> None:
+        self._replica = replica
+        self._disk, self._store = interfaces.disk, interfaces.store
+        self._workers = workers
+        self.time_ms = time_ms
+        self.raft_index = replica.state_machine.last_applied_index
+        self.cluster_id = replica.configuration.cluster_id
+        self.topics = [each.name for each in replica.state_machine.topics()]
+        self.checkpoint = b""
+        self.is_complete = False
+        self._sources: list[_Source] = []
+        # What keeps the files of each log, after the number of the first segment behind that log.
+        self._holds: deque[tuple[int, ExitStack]] = deque()
+        # The segments before the first number are listed.  Those before the second cannot be read any more.
+        self._listed_count = self._passed_count = 0
+
+    @property
+    def segment_count(self) -> int:
+        return len(self._sources)
+
+    async def prepare(self) -> None:
+        """Capture the state and hold its logs, both before the first await."""
+        replica, index = self._replica, self.raft_index
+        # The image is never written here, so no log is synced for it.
+        image = replica.state_machine.capture(
+            previous=replica.journal.entry(index - 1),
+            last=replica.journal.entry(index),
+            configuration=replica.raft.configurations.at(index),
+            durable_sequence=0,
+        )
+        self._hold(replica.state_machine)
+        self.checkpoint = await self._workers.submit(_encoded, image)
+
+    def _hold(self, state: StateMachine) -> None:
+        first_offsets = {}
+        for log_id, log in state.logs().items():
+            segments = log.frozen_segments()
+            first_offsets[log_id] = segments[0].base_offset if segments else 0
+            for each in segments:
+                if each.quarantine is not None:
+                    raise CorruptBatch(**each.quarantine.fields())
+                if each.batch_count:
+                    sizes = each.store_size, each.batch_count, 0, each.unindexed_count
+                    listing = SegmentListing(each.base_offset, each.next_offset, *sizes)
+                    self._sources.append(_Source(log_id, listing, directory=log.path))
+            hold = ExitStack()
+            hold.enter_context(log.hold(first_offsets[log_id], log.next_offset))
+            self._holds.append((len(self._sources), hold))
+        for partition in state.partitions():
+            log_id, archive = partition.partition_id, partition.archive
+            for row in archive.segments if archive else ():
+                if row.listing.next_offset <= first_offsets[log_id]:
+                    key = object_key(row.cluster_id, log_id, row.listing)
+                    self._sources.append(_Source(log_id, row.listing, key=key))
+
+    def release(self) -> None:
+        """Let go of all files."""
+        self._pass(len(self._sources))
+
+    def _pass(self, number: int) -> None:
+        self._passed_count = number
+        while self._holds and self._holds[0][0] <= number:
+            self._holds.popleft()[1].close()
+
+    async def next_segments(self) -> list[LogSegment]:
+        """Return the next page of the list of segments; nothing at its end.  Raises CorruptBatch."""
+        first = self._listed_count
+        page = await self._run(self._with_checksums, self._sources[first : first + PAGE_COUNT])
+        self._listed_count += len(page)
+        self._sources[first : self._listed_count] = page
+        return [LogSegment(each.log_id, each.listing) for each in page]
+
+    def _with_checksums(self, sources: list[_Source]) -> list[_Source]:
+        page, read_size = [], 0
+        for source in sources:
+            listing = source.listing
+            if source.directory:
+                path = segment_path(source.directory, listing.base_offset, TABLE)
+                checksum = checksum_of(self._disk, path, listing.sizes[2])
+                listing = listing._replace(table_crc32=checksum)
+                read_size += listing.sizes[2]
+            page.append(source._replace(listing=listing))
+            if read_size > TABLES_SIZE_MAX:
+                break
+        return page
+
+    async def read(self, number: int, position: int) -> bytes:
+        """Return the next part of a listed segment's object.  Earlier segments cannot be read afterwards.
+
+        Raises InvalidRequest, CorruptBatch, ObjectStoreFailed.
+        """
+        if not self._passed_count <= number < self._listed_count:
+            raise InvalidRequest("segment", "read only listed segments, and in their order")
+        source = self._sources[number]
+        size = min(PART_SIZE, sum(source.listing.sizes) - position)
+        if size <= 0:
+            raise InvalidRequest("position", "it is beyond the end of the segment")
+        self._pass(number)
+        return await self._run(self._read, source, position, size)
+
+    def _read(self, source: _Source, position: int, size: int) -> bytes:
+        if source.key:
+            if self._store is None:
+                raise no_store()
+            return self._store.get(source.key, position, size)
+        if position == 0 and (fault := first_fault(self._disk, source.directory, source.listing)):
+            path = segment_path(source.directory, source.listing.base_offset, STORE)
+            raise CorruptBatch(path, fault.position, f"{fault.path}: {fault.problem}")
+        return read_object(self._disk, source.directory, source.listing, position, size)
+
+    async def _run(self, function: Callable[..., Result], *arguments: object) -> Result:
+        try:
+            return await self._workers.submit(function, *arguments)
+        except DiskFailed as error:
+            # The caller turns to another node.
+            raise CorruptBatch(error.path, 0, error.problem) from error
+        except CorruptBatch as error:
+            # The node then repairs the segment from another one.
+            self._replica.state_machine.note_damaged(error.path)
+            raise
+
+
+def _encoded(image: CheckpointImage) -> bytes:
+    return b"".join(encode_checkpoint(image))

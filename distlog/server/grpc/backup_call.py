@@ -1,0 +1,72 @@
+"""Backup: a stream in which the caller pulls the state of one instant from this node, one part for each request."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import grpc.aio
+
+from distlog.api.log.v1 import log_pb2
+from distlog.cluster.replica.backups import PART_SIZE, FrozenState
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.errors import InvalidRequest
+from distlog.server.common.gate import Access
+from distlog.server.grpc.calls import OpenStreams
+from distlog.server.grpc.requests import parse
+from distlog.storage.segment_object import encode_segments
+
+# A caller that takes longer for one request and its response loses the stream, so that it cannot keep deleted files on the disk.
+IDLE_TIMEOUT_S = 120.0
+
+
+class BackupCall:
+    """Any node answers.  It has caught up with the leader before, as for every administrative call."""
+
+    def __init__(self, log: ReplicatedLog, streams: OpenStreams) -> None:
+        self._log = log
+        self._streams = streams
+
+    async def run(self, access: Access, context: Any) -> None:
+        """Answer requests until the caller ends the stream."""
+        access.check_cluster()
+        access.check_all_topics()
+        log = self._log
+        async with self._streams.open(), access.watched(), log.backups.open(log.wall_ms()) as state:
+            # An operator's model may deny a single topic.
+            await access.check_each(state.topics)
+            idle = asyncio.timeout(IDLE_TIMEOUT_S)
+            try:
+                async with idle:
+                    while (data := await context.read()) is not grpc.aio.EOF:
+                        await context.write(
+                            await _answer(state, parse(log_pb2.BackupRequest, data))
+                        )
+                        idle.reschedule(asyncio.get_running_loop().time() + IDLE_TIMEOUT_S)
+            except TimeoutError:
+                problem = f"it made no progress for {IDLE_TIMEOUT_S:g} s, so the node has ended it: run it again"
+                raise InvalidRequest("backup", problem) from None
+
+
+async def _answer(state: FrozenState, request: log_pb2.BackupRequest) -> log_pb2.BackupResponse:
+    response = log_pb2.BackupResponse(
+        cluster_id=state.cluster_id,
+        raft_index=state.raft_index,
+        time_ms=state.time_ms,
+        checkpoint_size=len(state.checkpoint),
+        segment_count=state.segment_count,
+    )
+    match request.step:
+        case log_pb2.BACKUP_STEP_DESCRIBE:
+            pass
+        case log_pb2.BACKUP_STEP_CHECKPOINT:
+            response.data = state.checkpoint[request.position : request.position + PART_SIZE]
+        case log_pb2.BACKUP_STEP_LIST:
+            response.data = encode_segments(await state.next_segments())
+        case log_pb2.BACKUP_STEP_READ:
+            response.data = await state.read(request.segment, request.position)
+        case log_pb2.BACKUP_STEP_COMPLETE:
+            state.is_complete = True
+        case _:
+            raise InvalidRequest("step", f"this node does not know step {request.step}")
+    return response

@@ -1,0 +1,68 @@
+"""The manifest of a backup, and its list of segments."""
+
+from __future__ import annotations
+
+from random import Random
+
+import msgspec
+
+from distlog.base.object_store.interface import KEY
+from distlog.cli.backup.manifest import (
+    NAME,
+    Digest,
+    Manifest,
+    decode_manifest,
+    encode_manifest,
+    segment_key,
+    state_key,
+)
+from distlog.storage.listing import SegmentListing
+from distlog.storage.segment_object import LogSegment, decode_segments, encode_segments
+from tests.fuzz.parsers.parser import Parser, changed_bytes, json_field
+
+CLUSTER_ID = "0123456789abcdef"
+SEGMENTS = encode_segments(
+    [
+        LogSegment(1, SegmentListing(0, 9, 900, 3, 7)),
+        LogSegment(5, SegmentListing(4, 9, 99, 1, 8, 4)),
+    ]
+)
+MANIFEST = Manifest(
+    cluster_id=CLUSTER_ID,
+    raft_index=17,
+    time_ms=1_700_000_000_000,
+    topic_count=2,
+    size=2000,
+    checkpoint=Digest.of(b"checkpoint"),
+    segments=Digest.of(SEGMENTS),
+)
+
+
+def read_manifest(data: bytes) -> None:
+    manifest = decode_manifest(data)
+    assert NAME.fullmatch(manifest.name)
+    for digest in (manifest.checkpoint, manifest.segments):
+        assert KEY.fullmatch(state_key(manifest.cluster_id, digest))
+
+
+def manifest_field(data: bytes, source: Random) -> bytes:
+    """Change one value, and repair the checksum."""
+    changed = json_field(data, source)
+    try:
+        return encode_manifest(msgspec.json.decode(changed, type=Manifest))
+    except (ValueError, msgspec.DecodeError, RecursionError):
+        return changed
+
+
+def read_segments(data: bytes) -> None:
+    for segment in decode_segments(data):
+        assert KEY.fullmatch(segment_key(CLUSTER_ID, segment))
+        assert min(segment.listing.sizes) > 0
+
+
+def backup_parsers() -> list[Parser[bytes]]:
+    manifest = encode_manifest(MANIFEST)
+    return [
+        Parser("manifest of a backup", [manifest], read_manifest, (ValueError,), manifest_field),
+        Parser("segments of a backup", [SEGMENTS], read_segments, (ValueError,), changed_bytes),
+    ]

@@ -1,0 +1,157 @@
+"""The node's side of a backup: one instant, held files, and limits."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import grpc.aio
+import pytest
+
+from distlog.api.log.v1 import log_pb2
+from distlog.cluster.replica.backups import FrozenState
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.errors import CorruptBatch, InvalidRequest, Overloaded
+from distlog.node.embedded.channel import Route
+from distlog.records.block import Block
+from distlog.records.partitions import TopicPartition
+from distlog.server.grpc import backup_call
+from distlog.server.grpc.services import Services
+from distlog.state.checkpoint import decode_checkpoint
+from distlog.storage.segment_files import STORE, segment_path
+from tests.fuzz.flood.cluster import StreamContext
+from tests.simulation.short_journals import LIMITS, simulated
+from tests.support.simulated_cluster import SimulatedCluster
+from tests.support.simulated_machine import Machine
+from tests.support.stories import followers, led
+
+EVENTS = TopicPartition("events", 0)
+Story = Callable[[ReplicatedLog, Machine, str], Awaitable[None]]
+
+
+def with_events(story: Story) -> None:
+    """Run story(leader, follower, path): the topic has three segments, in this directory of the follower."""
+
+    async def run(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        created = await log.create_topic(EVENTS.topic, LIMITS)
+        for _ in range(7):
+            await log.propose_append(EVENTS, Block.from_records([bytes(5000)]))
+        follower = followers(cluster)[0]
+        await follower.ask(lambda own: own.confirm())
+        await story(log, follower, follower.replica.state_machine.logs()[created.topic_id].path)
+
+    simulated(run, seed=1)
+
+
+async def objects_of(state: FrozenState) -> list[bytes]:
+    segments = await state.next_segments()
+    return [await state.read(number, 0) for number in range(len(segments))]
+
+
+async def checkpoint(log: ReplicatedLog, machine: Machine) -> None:
+    await log.propose_append(TopicPartition("default", 0), Block.from_records([b"x"]))
+    await machine.ask(lambda own: own.confirm())
+    await machine.replica.checkpoints.write_last()
+
+
+def test_instant_outlasts_writes_and_deletion() -> None:
+    async def story(log: ReplicatedLog, follower: Machine, path: str) -> None:
+        async with (
+            log.backups.open(1) as first,
+            follower.node.replicated_log.backups.open(1) as second,
+        ):
+            expected = await objects_of(first)
+            await log.propose_append(EVENTS, Block.from_records([b"later"]))
+            await log.delete_topic(EVENTS.topic)
+            await checkpoint(log, follower)
+            assert await objects_of(second) == expected
+            assert len(expected) == 3
+            for number, position in ((1, 0), (3, 0), (2, len(expected[2]))):
+                with pytest.raises(InvalidRequest):
+                    await second.read(number, position)
+        await checkpoint(log, follower)
+        assert not follower.disk.exists(path)
+
+    with_events(story)
+
+
+def test_damaged_segment_is_not_sent() -> None:
+    async def story(log: ReplicatedLog, follower: Machine, path: str) -> None:
+        for machine in follower.cluster.machines.values():
+            await checkpoint(log, machine)
+        file = follower.disk.open(segment_path(path, 0, STORE))
+        file.write_at(100, [b"rot"])
+        file.close()
+        backups = follower.node.replicated_log.backups
+        with pytest.raises(CorruptBatch):
+            async with backups.open(1) as state:
+                await objects_of(state)
+        await follower.cluster.wait_until(
+            lambda: follower.node.files.scrub.counters["segments_repaired"] == 1, "the repair"
+        )
+        async with backups.open(1) as state:
+            # The default topic has a segment, too.
+            assert len(await objects_of(state)) == 4
+
+    with_events(story)
+
+
+class Caller(StreamContext):
+    """Sends some steps, and then nothing."""
+
+    def __init__(self, *steps: Any) -> None:
+        requests = [log_pb2.BackupRequest(step=each).SerializeToString() for each in steps]
+        super().__init__("", requests, lambda response: response)
+
+    async def read(self) -> Any:
+        request = await super().read()
+        return await asyncio.Future() if request is grpc.aio.EOF else request
+
+
+def call(machine: Machine, caller: Caller) -> asyncio.Task[None]:
+    services = Services(
+        machine.node.replicated_log, random_bytes=bytes, now=machine.clock.monotonic
+    )
+    route = Route("/log.v1.Cluster/Backup")
+    handler = next(filter(None, (each.service(route) for each in services.handlers)))
+    return machine.process.create_task(handler.stream_stream(None, caller))
+
+
+def test_stalled_callers_lose_their_files_and_places(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backup_call, "IDLE_TIMEOUT_S", 5.0)
+
+    async def story(log: ReplicatedLog, follower: Machine, path: str) -> None:
+        backups = follower.node.replicated_log.backups
+        calls = [call(follower, Caller(log_pb2.BACKUP_STEP_LIST)) for _ in range(2)]
+        await follower.cluster.wait_until(lambda: backups.open_count == 2, "two backups")
+        with pytest.raises(Overloaded):
+            async with backups.open(1):
+                pass
+        await log.delete_topic(EVENTS.topic)
+        await checkpoint(log, follower)
+        assert follower.disk.exists(path)
+        await asyncio.wait(calls, timeout=6)
+        assert all(isinstance(each.exception(), grpc.aio.AbortError) for each in calls)
+        assert (backups.open_count, backups.completed_ms) == (0, 0)
+        await checkpoint(log, follower)
+        assert not follower.disk.exists(path)
+
+    with_events(story)
+
+
+def test_follower_includes_the_last_acknowledged_record() -> None:
+    async def story(log: ReplicatedLog, follower: Machine, _path: str) -> None:
+        appended = await log.propose_append(EVENTS, Block.from_records([b"last"]))
+        assert follower.node.replicated_log.extent(EVENTS).high_watermark == appended.base_offset
+        caller = Caller(log_pb2.BACKUP_STEP_CHECKPOINT, log_pb2.BACKUP_STEP_COMPLETE)
+        task = call(follower, caller)
+        await follower.cluster.wait_until(lambda: len(caller.responses) == 2, "two responses")
+        task.cancel()
+        await asyncio.wait([task])
+        image = decode_checkpoint(caller.responses[0].data, "backup")
+        assert image.partitions[-1].mark.next_offset == appended.base_offset + 1
+        assert follower.node.replicated_log.backups.completed_ms == caller.responses[0].time_ms > 0
+
+    with_events(story)

@@ -1,0 +1,496 @@
+"""Taking, checking, pruning and restoring backups, with stores that fail and objects that are damaged.
+
+A real node gives two backups once.  Tests copy them to their own store, or replay one as the responses of a node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import msgspec
+import pytest
+
+import distlog
+from distlog.api.log.v1 import log_pb2
+from distlog.base.disk import RealDisk
+from distlog.base.object_store.interface import UNAVAILABLE, ObjectStore
+from distlog.cli.backup import upload as upload_module
+from distlog.cli.backup.leases import BACKUP, HELD_S, LEASE_S, PRUNE, Busy, Lease
+from distlog.cli.backup.manifest import (
+    Manifest,
+    encode_manifest,
+    manifest_key,
+    segment_key,
+    state_key,
+)
+from distlog.cli.backup.node_stream import NodeFailed, NodeStream
+from distlog.cli.backup.prune import prune
+from distlog.cli.backup.repository import Repository, check_coverage
+from distlog.cli.backup.restore import Target, restore
+from distlog.cli.backup.upload import Upload
+from distlog.cli.main import main
+from distlog.client import Client
+from distlog.errors import (
+    CorruptBatch,
+    DataDirectoryUnusable,
+    NotAuthorized,
+    ObjectStoreFailed,
+    Unreachable,
+)
+from distlog.storage.data_directory import DataDirectory
+from tests.support.faulty_store import FaultyStore
+from tests.support.process_cluster import ProcessCluster, until
+from tests.support.stores import new_store_url, store_at
+
+Capture = pytest.CaptureFixture[str]
+VALUES = [b"%d " % number + bytes(30_000) for number in range(7)]
+SMALL = {"segment.bytes": 65536}
+TIERED = SMALL | {"remote.storage.enable": "true", "local.retention.bytes": 0}
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory: pytest.TempPathFactory) -> Repository:
+    """Two backups.  Only the older has the topic `gone`, and both have `events` and the tiered `history`."""
+    directory = tmp_path_factory.mktemp("backups")
+    (directory / "store").mkdir()
+    flags = ("--object-store", str(directory / "store"), "--retention-interval-s", "0.1")
+    cluster = ProcessCluster(directory, ("n1",), (*flags, "--checkpoint-interval-s", "1"))
+    arguments = ["backup", str(directory / "copies"), "--server", cluster.addresses]
+
+    async def story() -> None:
+        cluster.start()
+        await cluster.leader()
+        async with Client(cluster.addresses) as client:
+            for topic, configs in (("gone", {}), ("events", SMALL), ("history", TIERED)):
+                await client.create_topic(topic, configs=configs | {"retention.ms": 86_400_000})
+                for value in VALUES:
+                    await client.produce(value, topic=topic)
+            topic_id = (await client.describe_topic("history")).topic_id
+
+            async def is_archived() -> bool:
+                return (
+                    len(list(cluster["n1"].data_dir.glob(f"groups/0/topics/{topic_id:020d}/*.log")))
+                    == 1
+                )
+
+            await until(is_archived, "the node archives")
+            assert await asyncio.to_thread(main, arguments) == 0
+            await client.delete_topic("gone")
+            assert await asyncio.to_thread(main, arguments) == 0
+
+    with contextlib.closing(cluster):
+        asyncio.run(story())
+    return Repository(store_at(str(directory / "copies")))
+
+
+@pytest.fixture
+def repository(original: Repository, store_url: str) -> Repository:
+    """A copy of the two backups."""
+    store = store_at(store_url)
+    for key, data in objects_of(original.store).items():
+        store.put(key, [data])
+    return Repository(store)
+
+
+def objects_of(store: ObjectStore) -> dict[str, bytes]:
+    return {key: store.get(key, 0, size) for key, size in store.list("")}
+
+
+def newest(repository: Repository) -> Manifest:
+    return repository.choose(None)
+
+
+def segment_keys(repository: Repository) -> list[str]:
+    manifest = newest(repository)
+    return [segment_key(manifest.cluster_id, each) for each in repository.segments(manifest)]
+
+
+def flip(store: ObjectStore, key: str, position: int) -> None:
+    data = bytearray(objects_of(store)[key])
+    data[position] ^= 1
+    store.put(key, [bytes(data)])
+
+
+def ignore(*_: object) -> None:
+    return
+
+
+class Replay(NodeStream):
+    """A node that has the newest backup of a repository."""
+
+    def __init__(self, source: Repository, hook: Callable[[Any], None] = ignore) -> None:
+        self.address, self._hook, self.read_count = "replay:1", hook, 0
+        self._manifest, self._keys = newest(source), segment_keys(source)
+        self._objects = objects_of(source.store)
+
+    def ask(self, step: Any, segment: int = 0, position: int = 0) -> log_pb2.BackupResponse:
+        self._hook(step)
+        manifest = self._manifest
+        self.read_count += step == log_pb2.BACKUP_STEP_READ
+        key = {
+            log_pb2.BACKUP_STEP_CHECKPOINT: state_key(manifest.cluster_id, manifest.checkpoint),
+            log_pb2.BACKUP_STEP_LIST: state_key(manifest.cluster_id, manifest.segments),
+        }.get(step, self._keys[segment])
+        return log_pb2.BackupResponse(
+            cluster_id=manifest.cluster_id,
+            raft_index=manifest.raft_index,
+            time_ms=manifest.time_ms + 1,
+            checkpoint_size=manifest.checkpoint.size,
+            segment_count=len(self._keys),
+            data=self._objects[key][position:],
+        )
+
+    keep_alive = close = ignore
+
+
+def take(store: ObjectStore, stream: Replay) -> Upload:
+    upload = Upload(Repository(store), ignore)
+    upload.take(stream)
+    return upload
+
+
+def failing_at(store: FaultyStore, number: int) -> None:
+    """Fail all calls from this one on, as if the command were killed."""
+
+    def hook(_operation: str, _key: str) -> None:
+        if sum(store.counts[each] for each in ("put", "get", "list", "delete")) > number:
+            raise ObjectStoreFailed(store.url, UNAVAILABLE, "killed")
+
+    store.hook = hook
+
+
+def values_in(path: Path, topic: str) -> list[bytes]:
+    with distlog.open(path) as client, client.consume(topic, end="latest") as records:
+        return [each.value for each in records]
+
+
+# --- Taking a backup ---
+
+
+def test_unchanged_cluster_uploads_only_a_manifest(
+    original: Repository, repository: Repository
+) -> None:
+    store, stream = FaultyStore(repository.store), Replay(original)
+    assert take(store, stream).uploaded_size < 500
+    assert stream.read_count == 0
+    assert store.counts["get_size"] < len(VALUES[0])
+    assert len(repository.manifests()) == 3
+
+
+def test_interrupted_backup_is_absent_and_continues(original: Repository) -> None:
+    for number in range(0, 1000, 3):
+        store = FaultyStore()
+        failing_at(store, number)
+        with contextlib.suppress(ObjectStoreFailed):
+            take(store, Replay(original))
+            break
+        repository, stream = Repository(store.inner), Replay(original)
+        assert all(
+            not repository.problems(each, ignore) for each in repository.manifests().values()
+        )
+        lacking = set(segment_keys(original)) - objects_of(store.inner).keys()
+        take(store.inner, stream)
+        assert stream.read_count == len(lacking)
+        assert repository.problems(newest(repository), ignore) == []
+    assert 30 < number < 999
+
+
+def test_store_that_damages_a_write_gets_no_manifest(original: Repository, store_url: str) -> None:
+    store, key = FaultyStore(store_at(store_url)), segment_keys(original)[1]
+
+    def damage(operation: str, asked: str) -> None:
+        if (operation, asked) == ("get", key):
+            store.hook = None
+            flip(store.inner, key, -1)
+
+    store.hook = damage
+    with pytest.raises(ObjectStoreFailed, match=f"{key} is damaged"):
+        take(store, Replay(original))
+    repository = Repository(store)
+    assert repository.manifests() == {}
+    # The next backup does not trust what that one has left.
+    take(store, Replay(original))
+    assert repository.problems(newest(repository), ignore) == []
+
+
+def test_next_backup_replaces_a_missing_object(
+    original: Repository, repository: Repository
+) -> None:
+    repository.store.delete(segment_keys(repository)[0])
+    take(repository.store, Replay(original))
+    assert [repository.problems(each, ignore) for each in repository.manifests().values()] == [
+        []
+    ] * 3
+
+
+def test_backup_goes_on_at_another_node(
+    original: Repository, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(upload_module, "RETRY_PAUSE_S", 0)
+    errors = {"a": CorruptBatch("file", 0, "rot"), "b": Unreachable("b", "down")}
+    tried: list[str] = []
+
+    def connect(address: str) -> Replay:
+        def hook(step: Any) -> None:
+            if step == log_pb2.BACKUP_STEP_READ and (address == "a" or len(tried) < 3):
+                raise NodeFailed(errors[address])
+
+        tried.append(address)
+        return Replay(original, hook)
+
+    upload = Upload(Repository(FaultyStore()), ignore)
+    upload.from_any(["a", "b"], connect, 60, ignore)
+    assert tried == ["a", "b", "b"]
+    errors["a"] = NotAuthorized("somebody", "administer", "*", "1")
+    with pytest.raises(NotAuthorized):
+        Upload(Repository(FaultyStore()), ignore).from_any(["a", "b"], connect, 60, ignore)
+
+
+# --- list and verify ---
+
+
+def test_list_and_verify(repository: Repository, store_url: str, capsys: Capture) -> None:
+    assert main(["backup", "list", store_url, "--json", "--max-age", "1h"]) == 0
+    older, newer = json.loads(capsys.readouterr().out)["backups"]
+    assert (older["topic_count"], newer["topic_count"]) == (4, 3)
+    assert main(["backup", "verify", store_url, "--backup", older["name"]]) == 0
+    assert f"{older['name']} is intact: 4 topics" in capsys.readouterr().out
+    assert main(["backup", "ls", store_url, "--max-age", "1ms"]) == 1
+    said = capsys.readouterr()
+    assert newer["name"] in said.out
+    assert "no backup is younger than 1ms" in said.err
+
+
+def damages(repository: Repository) -> Iterator[tuple[str, Callable[[], None]]]:
+    """Yield ways to damage the newest backup, each after the key that the error must name."""
+    store, manifest, keys = repository.store, newest(repository), segment_keys(repository)
+    data = objects_of(store)
+    state = [
+        state_key(manifest.cluster_id, each) for each in (manifest.checkpoint, manifest.segments)
+    ]
+    # The first segment is local, and the last one only archived.
+    for key in (*state, keys[0], keys[-1]):
+        yield key, lambda key=key: store.delete(key)
+        yield key, lambda key=key: store.put(key, [data[key][:-1]])
+        yield key, lambda key=key: flip(store, key, -1)
+    for key in (keys[0], keys[-1]):
+        # In the table, and in the index.
+        for position in (30, 2 * 64 + 8):
+            yield key, lambda key=key, position=position: flip(store, key, position)
+    # The segment of another topic: intact, and with the same offsets and sizes.
+    twin = next(key for key in keys[1:] if key.split("/")[-1][:41] == keys[0].split("/")[-1][:41])
+    yield keys[0], lambda: store.put(keys[0], [data[twin]])
+    key = manifest_key(manifest.name)
+    yield key, lambda: store.put(key, [data[key].replace(b'"size": ', b'"size": 1', 1)])
+    yield key, lambda: store.put(key, [data[key] + b" " * 20_000])
+    yield key, lambda: store.put(key, [data[manifest_key(min(repository.manifests()))]])
+
+
+def test_damage_is_named_and_never_restored(
+    repository: Repository, store_url: str, tmp_path: Path, capsys: Capture
+) -> None:
+    intact, name, path = (
+        objects_of(repository.store),
+        newest(repository).name,
+        str(tmp_path / "data"),
+    )
+    history = ["--object-store", new_store_url(tmp_path / "history")]
+    for key, damage in list(damages(repository)):
+        damage()
+        assert main(["backup", "verify", store_url]) == 1
+        assert key in "".join(capsys.readouterr())
+        assert main(["restore", store_url, "--data-dir", path, *history]) == 1
+        error = capsys.readouterr().err
+        assert key in error
+        assert name in error
+        if Path(path).exists():
+            with pytest.raises(DataDirectoryUnusable, match="interrupted"):
+                DataDirectory.open_offline(RealDisk(), path)
+        repository.store.put(key, [intact[key]])
+        # A later run would keep the intact copies, and not read their originals.
+        for copy in objects_of(copies := store_at(history[1])):
+            copies.delete(copy)
+    assert main(["restore", store_url, "--data-dir", path, *history]) == 0
+    assert main(["verify", path]) == 0
+
+
+def test_list_of_segments_must_match_the_checkpoint(original: Repository) -> None:
+    contents = original.contents(newest(original))
+    segments = list(contents.segments)
+    lists = [segments[:place] + segments[place + 1 :] for place in range(len(segments))]
+    for changed in (
+        *lists,
+        [*segments, segments[0]],
+        [*segments, segments[0]._replace(log_id=999)],
+    ):
+        with pytest.raises(ValueError, match="log"):
+            check_coverage(contents.image, contents.archives, changed)
+
+
+def test_newer_manifest_is_refused(repository: Repository, store_url: str, capsys: Capture) -> None:
+    repository.store.put(manifest_key(newest(repository).name), [b'{"format": 2}'])
+    before = objects_of(repository.store)
+    assert main(["backup", "prune", store_url, "--keep", "1"]) == 1
+    assert "has format 2" in capsys.readouterr().err
+    assert objects_of(repository.store) == before
+
+
+# --- prune ---
+
+
+def test_prune_deletes_only_what_no_backup_needs(
+    repository: Repository, store_url: str, capsys: Capture
+) -> None:
+    store, manifest = repository.store, newest(repository)
+    foreign = (
+        "notes.txt",
+        f"backups/{manifest.cluster_id}/notes.txt",
+        "backups/manifests/notes.txt",
+    )
+    for key in (*foreign, segment_keys(repository)[0] + ".partial-0"):
+        store.put(key, [b"x"])
+    before, command = objects_of(store), ["backup", "prune", store_url, "--json", "--keep"]
+    assert main([*command, "1", "--dry-run"]) == 0
+    planned = json.loads(capsys.readouterr().out)
+    assert objects_of(store) == before
+    assert main([*command, "1"]) == 0
+    assert json.loads(capsys.readouterr().out) == planned | {"dry_run": False}
+    # The segment of `gone`, the older checkpoint and list, and the remains of an upload.
+    assert (planned["kept"], planned["object_count"]) == ([manifest.name], 4)
+    assert repository.problems(manifest, ignore) == []
+    assert main([*command, "0"]) == 2
+    assert main([*command, "0", "--cluster", manifest.cluster_id]) == 0
+    assert objects_of(store).keys() == set(foreign)
+
+
+def test_other_clusters_are_separate(
+    repository: Repository, store_url: str, capsys: Capture
+) -> None:
+    manifest = newest(repository)
+    other = msgspec.structs.replace(manifest, cluster_id="0" * 16, time_ms=1)
+    for key, data in objects_of(repository.store).items():
+        if "manifests" not in key:
+            repository.store.put(key.replace(manifest.cluster_id, other.cluster_id), [data])
+    repository.store.put(manifest_key(other.name), [encode_manifest(other)])
+    assert prune(repository, 1, now=time.time).kept == [other.name, manifest.name]
+    assert main(["backup", "verify", store_url]) == 1
+    assert "choose one with --backup" in capsys.readouterr().err
+    assert main(["backup", "verify", store_url, "--backup", other.name]) == 0
+
+
+@pytest.mark.parametrize("lost", ["segment", "list", "manifest"])
+def test_prune_keeps_all_if_a_kept_backup_is_broken(repository: Repository, lost: str) -> None:
+    store, manifest = repository.store, newest(repository)
+    if lost == "manifest":
+        flip(store, manifest_key(manifest.name), 0)
+    else:
+        list_key = state_key(manifest.cluster_id, manifest.segments)
+        store.delete(list_key if lost == "list" else segment_keys(repository)[0])
+    before = objects_of(store)
+    with pytest.raises(ObjectStoreFailed, match="not pruned"):
+        prune(repository, 1, now=time.time)
+    assert objects_of(store) == before
+
+
+def test_prune_at_any_moment_of_a_backup_harms_nothing(original: Repository) -> None:
+    store, cluster_id, postponed = FaultyStore(), newest(original).cluster_id, []
+    repository = Repository(store.inner)
+    store.hook = lambda *_: postponed.extend(
+        prune(repository, 1, cluster_id=cluster_id, now=time.time).postponed
+    )
+    take(store, Replay(original))
+    assert postponed
+    assert repository.problems(newest(repository), ignore) == []
+
+
+def test_leases_exclude_the_other_kind_until_they_expire(store_url: str) -> None:
+    store, now = store_at(store_url), [1e9]
+
+    def lease(kind: str, cluster_id: str = "a" * 16) -> Any:
+        return Lease(store, cluster_id, kind, lambda: now[0]).held()
+
+    with lease(PRUNE), pytest.raises(Busy, match="a prune of this cluster"), lease(BACKUP):
+        pass
+    with lease(BACKUP) as first, lease(BACKUP), lease(PRUNE, "b" * 16):
+        for _ in range(3):
+            now[0] += HELD_S
+            first.renew()
+            with pytest.raises(Busy), lease(PRUNE):
+                pass
+        now[0] += LEASE_S
+        with lease(PRUNE), pytest.raises(ObjectStoreFailed, match="lost its lease"):
+            first.renew()
+    assert objects_of(store) == {}
+
+
+# --- restore ---
+
+
+def test_without_a_store_the_history_goes_to_the_disk(
+    repository: Repository, store_url: str, tmp_path: Path, capsys: Capture
+) -> None:
+    path, older = tmp_path / "data", min(repository.manifests())
+    assert main(["restore", store_url, "--data-dir", str(path), "--backup", older]) == 0
+    said = capsys.readouterr().out
+    assert "tiered topics are on the disk (history)" in said
+    assert "retention deletes old records (gone, events, history)" in said
+    assert [values_in(path, topic) for topic in ("gone", "events", "history")] == [VALUES] * 3
+
+
+def test_age_limits_can_be_removed(repository: Repository, store_url: str, tmp_path: Path) -> None:
+    assert (
+        main(["restore", store_url, "--data-dir", str(tmp_path / "d"), "--keep-old-records"]) == 0
+    )
+    with distlog.open(tmp_path / "d") as client:
+        assert [each.retention_age_ms for each in client.list_topics()] == [0] * 3
+
+
+def test_restore_overwrites_nothing(
+    repository: Repository, store_url: str, tmp_path: Path, capsys: Capture
+) -> None:
+    path, command = tmp_path / "data", ["restore", store_url, "--data-dir"]
+    assert main([*command, str(path)]) == 0
+    files = {each: each.read_bytes() for each in path.rglob("*") if each.is_file()}
+    assert not any(each.stat().st_mode & 0o007 for each in files)
+    for taken in (path, path / "groups"):
+        assert main([*command, str(taken)]) == 1
+        assert "it is not empty" in capsys.readouterr().err
+    assert {each: each.read_bytes() for each in path.rglob("*") if each.is_file()} == files
+
+
+class SmallDisk(RealDisk):
+    """Has room for `events` and the active segment of `history`."""
+
+    def free_space(self, path: str) -> int:
+        return 9 * len(VALUES[0])
+
+
+def test_history_beyond_the_disk_needs_a_store(original: Repository, tmp_path: Path) -> None:
+    contents, path = original.contents(newest(original)), str(tmp_path / "data")
+    with pytest.raises(DataDirectoryUnusable, match="or pass --object-store"):
+        restore(original, contents, Target(SmallDisk(), path, "n1"), Random(0), ignore)
+    history = FaultyStore()
+    target = Target(SmallDisk(), path, "n1", history)
+    failing_at(history, 8)
+    with pytest.raises(ObjectStoreFailed, match="killed"):
+        restore(original, contents, target, Random(1), ignore)
+    history.hook = None
+    restored = restore(original, contents, target, Random(2), ignore)
+    # The second run has kept the cluster's id and its objects.
+    assert history.counts["put"] == len(objects_of(history)) == 3
+    assert restored.archived_size == history.counts["put_size"]
+
+
+@pytest.mark.parametrize("command", ["backup", "restore"])
+def test_errors_repeat_no_credentials(command: str, capsys: Capture) -> None:
+    assert main([command, "s3://key:hunter2@127.0.0.1/backups"]) == 1
+    error = capsys.readouterr().err
+    assert "credentials belong in AWS_ACCESS_KEY_ID" in error
+    assert "hunter2" not in error
