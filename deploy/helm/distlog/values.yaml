@@ -44,6 +44,43 @@ storage:
   # Empty: the cluster's default class.
   className: ""
 
+# The object store for tiered topics (docs/operate/object-store.md).
+objectStore:
+  # s3://BUCKET/PREFIX, or the directory at which the nodes mount claimName.  Empty: no store.
+  url: ""
+  # A secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  secretName: ""
+  # For a directory: an existing ReadWriteMany claim.
+  claimName: ""
+# The nodes' service account, for a store with ?credentials=machine.
+serviceAccountName: ""
+
+# A CronJob that takes a backup, and then prunes the old ones (docs/operate/backup.md).
+backup:
+  # s3://BUCKET/PREFIX, or the directory at which the job mounts claimName.  Empty: no backups.
+  url: ""
+  schedule: "17 3 * * *"
+  # The number of backups to keep.
+  keep: 7
+  # A secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  secretName: ""
+  # For a directory: an existing claim.
+  claimName: ""
+  # The job's service account, for a URL with ?credentials=machine.
+  serviceAccountName: ""
+  # With TLS: a secret with the job's client certificate.  Its subject needs `administer` on cluster:* and `consume` on topic:*.
+  tls:
+    secretName: ""
+    certKey: tls.crt
+    keyKey: tls.key
+    caKey: ca.crt
+  resources:
+    requests:
+      cpu: 250m
+      memory: 256Mi
+    limits:
+      memory: 1Gi
+
 resources:
   requests:
     cpu: 500m

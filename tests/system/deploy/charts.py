@@ -31,6 +31,7 @@ CERTIFICATES_OF_EACH = (
     "tls.keyKey=$(NODE_ID).key",
     "tls.caKey=ca.pem",
 )
+BACKUP_DIRECTORY = ("backup.url=/backups", "backup.claimName=backups")
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +82,9 @@ CASES = (
             "priorityClassName=logs",
         ),
     ),
+    Case("refused-no-claim", ("insecure=true", "backup.url=/backups"), is_refused=True),
+    Case("refused-no-keys", ("insecure=true", "objectStore.url=s3://logs"), is_refused=True),
+    Case("refused-no-client", ("tls.secretName=distlog-tls", *BACKUP_DIRECTORY), is_refused=True),
     Case("refused-undecided", (), is_refused=True),
     Case("refused-both", ("insecure=true", "tls.secretName=distlog-tls"), is_refused=True),
     Case(
@@ -90,6 +94,30 @@ CASES = (
     ),
     Case("refused-too-few", ("insecure=true", "replicas=2"), is_refused=True),
     Case("refused-unknown", ("insecure=true", "replica=3"), is_refused=True),
+)
+# Cases with an object store and backups.
+STORE_CASES = (
+    Case(
+        "stores-s3",
+        (
+            "tls.secretName=distlog-tls",
+            "objectStore.url=s3://logs/history?credentials=machine",
+            "serviceAccountName=nodes",
+            "backup.url=s3://logs/backups?endpoint=https://s3.example.com&region=eu",
+            "backup.secretName=backup-keys",
+            "backup.tls.secretName=backup-tls",
+            "backup.keep=30",
+        ),
+    ),
+    Case(
+        "stores-directories",
+        (
+            "insecure=true",
+            "objectStore.url=/history",
+            "objectStore.claimName=history",
+            *BACKUP_DIRECTORY,
+        ),
+    ),
 )
 
 
@@ -162,7 +190,7 @@ def main() -> int:
         print("there is no helm here: install Helm 3 (go install helm.sh/helm/v3/cmd/helm@v3.22.0)")
         return 1
     RENDERED.mkdir(exist_ok=True)
-    for case in CASES:
+    for case in (*CASES, *STORE_CASES):
         rendered_path(case).write_text(f"{stamp()}\n{render(helm, case)}", "utf-8")
     return 0
 

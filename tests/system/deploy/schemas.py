@@ -33,6 +33,29 @@ SECRET = {
     "required": ["secret"],
     "properties": {"secret": KEY_OF_SECRET},
 }
+
+
+def _only(**properties: Any) -> dict[str, Any]:
+    closed = {"type": "object", "additionalProperties": False}
+    return closed | {"required": list(properties), "properties": properties}
+
+
+# The checked-in definitions lack this kind, but have that of its pod.  These are the other fields that the chart uses.
+CRON_JOB = _only(
+    apiVersion={"const": "batch/v1"},
+    kind={"const": "CronJob"},
+    metadata={"$ref": "#/$defs/io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"},
+    spec=_only(
+        schedule={"type": "string"},
+        concurrencyPolicy={"enum": ["Allow", "Forbid", "Replace"]},
+        jobTemplate=_only(
+            spec=_only(
+                backoffLimit={"type": "integer"},
+                template={"$ref": "#/$defs/io.k8s.api.core.v1.PodTemplateSpec"},
+            )
+        ),
+    ),
+)
 # This kind belongs to the Prometheus operator, whose schema is not checked in.  These are the fields that we know.
 SERVICE_MONITOR = {
     "type": "object",
@@ -129,6 +152,8 @@ def kubernetes_problems(value: Mapping[str, Any]) -> list[str]:
     kind = f"{value.get('apiVersion')} {value.get('kind')}"
     if kind == "monitoring.coreos.com/v1 ServiceMonitor":
         schema: Any = SERVICE_MONITOR
+    elif kind == "batch/v1 CronJob":
+        schema = CRON_JOB
     elif kind in KUBERNETES:
         schema = {"$ref": f"#/$defs/{KUBERNETES[kind]}"}
     else:

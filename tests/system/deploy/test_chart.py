@@ -19,6 +19,7 @@ from tests.support.command_lines import check_command, read_settings
 from tests.system.deploy.charts import (
     CASES,
     CHART,
+    STORE_CASES,
     Case,
     notes_of,
     objects_of,
@@ -62,13 +63,13 @@ def schema() -> Any:
 # --- The rendered files are current ---------------------------------------------------------------
 
 
-@pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
+@pytest.mark.parametrize("case", [*CASES, *STORE_CASES], ids=lambda case: case.name)
 def test_rendered_files_match_current_chart(case: Case) -> None:
     first, *_ = rendered_path(case).read_text("utf-8").splitlines()
     assert first == stamp(), "the chart has changed: make chart renders it again, and needs Helm"
 
 
-@pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
+@pytest.mark.parametrize("case", [*CASES, *STORE_CASES], ids=lambda case: case.name)
 def test_helm_reproduces_rendered_files(case: Case) -> None:
     helm = shutil.which("helm")
     if helm is None:
@@ -107,6 +108,13 @@ def test_replica_limit_matches_member_limit() -> None:
     assert limits == {"replicas": MEMBER_COUNT_MAX, "expect": VOTER_COUNT_MAX}
 
 
+def leaves(path: str, value: Any, used: set[str]) -> list[str]:
+    """Return the paths below a value, down to those that the templates use as a whole."""
+    if path in used or not isinstance(value, dict) or not value:
+        return [path]
+    return [leaf for key in value for leaf in leaves(f"{path}.{key}", value[key], used)]
+
+
 def test_every_value_is_used_and_in_schema() -> None:
     templates = "".join(path.read_text("utf-8") for path in (CHART / "templates").iterdir())
     used = set(re.findall(r"\.Values((?:\.\w+)+)", templates))
@@ -114,7 +122,7 @@ def test_every_value_is_used_and_in_schema() -> None:
         assert name in schema()["properties"]
         assert any(each == f".{name}" or each.startswith(f".{name}.") for each in used), name
         if isinstance(value, dict) and f".{name}" not in used:
-            assert {f".{name}.{key}" for key in value} == {
+            assert set(leaves(f".{name}", value, used)) == {
                 each for each in used if each.startswith(f".{name}.")
             }
 
@@ -124,6 +132,9 @@ def test_helm_refuses_invalid_values() -> None:
     assert "give tls.secretName" in said["refused-undecided"]
     assert "two ways to listen" in said["refused-both"]
     assert "give serviceMonitor.tls.secretName" in said["refused-monitor"]
+    assert "backup.claimName belong together" in said["refused-no-claim"]
+    assert "give objectStore.secretName" in said["refused-no-keys"]
+    assert "give backup.tls.secretName" in said["refused-no-client"]
     assert "replicas must be at least expect" in said["refused-too-few"]
     assert "'replica' not allowed" in said["refused-unknown"]
 
@@ -131,7 +142,7 @@ def test_helm_refuses_invalid_values() -> None:
 # --- Objects --------------------------------------------------------------------------------------
 
 
-@each_case
+@pytest.mark.parametrize("case", [*TAKEN, *STORE_CASES], ids=lambda case: case.name)
 def test_every_object_is_valid_for_kubernetes(case: Case) -> None:
     assert {each["metadata"]["name"]: kubernetes_problems(each) for each in objects_of(case)} == {
         each["metadata"]["name"]: [] for each in objects_of(case)
@@ -327,3 +338,48 @@ def test_command_in_notes_is_valid(case: Case) -> None:
     assert command == " ".join(["cluster status --server", host, *given])
     check_command(command.split(), IMAGE.variables)
     assert ("Nothing is encrypted" in notes_of(case)) == config.insecure
+
+
+# --- Object store and backups ---------------------------------------------------------------------
+
+
+def mounted(pod: Any, container: Any) -> dict[str, Any]:
+    """Return a container's volumes by their paths, without the claims of the StatefulSet."""
+    volumes = {each["name"]: each for each in pod["volumes"]}
+    mounts = [each for each in container["volumeMounts"] if each["name"] != "data"]
+    return {each["mountPath"]: volumes[each["name"]] for each in mounts}
+
+
+def test_nodes_get_the_object_store() -> None:
+    s3, directories = STORE_CASES
+    for case, url in ((s3, "s3://logs/history?credentials=machine"), (directories, "/history")):
+        assert {each.object_store for each in settings_of(case).values()} == {url}
+    assert stateful_set(s3)["spec"]["template"]["spec"]["serviceAccountName"] == "nodes"
+    pod = stateful_set(directories)["spec"]["template"]["spec"]
+    volume = mounted(pod, pod["containers"][0])["/history"]
+    assert volume["persistentVolumeClaim"] == {"claimName": "history"}
+
+
+@pytest.mark.parametrize("case", STORE_CASES, ids=lambda case: case.name)
+def test_job_backs_up_and_then_prunes(case: Case) -> None:
+    (job,) = of_kind(case, "CronJob")
+    template = job["spec"]["jobTemplate"]["spec"]["template"]
+    pod, nodes = template["spec"], stateful_set(case)["spec"]
+    (backup,), (prune,) = pod["initContainers"], pod["containers"]
+    url = backup["args"][1]
+    assert prune["args"][:3] == ["backup", "prune", url]
+    assert pod["securityContext"] == nodes["template"]["spec"]["securityContext"]
+    assert not nodes["selector"]["matchLabels"].items() <= template["metadata"]["labels"].items()
+    for container in (backup, prune):
+        check_command(container["args"], IMAGE.variables)
+        volumes = mounted(pod, container)
+        if url.startswith("s3://"):
+            assert container["envFrom"] == [{"secretRef": {"name": "backup-keys"}}]
+            assert volumes["/etc/distlog/tls"]["secret"]["secretName"] == "backup-tls"
+        else:
+            assert volumes[url]["persistentVolumeClaim"] == {"claimName": "backups"}
+
+
+@each_case
+def test_no_backups_by_default(case: Case) -> None:
+    assert of_kind(case, "CronJob") == []

@@ -39,6 +39,24 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{ if .Values.insecure }}http{{ else }}https{{ end }}
 {{- end -}}
 
+{{- define "distlog.podSecurity" -}}
+runAsNonRoot: true
+runAsUser: 10001
+runAsGroup: 10001
+fsGroup: 10001
+# Do not change the owner of every file at every start.
+fsGroupChangePolicy: OnRootMismatch
+seccompProfile:
+  type: RuntimeDefault
+{{- end -}}
+
+{{- define "distlog.containerSecurity" -}}
+allowPrivilegeEscalation: false
+readOnlyRootFilesystem: true
+capabilities:
+  drop: [ALL]
+{{- end -}}
+
 {{/* Refuses values that contradict each other, and requires an explicit choice for or against TLS. */}}
 {{- define "distlog.checked" -}}
 {{- if and .Values.tls.secretName .Values.insecure -}}
@@ -50,6 +68,17 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- $own := .Values.serviceMonitor.tls -}}
 {{- if and .Values.serviceMonitor.enabled (not .Values.insecure) (not $own.secretName) (contains "$(NODE_ID)" .Values.tls.certKey) -}}
 {{- fail "give serviceMonitor.tls.secretName: the secret of the nodes has a certificate for each of them, and Prometheus needs one of its own" -}}
+{{- end -}}
+{{- range $name, $store := pick .Values "backup" "objectStore" -}}
+{{- if ne (hasPrefix "/" $store.url) (not (empty $store.claimName)) -}}
+{{- fail (printf "a directory in %s.url and %s.claimName belong together: give both, or an s3:// URL" $name $name) -}}
+{{- end -}}
+{{- if and (hasPrefix "s3://" $store.url) (not $store.secretName) (not (contains "credentials=machine" $store.url)) -}}
+{{- fail (printf "give %s.secretName, a secret with the keys for S3, or add ?credentials=machine to the URL" $name) -}}
+{{- end -}}
+{{- end -}}
+{{- if and .Values.backup.url (not .Values.insecure) (not .Values.backup.tls.secretName) -}}
+{{- fail "give backup.tls.secretName: the backup job needs a client certificate" -}}
 {{- end -}}
 {{- if lt (int .Values.replicas) (int .Values.expect) -}}
 {{- fail "replicas must be at least expect: fewer nodes can never form a cluster" -}}

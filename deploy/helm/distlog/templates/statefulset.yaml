@@ -39,14 +39,10 @@ spec:
       # A node transfers leadership, drains its calls and exits within 5 s.
       terminationGracePeriodSeconds: 30
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        # Do not change the owner of every file at every start.
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile:
-          type: RuntimeDefault
+        {{- include "distlog.podSecurity" . | nindent 8 }}
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ . }}
+      {{- end }}
       {{- with .Values.priorityClassName }}
       priorityClassName: {{ . }}
       {{- end }}
@@ -102,6 +98,9 @@ spec:
             - --tls-key=/etc/distlog/tls/{{ .Values.tls.keyKey }}
             - --tls-ca=/etc/distlog/tls/{{ .Values.tls.caKey }}
             {{- end }}
+            {{- with .Values.objectStore.url }}
+            - {{ printf "--object-store=%s" . | quote }}
+            {{- end }}
             {{- with .Values.extraArgs }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -114,6 +113,11 @@ spec:
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+          {{- with .Values.objectStore.secretName }}
+          envFrom:
+            - secretRef:
+                name: {{ . }}
+          {{- end }}
           ports:
             - name: grpc
               containerPort: 8400
@@ -156,10 +160,7 @@ spec:
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
+            {{- include "distlog.containerSecurity" . | nindent 12 }}
           volumeMounts:
             - name: data
               mountPath: /var/lib/distlog
@@ -168,13 +169,24 @@ spec:
               mountPath: /etc/distlog/tls
               readOnly: true
             {{- end }}
-      {{- if .Values.tls.secretName }}
+            {{- if .Values.objectStore.claimName }}
+            - name: history
+              mountPath: {{ .Values.objectStore.url | quote }}
+            {{- end }}
+      {{- if or .Values.tls.secretName .Values.objectStore.claimName }}
       volumes:
+        {{- with .Values.objectStore.claimName }}
+        - name: history
+          persistentVolumeClaim:
+            claimName: {{ . }}
+        {{- end }}
+        {{- if .Values.tls.secretName }}
         - name: tls
           secret:
             secretName: {{ .Values.tls.secretName }}
             # With fsGroup, only the owner and the pod's group can read the files.
             defaultMode: 0400
+        {{- end }}
       {{- end }}
   # Scaling down keeps the volume.  Delete it when you remove the node (docs/operate/deploy.md).
   volumeClaimTemplates:

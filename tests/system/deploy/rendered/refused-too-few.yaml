@@ -1,3 +1,3 @@
-# By Helm from the chart with the digest 2ffad2df8671c84503b0403204e70b5a08d9e60c39af81d82737cf2a279e6b36
+# By Helm from the chart with the digest a6af164f7f342eaf7c4caf46ce6e07c2b5bdbd82ac37ac6f17637e7697db5f37
 # Error: execution error at (distlog/templates/statefulset.yaml:1:4): replicas must be at least expect: fewer nodes can never form a cluster
 # Use --debug flag to render out invalid YAML

@@ -1,4 +1,4 @@
-# By Helm from the chart with the digest 2ffad2df8671c84503b0403204e70b5a08d9e60c39af81d82737cf2a279e6b36
+# By Helm from the chart with the digest a6af164f7f342eaf7c4caf46ce6e07c2b5bdbd82ac37ac6f17637e7697db5f37
 ---
 # Source: distlog/templates/disruption-budget.yaml
 apiVersion: policy/v1

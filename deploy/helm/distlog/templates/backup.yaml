@@ -1,0 +1,93 @@
+{{- if .Values.backup.url -}}
+{{- $url := .Values.backup.url -}}
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  # The name of a CronJob has at most 52 characters.
+  name: {{ include "distlog.name" . | trunc 45 | trimSuffix "-" }}-backup
+  labels:
+    {{- include "distlog.labels" . | nindent 4 }}
+spec:
+  schedule: {{ .Values.backup.schedule | quote }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      # Each attempt continues the upload of the one before.
+      backoffLimit: 3
+      template:
+        metadata:
+          # Not the labels of the nodes, or the services would send clients here.
+          labels:
+            app.kubernetes.io/name: {{ .Chart.Name }}-backup
+            app.kubernetes.io/instance: {{ .Release.Name }}
+        spec:
+          restartPolicy: Never
+          {{- with .Values.imagePullSecrets }}
+          imagePullSecrets:
+            {{- toYaml . | nindent 12 }}
+          {{- end }}
+          {{- with .Values.backup.serviceAccountName }}
+          serviceAccountName: {{ . }}
+          {{- end }}
+          automountServiceAccountToken: false
+          enableServiceLinks: false
+          securityContext:
+            {{- include "distlog.podSecurity" . | nindent 12 }}
+          # The prune runs only after a backup has succeeded.
+          initContainers:
+            - name: backup
+              args:
+                - backup
+                - {{ $url | quote }}
+                - --server={{ include "distlog.members" . }}
+                {{- if not .Values.insecure }}
+                - --tls-cert=/etc/distlog/tls/{{ .Values.backup.tls.certKey }}
+                - --tls-key=/etc/distlog/tls/{{ .Values.backup.tls.keyKey }}
+                - --tls-ca=/etc/distlog/tls/{{ .Values.backup.tls.caKey }}
+                {{- end }}
+              {{- include "distlog.backupContainer" . | nindent 14 }}
+          containers:
+            - name: prune
+              args: [backup, prune, {{ $url | quote }}, --keep={{ .Values.backup.keep }}]
+              {{- include "distlog.backupContainer" . | nindent 14 }}
+          {{- if or (not .Values.insecure) .Values.backup.claimName }}
+          volumes:
+            {{- if not .Values.insecure }}
+            - name: tls
+              secret:
+                secretName: {{ .Values.backup.tls.secretName }}
+                defaultMode: 0400
+            {{- end }}
+            {{- with .Values.backup.claimName }}
+            - name: backups
+              persistentVolumeClaim:
+                claimName: {{ . }}
+            {{- end }}
+          {{- end }}
+{{- end }}
+
+{{- define "distlog.backupContainer" -}}
+image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+{{- with .Values.backup.secretName }}
+envFrom:
+  - secretRef:
+      name: {{ . }}
+{{- end }}
+resources:
+  {{- toYaml .Values.backup.resources | nindent 2 }}
+securityContext:
+  {{- include "distlog.containerSecurity" . | nindent 2 }}
+{{- if or (not .Values.insecure) .Values.backup.claimName }}
+volumeMounts:
+  {{- if not .Values.insecure }}
+  - name: tls
+    mountPath: /etc/distlog/tls
+    readOnly: true
+  {{- end }}
+  {{- if .Values.backup.claimName }}
+  - name: backups
+    mountPath: {{ .Values.backup.url | quote }}
+  {{- end }}
+{{- end }}
+{{- end -}}
