@@ -258,7 +258,7 @@ def entries_of_stream(command: Append) -> list[tuple[int, float]]:
     async def load(leader: Leader) -> None:
         random, futures = Random(1), []
         for _ in range(1000):
-            await asyncio.sleep(random.expovariate(1000))
+            await leader.loop.pass_time(random.expovariate(1000))
             futures.append(leader.proposals.submit(command))
         async with asyncio.timeout(STREAM_INTERVAL_S + 2 * ROUND_S):
             await asyncio.gather(*futures)
@@ -289,7 +289,7 @@ def test_stream_does_not_delay_other_commands() -> None:
     async def load(leader: Leader) -> None:
         await asyncio.gather(*(leader.proposals.submit(TINY_BATCH) for _ in range(2)))
         leader.proposals.submit(TINY_BATCH)
-        await asyncio.sleep(2 * ROUND_S)
+        await leader.loop.pass_time(2 * ROUND_S)
         await leader.submit()[0]
 
     (_, first_at), (count, second_at) = entries_under(load)
