@@ -251,6 +251,7 @@ class FetchSessions:
         self._random_bytes = random_bytes
         # The least recently used first.
         self._sessions: OrderedDict[Hashable, FetchSession] = OrderedDict()
+        self._last_id = 0
         self.size = 0
         # Sessions that were evicted, or not kept, for lack of memory.
         self.dropped_count = 0
@@ -265,9 +266,10 @@ class FetchSessions:
 
     def new_id(self) -> int:
         """Return an unused id.  It is random, so that a client's id from before a restart names no session of another client."""
-        number = int.from_bytes(self._random_bytes(4))
+        number = self._last_id + int.from_bytes(self._random_bytes(4))
         while (number := number % INT32_MAX + 1) in self._sessions:
             pass
+        self._last_id = number
         return number
 
     def keep(self, key: Hashable, session: FetchSession, now_s: float) -> None:

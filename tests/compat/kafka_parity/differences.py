@@ -48,6 +48,16 @@ INTENDED = (
         },
     ),
     Difference(
+        "A Fetch opens no session if it names no topic that the client may read",
+        "such a session would only take memory; the client names its partitions again",
+        {"Fetch": r"session without topics .*session_id: set -> unset$"},
+    ),
+    Difference(
+        "In a fetch session, the id of a deleted topic gets `UNKNOWN_TOPIC_ID`",
+        "Kafka remembers the name, and sends other errors; each makes clients refresh their metadata",
+        {"Fetch": r"v1[3-8] topic of a session .*error_code: (3|103) -> 100$"},
+    ),
+    Difference(
         "A Fetch by topic id lists each topic once",
         "Kafka lists it again for its partitions with errors; clients read both forms",
         {

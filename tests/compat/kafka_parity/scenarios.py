@@ -6,6 +6,7 @@ To add an API, write a function with `@scenario("Name")` that calls `ask` for ea
 from __future__ import annotations
 
 import hashlib
+import itertools
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from random import Random
@@ -171,6 +172,65 @@ async def fetch(c: Conversation) -> None:
         await c.ask(
             f"session {session} {epoch}", **fetching(one), session_id=session, session_epoch=epoch
         )
+    if c.version >= 7:
+        await fetch_in_session(c)
+        await end_fetch_sessions(c)
+
+
+async def fetch_in_session(c: Conversation) -> None:
+    opened = await c.ask("session opens", **fetching({"$t": [0, 1]}), session_epoch=0)
+    epochs = itertools.count(1)
+
+    async def ask(case: str, topics: Partitions, offset: int = 0, **values: Any) -> None:
+        session = {"session_id": opened["session_id"], "session_epoch": next(epochs)}
+        await c.ask(f"in session, {case}", **fetching(topics, offset), **session, **values)
+
+    async def forget(case: str, partitions: list[int]) -> None:
+        gone = {"topic": "$t", "topic_id": uuid, "partitions": partitions}
+        await ask(case, {}, forgotten_topics_data=[gone])
+
+    uuid = await c.uuid_of("$t")
+    await ask("same offsets", {})
+    await ask("at the end", {"$t": [0]}, 4)
+    await c.call("Produce", 8, **producing({"$t": [1]}))
+    await ask("new records", {})
+    await ask("out of range", {"$t": [1]}, 9)
+    await ask("still out of range", {})
+    await ask("in range again", {"$t": [1]}, 2)
+    await c.call("DeleteRecords", 1, topics=nested({"$t": [0]}, offset=2), **TIMEOUT)
+    await ask("trimmed", {})
+    await ask("missing partition", {"$t": [5]})
+    await forget("forgotten", [1, 5, 6])
+    await c.call("Produce", 8, **producing({"$t": [1]}))
+    await ask("records of a forgotten partition", {})
+    await ask("added again", {"$t": [1]}, 4)
+    await forget("all forgotten", [0, 1])
+    await ask("after its end", {})
+
+
+async def end_fetch_sessions(c: Conversation) -> None:
+    await c.call("CreateTopics", 4, topics=[new_topic("$s", 1)], **TIMEOUT)
+    await c.ask("session without topics", **fetching({}), session_epoch=0)
+    one = fetching({"$s": [0]})
+    first = {"session_id": (await c.ask("first session", **one, session_epoch=0))["session_id"]}
+    await c.ask("wrong epoch", **fetching({}), **first, session_epoch=2)
+    await c.reconnect()
+    await c.ask("session on another connection", **fetching({}), **first, session_epoch=1)
+    await c.ask("repeated epoch", **fetching({}), **first, session_epoch=1)
+    other = 12 if c.version > 12 else 13
+    if c.version >= 12:
+        answer = await c.call("Fetch", other, **fetching({}), **first, session_epoch=2)
+        c.compare("session changes between names and ids", answer)
+    answer = await c.ask("session replaced", **one, **first, session_epoch=0)
+    await c.ask("replaced session", **fetching({}), **first, session_epoch=2)
+    second = {"session_id": answer["session_id"]}
+    await c.call("DeleteTopics", 4, topic_names=["$s"], **TIMEOUT)
+    await c.ask("topic of a session deleted", **fetching({}), **second, session_epoch=1)
+    await c.call("CreateTopics", 4, topics=[new_topic("$s", 1)], **TIMEOUT)
+    await c.call("Produce", 8, **producing({"$s": [0]}))
+    await c.ask("topic of a session created again", **fetching({}), **second, session_epoch=2)
+    await c.ask("session closes", **fetching({}), **second, session_epoch=-1)
+    await c.ask("closed session", **fetching({}), **second, session_epoch=3)
 
 
 @scenario("ListOffsets")
