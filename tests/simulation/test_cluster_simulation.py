@@ -6,8 +6,11 @@ import pytest
 
 from tests.simulation.campaign import describe
 from tests.simulation.conftest import SAMPLE_COUNT, SEED_COUNT, Campaign
-from tests.simulation.schedule import simulate
+from tests.simulation.schedule import Shape, simulate
 from tests.support.sample import full_only
+
+# Only the schedules that change members count these.
+MEMBER_CHANGES = ("joins begun", "removals", "replacements")
 
 
 @pytest.mark.seeds(SEED_COUNT, sample=SAMPLE_COUNT)
@@ -24,9 +27,12 @@ def test_schedules_reach_minimum_counts(campaign: Campaign) -> None:
     """A sample can miss a rare event by chance.  It then grows, up to the full count of seeds."""
     for each in campaign.seeds:
         campaign.run(each)
-    for each in range(campaign.seeds.stop, campaign.seeds.start + SEED_COUNT):
-        if not campaign.summary.below_floors(SAMPLE_COUNT):
-            break
+    rest = list(range(campaign.seeds.stop, campaign.seeds.start + SEED_COUNT))
+    while rest and (below := campaign.summary.below_floors(SAMPLE_COUNT)):
+        each = rest[0]
+        if any(name in line for line in below for name in MEMBER_CHANGES):
+            each = next((seed for seed in rest if Shape.of(seed).is_changing), each)
+        rest.remove(each)
         run = campaign.run(each)
         assert not run.failures, describe(run)
     assert not campaign.summary.below_floors(SAMPLE_COUNT)
