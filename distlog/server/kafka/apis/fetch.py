@@ -67,6 +67,10 @@ SMALL_FETCH_SIZE = 64 << 10
 # Only reading a batch shows whether it fits.  A request reads no further partitions after it has dropped this part of what it delivers,
 # and at least this size.  The client gets them with its next requests.
 DROPPED_PART_MAX, DROPPED_SIZE_MIN = 1 / 4, 64 << 10
+# It also stops if at most this part of the response is left, and the last partition took more than is left.
+UNUSED_PART_MAX = 1 / 8
+# A read takes at most so many bytes more than fit, to allow for the prefixes in the store.
+READ_MARGIN_MAX = 8 << 10
 # Other tasks run after a request has read so many parts, two for each batch: some milliseconds of work.
 PARTS_PER_STEP = 1000
 
@@ -231,21 +235,23 @@ class Fetch:
         """Read more of every due partition, up to the limit."""
         context = self._context
         refusals = RefusalConfirmer(context.log, context.limits.read_timeout_s)
-        dropped_size = part_count = 0
+        dropped_size = last_size = part_count = 0
         async for each in paced(self._take_due()):
             self._read[each] = None
             before, part_count_before, each.download = each.size, len(each.parts), None
-            is_full = dropped_size > max(DROPPED_SIZE_MIN, self._size * DROPPED_PART_MAX)
+            size_left = self._size_max - self._size
+            is_full = size_left < min(last_size, self._size_max * UNUSED_PART_MAX)
+            is_full |= dropped_size > max(DROPPED_SIZE_MIN, self._size * DROPPED_PART_MAX)
             try:
                 if self._may_read(each):
-                    size_left = 0 if is_full else self._size_max - self._size
-                    dropped_size += await self._read_one(each, size_left)
+                    dropped_size += await self._read_one(each, 0 if is_full else size_left)
             except Downloading as downloading:
                 each.download, each.has_more = downloading.done, False
                 self._cold.append(each)
             except DistlogError as error:
                 each.code = code_of(await refusals.confirmed(error))
             self._size += each.size - before
+            last_size = each.size - before or last_size
             if each.code or each.has_more or each.preferred_replica >= 0:
                 self._is_ready = True
             part_count += len(each.parts) - part_count_before
@@ -289,7 +295,7 @@ class Fetch:
         if size_left <= 0 and not is_first:
             return 0
         # The store adds less than an eighth to the smallest Kafka batch.
-        size_max = max(size_left + size_left // 8, 1)
+        size_max = max(size_left + min(size_left // 8, READ_MARGIN_MAX), 1)
         batches = await context.log.read(
             wanted.log,
             wanted.offset,

@@ -106,7 +106,12 @@ def test_grpc_records_are_fetched_too() -> None:
 
 @pytest.mark.parametrize(
     ("is_kafka", "max_bytes", "delivered_count", "read_count"),
-    [(False, 8 << 20, 20, 20), (False, 350_000, 3, 4), (True, 8 << 20, 1, 2)],
+    [
+        (False, 8 << 20, 20, 20),
+        (False, 350_000, 3, 4),
+        (False, 1_050_000, 10, 10),
+        (True, 8 << 20, 1, 2),
+    ],
 )
 def test_fetch_reads_little_more_than_it_delivers(
     is_kafka: bool, max_bytes: int, delivered_count: int, read_count: int
