@@ -66,7 +66,7 @@ class Repository:
             name = key.removeprefix(MANIFESTS).removesuffix(".json")
             if NAME.fullmatch(name) and key == manifest_key(name) and name.endswith(cluster_id):
                 try:
-                    found[name] = self._manifest(name, size)
+                    found[name] = self.read_manifest(name, size)
                 except ObjectStoreFailed as error:
                     if not is_damage(error):
                         raise
@@ -75,7 +75,7 @@ class Repository:
                         found[name] = error
         return found
 
-    def _manifest(self, name: str, size: int) -> Manifest:
+    def read_manifest(self, name: str, size: int) -> Manifest:
         key = manifest_key(name)
         if size > MANIFEST_SIZE_MAX:
             raise self.damaged(key, f"a manifest has at most {MANIFEST_SIZE_MAX} bytes")

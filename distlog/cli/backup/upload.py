@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from distlog.api.log.v1 import log_pb2
-from distlog.base.object_store.interface import MISSING
+from distlog.base.object_store.interface import DAMAGED, MISSING
 from distlog.cli.backup.leases import BACKUP, Lease
 from distlog.cli.backup.manifest import (
     CLUSTER_ID,
@@ -114,8 +114,9 @@ class Upload:
                     repository.store.url, MISSING, f"{problem}: run the backup again"
                 )
             lease.renew()
-            self._put(manifest_key(manifest.name), [encode_manifest(manifest)])
-            repository.choose(manifest.name)
+            data = encode_manifest(manifest)
+            self._put(manifest_key(manifest.name), [data])
+            repository.read_manifest(manifest.name, len(data))
         # The backup is complete even if the node does not learn of it.
         with contextlib.suppress(NodeFailed):
             stream.ask(log_pb2.BACKUP_STEP_COMPLETE)
@@ -152,7 +153,14 @@ class Upload:
                 advance(segment.size)
                 continue
             self._put(key, chunks(number, segment.size))
-            self.repository.check(key, segment.listing, lambda _: advance())
+            try:
+                self.repository.check(key, segment.listing, lambda _: advance())
+            except ObjectStoreFailed as error:
+                if error.cause != DAMAGED:
+                    raise
+                # A node checks its own files before it sends them, but passes archived objects on as they are.
+                problem = f"{error.problem}. Either this store has damaged it, or the original in the nodes' object store is damaged"
+                raise ObjectStoreFailed(error.url, DAMAGED, problem) from None
 
     def _checked(self, cluster_id: str) -> set[LogSegment]:
         """Return the segments of the cluster's previous backup."""

@@ -18,9 +18,10 @@ from distlog.cluster.replica.remote_reads import no_store
 from distlog.cluster.replica.replica import Replica
 from distlog.cluster.replica.store_workers import StoreWorkers
 from distlog.errors import CorruptBatch, DiskFailed, InvalidRequest, Overloaded
+from distlog.state.archive import ArchivedSegment
 from distlog.state.checkpoint import CheckpointImage, encode_checkpoint
-from distlog.state.machine import StateMachine
 from distlog.storage.listing import TABLES_SIZE_MAX, SegmentListing, checksum_of, first_fault
+from distlog.storage.log import Log
 from distlog.storage.segment_files import STORE, TABLE, segment_path
 from distlog.storage.segment_object import LogSegment, object_key, read_object
 
@@ -109,30 +110,34 @@ class FrozenState:
             configuration=replica.raft.configurations.at(index),
             durable_sequence=0,
         )
-        self._hold(replica.state_machine)
+        state = replica.state_machine
+        first_offsets = {log_id: self._hold(log_id, log) for log_id, log in state.logs().items()}
+        archives = {
+            each.partition_id: each.archive.segments[
+                : each.archive.number_at(first_offsets[each.partition_id])
+            ]
+            for each in state.partitions()
+            if each.archive
+        }
         self.checkpoint = await self._workers.submit(_encoded, image)
+        self._sources += await self._workers.submit(_archived_sources, archives)
 
-    def _hold(self, state: StateMachine) -> None:
-        first_offsets = {}
-        for log_id, log in state.logs().items():
-            segments = log.frozen_segments()
-            first_offsets[log_id] = segments[0].base_offset if segments else 0
-            for each in segments:
-                if each.quarantine is not None:
-                    raise CorruptBatch(**each.quarantine.fields())
-                if each.batch_count:
-                    sizes = each.store_size, each.batch_count, 0, each.unindexed_count
-                    listing = SegmentListing(each.base_offset, each.next_offset, *sizes)
-                    self._sources.append(_Source(log_id, listing, directory=log.path))
-            hold = ExitStack()
-            hold.enter_context(log.hold(first_offsets[log_id], log.next_offset))
-            self._holds.append((len(self._sources), hold))
-        for partition in state.partitions():
-            log_id, archive = partition.partition_id, partition.archive
-            for row in archive.segments if archive else ():
-                if row.listing.next_offset <= first_offsets[log_id]:
-                    key = object_key(row.cluster_id, log_id, row.listing)
-                    self._sources.append(_Source(log_id, row.listing, key=key))
+    def _hold(self, log_id: int, log: Log) -> int:
+        """Add the segments of a log, and keep their files.  Return the offset at which they begin."""
+        segments = log.frozen_segments()
+        if not segments:
+            return 0
+        for each in segments:
+            if each.quarantine is not None:
+                raise CorruptBatch(**each.quarantine.fields())
+            if each.batch_count:
+                sizes = each.store_size, each.batch_count, 0, each.unindexed_count
+                listing = SegmentListing(each.base_offset, each.next_offset, *sizes)
+                self._sources.append(_Source(log_id, listing, directory=log.path))
+        hold = ExitStack()
+        hold.enter_context(log.hold(segments[0].base_offset, log.next_offset))
+        self._holds.append((len(self._sources), hold))
+        return segments[0].base_offset
 
     def release(self) -> None:
         """Let go of all files."""
@@ -203,3 +208,11 @@ class FrozenState:
 
 def _encoded(image: CheckpointImage) -> bytes:
     return b"".join(encode_checkpoint(image))
+
+
+def _archived_sources(archives: dict[int, list[ArchivedSegment]]) -> list[_Source]:
+    return [
+        _Source(log_id, row.listing, key=object_key(row.cluster_id, log_id, row.listing))
+        for log_id, rows in archives.items()
+        for row in rows
+    ]
