@@ -25,7 +25,7 @@ from distlog.server.kafka.limits import KafkaLimits
 # A topic as requests name it: by its name or its UUID.
 TopicKey = str | bytes
 # The memory of a session, and of each of its topics and partitions.
-SESSION_SIZE, TOPIC_SIZE, PARTITION_SIZE = 2000, 1500, 800
+SESSION_SIZE, TOPIC_SIZE, PARTITION_SIZE = 2000, 1500, 1000
 INT32_MAX = (1 << 31) - 1
 # A request's rows of partitions, with the fields `partition`, `fetch_offset` and `partition_max_bytes`.
 Rows = NDArray[Any]
