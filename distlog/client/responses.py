@@ -168,6 +168,7 @@ def member_of(member: log_pb2.MemberStatus) -> Member:
         is_voter=not member.learner,
         peer_address=member.peer_address,
         level_max=member.level_max,
+        rack=member.rack,
     )
 
 

@@ -243,6 +243,8 @@ class Member:
     peer_address: str = ""
     # The highest cluster level that its version supports; 0 while the answering node is not connected to it.
     level_max: int = 0
+    # Its --rack; "" if it has none, or the answering node is not connected to it.
+    rack: str = ""
 
 
 @dataclass(frozen=True, slots=True)

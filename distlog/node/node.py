@@ -146,6 +146,9 @@ class Node:
         log.invite = self._known_peers.invite
         log.kafka_address_of = self._known_peers.kafka_address_of
         log.lost_kafka_address_of = self._known_peers.lost_kafka_address_of
+        log.read_replicas.offer_of = self._known_peers.offer_of
+        log.peers_met = self._known_peers.met
+        log.on_role_change(self._known_peers.check_met)
         return log
 
     def _send_call(self, node_id: str, payload: bytes) -> bool:
@@ -178,6 +181,7 @@ class Node:
             self._tell("the node opens its files")
             recovered = await self._checkpoint_worker.submit(self._open_state)
             self._take_part(configuration, recovered)
+            self._known_peers.begin_meeting(recovered.journal.term)
         has_others = self._known_peers.has_others
         if len(settings.peers) > 1 or settings.bootstrap or settings.joins or has_others:
             await self._known_peers.listen()
@@ -471,6 +475,7 @@ class Node:
             self.replica.peer_connected(
                 node_id, hello.directory_id, hello.level, hello.reports_clock
             )
+        self._known_peers.check_met()
         self.discovery.peer_connected(node_id)
 
     def peer_disconnected(self, node_id: str) -> None:

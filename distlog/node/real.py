@@ -21,6 +21,7 @@ from distlog.cluster.discovery.serf.agent import SerfOptions
 from distlog.cluster.discovery.view import NodeDescription
 from distlog.cluster.raft.pysyncobj_adapter import RaftSettings
 from distlog.cluster.raft.space import commands_cost
+from distlog.cluster.replica.read_replicas import ReadOffer
 from distlog.cluster.replica.replica import ReplicaSettings
 from distlog.cluster.replica.replicated_log import ReplicatedLogSettings
 from distlog.cluster.snapshot.scrub import ScrubSettings
@@ -126,6 +127,7 @@ def node_settings(config: ServeConfig) -> NodeSettings:
         join=tuple((address.host, address.port) for address in config.join or ()),
         expect=config.expect or 0,
         dead_after_s=config.dead_after_s,
+        read_offer=ReadOffer(config.rack, config.kafka_spread_reads),
         discovery=DiscoverySettings(
             config.discovery.backend,
             config.discovery.host,

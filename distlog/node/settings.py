@@ -17,6 +17,7 @@ from distlog.cluster.discovery.dns import AskNode, Resolve
 from distlog.cluster.discovery.serf.agent import SerfOptions
 from distlog.cluster.discovery.view import NodeDescription
 from distlog.cluster.replica.compaction import Cleaner
+from distlog.cluster.replica.read_replicas import NO_OFFER, ReadOffer
 from distlog.cluster.replica.replica import ReplicaSettings
 from distlog.cluster.replica.replicated_log import ReplicatedLogSettings
 from distlog.cluster.snapshot.scrub import ScrubSettings
@@ -81,6 +82,8 @@ class NodeSettings:
     durability: Durability = Durability.FSYNC
     # How many bytes per second other nodes may copy from this one; 0: no limit.
     copy_rate_max: int = COPY_RATE_MAX
+    # The Kafka consumers that this node serves as a follower.
+    read_offer: ReadOffer = NO_OFFER
     scrub: ScrubSettings = field(default_factory=ScrubSettings)
     replica: ReplicaSettings = field(default_factory=ReplicaSettings)
     replicated_log: ReplicatedLogSettings = field(default_factory=ReplicatedLogSettings)

@@ -4,37 +4,32 @@ from __future__ import annotations
 
 import asyncio
 
-from distlog.node.membership.known_peers import LOST_LISTED_S
+import pytest
+
+from distlog.node.membership.known_peers import LOST_LISTED_S, MEETING_S
 from distlog.node.node import Node
 from distlog.security.authorizer import Authorizer
 from distlog.server.kafka.messages.metadata import METADATA
 from tests.support.kafka_protocol import read_response, request
 from tests.support.kafka_recorder import PORT, Port
-from tests.support.stories import led, simulated
+from tests.support.stories import followers, led, log_of, simulated
 
 VERSION = 4
 
 
-def test_dead_leader_stays_listed_only_briefly_and_with_topics(monkeypatch):
+@pytest.fixture(autouse=True)
+def kafka_addresses(monkeypatch):
     start = Node.start
     monkeypatch.setattr(Node, "start", lambda node, address: start(node, address, kafka(address)))
 
+
+def test_dead_leader_stays_listed_only_briefly_and_with_topics():
     async def story(cluster) -> None:
         await led(cluster)
         dead = cluster.leader()
         dead.kill()
-        log = await led(cluster)
-        address_of = log.kafka_address_of
-        port = Port(cluster.leader(), Authorizer.open_to_all())
-        log.kafka_address_of = address_of
-        await port.start()
-        connection = await port.connect()
-
-        async def hosts(*topics: str) -> set[str]:
-            values = {"topics": [{"name": name} for name in topics]}
-            frame = await connection.call(request(METADATA.key, VERSION, values))
-            return {each.host for each in read_response(METADATA.key, VERSION, frame).brokers}
-
+        await led(cluster)
+        hosts = await asker(cluster.leader())
         living = set(cluster.machines) - {dead.name}
         assert await hosts("default") == living | {dead.name}
         assert await hosts() == living
@@ -42,6 +37,56 @@ def test_dead_leader_stays_listed_only_briefly_and_with_topics(monkeypatch):
         assert await hosts("default") == living
 
     simulated(story)
+
+
+@pytest.mark.parametrize("late_s", [3, 3 * MEETING_S])
+def test_metadata_waits_for_voters_after_restart_of_all(late_s):
+    async def story(cluster) -> None:
+        await led(cluster)
+        late, (first, second) = cluster.leader(), followers(cluster)
+        for machine in cluster.machines.values():
+            machine.kill()
+        await first.start()
+        await second.start()
+        asking = asyncio.create_task((await asker(first))("default"))
+        await asyncio.sleep(late_s)
+        is_in_time = late_s < MEETING_S
+        assert asking.done() != is_in_time
+        await late.start()
+        assert await asking == {first.name, second.name} | ({late.name} if is_in_time else set())
+
+    simulated(story)
+
+
+def test_metadata_does_not_wait_if_the_leader_stayed():
+    async def story(cluster) -> None:
+        await led(cluster)
+        await asyncio.sleep(1)
+        restarted, dead, *_ = followers(cluster)
+        dead.kill()
+        restarted.kill()
+        await restarted.start()
+        async with asyncio.timeout(1):
+            assert cluster.leader().name in await (await asker(restarted))("default")
+
+    simulated(story, names=("n1", "n2", "n3", "n4", "n5"))
+
+
+async def asker(machine):
+    """Return a function that asks a machine for Metadata about topics, and returns the hosts of the brokers."""
+    log = log_of(machine)
+    address_of = log.kafka_address_of
+    port = Port(machine, Authorizer.open_to_all())
+    log.kafka_address_of = address_of
+    await port.start()
+    connection = await port.connect()
+
+    async def hosts(*topics: str) -> set[str]:
+        values = {"topics": [{"name": name} for name in topics]}
+        frame = await connection.call(request(METADATA.key, VERSION, values))
+        return {each.host for each in read_response(METADATA.key, VERSION, frame).brokers}
+
+    return hosts
 
 
 def kafka(client_address: str) -> str:

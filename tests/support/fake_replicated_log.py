@@ -16,6 +16,7 @@ from typing import Any
 
 from distlog.base.runtime import SystemClock
 from distlog.cluster.replica.group_coordinator import GroupCoordinator
+from distlog.cluster.replica.read_replicas import ReadReplicas
 from distlog.cluster.replica.replicated_log import NewAppend, not_found
 from distlog.cluster.replica.stalls import NO_STALLS
 from distlog.cluster.replica.status import (
@@ -262,6 +263,8 @@ class FakeReplicatedLog:
         self.cluster_id, self.leader_id = "c0ffee", "n1"
         # Each member's Kafka address in `nodes`.
         self.kafka_addresses = {"n1": ""}
+        self.read_replicas = ReadReplicas()
+        self.peers_met = None
         self.added: list[tuple[str, str]] = []
         self.removed: list[tuple[str, bool]] = []
         self.target = 0

@@ -15,6 +15,7 @@ from typing import Any
 from distlog.base.object_store.interface import ObjectStore
 from distlog.cluster.discovery.backend import Backend
 from distlog.cluster.raft.rules import complete_rules
+from distlog.cluster.replica.read_replicas import ReadOffer
 from distlog.cluster.replica.replicated_log import ReplicatedLogSettings
 from distlog.cluster.snapshot.scrub import ScrubSettings
 from distlog.node.settings import DiscoverySettings
@@ -54,6 +55,7 @@ class SimulatedCluster:
         released: Collection[str] = (),
         version: str = "0.1.0",
         stores: Mapping[str, ObjectStore] | None = None,
+        read_offers: Mapping[str, ReadOffer] | None = None,
     ) -> None:
         """Create machines for the initial nodes `names`, and for the `spares` that join later.
 
@@ -67,6 +69,7 @@ class SimulatedCluster:
         self.loop = loop
         # The object store of each machine that has one.
         self.stores = dict(stores or {})
+        self.read_offers = dict(read_offers or {})
         # While this is true, no call to a store returns.
         self.is_store_hanging = False
         self.random = Random(seed)
@@ -97,10 +100,8 @@ class SimulatedCluster:
         for machine in self.machines.values():
             self.watch.add(machine.name)
             machine.release = RELEASES[version] if machine.name in released else None
-            if expect:
-                machine.way = "join"
-            elif not is_fixed or machine.name in spares:
-                machine.way = "bootstrap" if machine.name == names[0] else "join"
+            if expect or not is_fixed or machine.name in spares:
+                machine.way = "bootstrap" if machine.name == names[0] and not expect else "join"
 
     async def start(self) -> None:
         for name in self.names:

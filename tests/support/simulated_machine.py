@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from distlog.cluster.discovery.view import NodeDescription
 from distlog.cluster.raft.pysyncobj_adapter import RaftSettings
 from distlog.cluster.raft.rules import complete_rules
+from distlog.cluster.replica.read_replicas import NO_OFFER
 from distlog.cluster.replica.replica import ReplicaSettings
 from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.errors import DiskFailed, DistlogError, OutcomeUnknown, StorageFull, Unreachable
@@ -200,6 +201,7 @@ class Machine:
             durability=cluster.durability_of(self.name),
             copy_rate_max=cluster.copy_rate_max,
             scrub=cluster.scrub,
+            read_offer=cluster.read_offers.get(self.name, NO_OFFER),
             replica=ReplicaSettings(
                 raft=RaftSettings(in_flight_size_max=cluster.in_flight_size_max),
                 checkpoint_interval_s=cluster.checkpoint_interval_s,

@@ -290,6 +290,7 @@ async def fetch_status(namespace: argparse.Namespace) -> list[dict[str, Any]]:
                 "node_id": server.node_id,
                 "address": server.address,
                 "role": role,
+                "rack": rack_of(server.node_id, status, member),
                 "votes": member.is_voter if member else None,
                 "peer_address": member.peer_address if member else None,
                 "connected": member.is_connected if member else server.is_connected,
@@ -387,6 +388,13 @@ def level_max_of(node_id: str, status: NodeStatus | None, member: Member | None)
     return (member.level_max if member else 0) or None
 
 
+def rack_of(node_id: str, status: NodeStatus | None, member: Member | None) -> str | None:
+    """Return the rack of a node, as the node or the leader reports it; None: it has none, or it is unknown."""
+    members = status.members if status else ()
+    known = next((each for each in members if each.node_id == node_id), member)
+    return (known.rack if known else "") or None
+
+
 def copy_of(status: NodeStatus | None) -> dict[str, Any] | None:
     """Return the progress of a node that copies the state of another one; None if it does not."""
     copy = status.copy if status else None
@@ -401,13 +409,16 @@ NODE_COLUMNS = (
 DISK_WORDS = {True: "full", False: "ok", None: UNKNOWN}
 
 
-def shows_durability(nodes: Sequence[dict[str, Any]]) -> bool:
-    """Tell whether a node acknowledges entries that it has not synced.  The table shows only this case."""
-    return any(node["durability"] not in ("fsync", None) for node in nodes)
+def unusual_keys(nodes: Sequence[dict[str, Any]]) -> list[str]:
+    """Return the keys that get a column only because some node differs from the default."""
+    defaults = {"durability": "fsync", "rack": None}
+    return [
+        key for key in defaults if any(node[key] not in (defaults[key], None) for node in nodes)
+    ]
 
 
 def node_columns(nodes: Sequence[dict[str, Any]]) -> list[str]:
-    return [*NODE_COLUMNS, *(["DURABILITY"] if shows_durability(nodes) else [])]
+    return [*NODE_COLUMNS, *(key.upper() for key in unusual_keys(nodes))]
 
 
 def node_cells(node: dict[str, Any], nodes: Sequence[dict[str, Any]]) -> list[str]:
@@ -424,7 +435,7 @@ def node_cells(node: dict[str, Any], nodes: Sequence[dict[str, Any]]) -> list[st
         "damaged" if node["damaged"] else DISK_WORDS[node["storage_full"]],
         copy_cell(node["copy"]),
     ]
-    return [*cells, node["durability"] or UNKNOWN] if shows_durability(nodes) else cells
+    return [*cells, *(node[key] or UNKNOWN for key in unusual_keys(nodes))]
 
 
 def copy_cell(copy: dict[str, Any] | None) -> str:

@@ -10,7 +10,7 @@ one step (`_applicable`).  It sends the heartbeats itself.  A follower accepts a
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from random import Random
 from typing import Any
@@ -189,10 +189,14 @@ class Raft:
 
         This is only a hint.  Correctness must not depend on it.
         """
+        recent = 1 + len(self.heard_lately(self.voters))
+        return self.is_leader and 2 * recent > len(self.voters) + 1
+
+    def heard_lately(self, followers: Collection[str]) -> set[str]:
+        """Return those of `followers` that have replied to this leader within three heartbeats."""
         # Compare only times from the library's clock, which falls behind the node's clock whenever the process stalls.
         since = self._library.now - 3 * self._settings.heartbeat_interval_s
-        recent = 1 + len(self.followers.heard_since(self.voters, since))
-        return self.is_leader and 2 * recent > len(self.voters) + 1
+        return self.followers.heard_since(followers, since)
 
     @property
     def is_led(self) -> bool:

@@ -29,6 +29,7 @@ from distlog.cluster.replica.delegation import DELEGATED
 from distlog.cluster.replica.group_coordinator import GroupCoordinator
 from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.cluster.replica.proposals import STALE_IF_DEPOSED, Proposals, RefusedBatches, Waiter
+from distlog.cluster.replica.read_replicas import ReadReplicas
 from distlog.cluster.replica.remote_reads import Downloading, RemoteReads
 from distlog.cluster.replica.replica import Replica
 from distlog.cluster.replica.retention import Trimmer
@@ -157,6 +158,7 @@ class ReplicatedLog:
         self._refused_batches = RefusedBatches()
         # Read counters since the node started.
         self.served = ServedReads()
+        self.read_replicas = ReadReplicas()
         self._role_callbacks: list[Callable[[], None]] = []
         self._closing = False
         # Dials a node at its peer address.  Raises InvalidRequest if the address is invalid.
@@ -165,6 +167,8 @@ class ReplicatedLog:
         self.kafka_address_of: Callable[[str], str] = lambda _node_id: ""
         # The same for a node whose connection was lost a moment ago.
         self.lost_kafka_address_of: Callable[[str], str] = lambda _node_id: ""
+        # Unset while a restarted node still waits for the addresses of the other voters.
+        self.peers_met: asyncio.Event | None = None
         # Removes this node from the cluster permanently, and then stops it (node/membership/leaving.py).
         self.leave: Callable[[], Awaitable[None]] = self.confirm
         # Returns the `NodeReport` fields about this node's files: `copy` and `scrub`.
@@ -533,6 +537,7 @@ class ReplicatedLog:
     def ticked(self) -> None:
         """Run the periodic work of retention and consumer groups."""
         self._trimmer.tick()
+        self.read_replicas.tick(self._replica.raft)
         self.archiver.tick(self._replica, is_leader=self.is_leader)
         if self.is_leader:
             self.compactor.tick(self._state)
@@ -869,6 +874,7 @@ class ReplicatedLog:
                     each in reached,
                     self.kafka_address_of(each),
                     self.lost_kafka_address_of(each),
+                    self.read_replicas.offer_of(each).rack,
                 )
                 for each in members
             ),
@@ -888,7 +894,9 @@ class ReplicatedLog:
             self._durability,
             bool(self._detached_because),
         )
-        return replace(status, **self.files_status())
+        offer_of = self.read_replicas.offer_of
+        members = tuple(replace(each, rack=offer_of(each.node_id).rack) for each in status.members)
+        return replace(status, members=members, **self.files_status())
 
     def readiness(self) -> Readiness:
         """Say whether this node serves its clients, and if not, why."""

@@ -217,6 +217,8 @@ class MemberStatus:
     peer_address: str = ""
     # The highest cluster level that the member supports; 0 while this node is not connected to it.
     level_max: int = 0
+    # "" if it has none, or this node is not connected to it.
+    rack: str = ""
 
 
 class KnownNode(NamedTuple):
@@ -230,6 +232,7 @@ class KnownNode(NamedTuple):
     kafka_address: str
     # Its last addresses, for some seconds after the connection to it was lost.
     lost_kafka_address: str = ""
+    rack: str = ""
 
 
 class ClusterNodes(NamedTuple):

@@ -64,6 +64,9 @@ class Hello(msgspec.Struct, frozen=True, kw_only=True):
     reports_clock: bool = False
     # HOST:PORT of its further listeners for Kafka clients, in their order.
     more_kafka_addresses: Annotated[tuple[Name, ...], msgspec.Meta(max_length=255)] = ()
+    # As a follower, it serves the Kafka consumers of this rack, and a share of all others.  Nodes of versions 0.1 and 0.2 serve none.
+    rack: NameOrNone = ""
+    spreads_reads: bool = False
 
 
 class Greeting(msgspec.Struct, frozen=True, tag_field="kind", tag="greeting"):

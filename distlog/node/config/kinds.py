@@ -30,6 +30,7 @@ LOGGER = re.compile(r"distlog(\.[a-z_]+)*")
 LOG_LEVELS_WANTED = "must be one of debug, info, warning, error, or with single packages as in info,distlog.peer=debug"
 # Longest number in digits.  Python refuses much longer ones with an unhelpful error.
 NUMBER_LENGTH_MAX = 30
+RACK_NAME = re.compile(r"[!-~]{0,255}")
 NODE_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 
 
@@ -89,6 +90,12 @@ def parse_address(text: object) -> Address:
 def parse_node_id(text: object) -> str:
     if not isinstance(text, str) or not NODE_ID.fullmatch(text):
         raise ValueError("must be 1 to 63 of A-Z a-z 0-9 . _ - and begin with a letter or digit")
+    return text
+
+
+def parse_rack(text: object) -> str:
+    if not isinstance(text, str) or not RACK_NAME.fullmatch(text):
+        raise ValueError("must be a text of at most 255 printable ASCII characters, without blanks")
     return text
 
 
@@ -293,6 +300,7 @@ def one_of(*choices: str) -> ValueSyntax:
 
 
 NODE = ValueSyntax("ID", parse_node_id)
+RACK = ValueSyntax("NAME", parse_rack)
 PATH = ValueSyntax("DIR", parse_text)
 NAMES = ValueSyntax("NAME,...", parse_names, ",".join)
 FILE = ValueSyntax("FILE", parse_text)

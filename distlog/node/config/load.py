@@ -191,6 +191,8 @@ def _check_kafka(config: ServeConfig, given: Iterable[str]) -> None:
         raise ConfigurationInvalid(
             "--kafka-create-topics", "has no effect with --kafka-listen none"
         )
+    if not listen and config.kafka_spread_reads:
+        raise ConfigurationInvalid("--kafka-spread-reads", "has no effect with --kafka-listen none")
     if advertise and len(advertise) != len(listen):
         problem = f"needs one address for each of --kafka-listen, in the same order: {len(listen)}, not {len(advertise)}"
         raise ConfigurationInvalid("--kafka-advertise", problem)

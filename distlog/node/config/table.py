@@ -31,6 +31,7 @@ from distlog.node.config.kinds import (
     PEER_NAME_KIND,
     PEERS,
     PROGRAM,
+    RACK,
     SECONDS,
     SWITCH,
     VOTER_COUNT_MAX,
@@ -165,6 +166,17 @@ class ServeConfig:
     )
     kafka_create_topics: bool = setting(
         SWITCH, True, "create a topic when a Kafka client first asks for it"
+    )
+    rack: str = setting(
+        RACK,
+        "",
+        "the rack or zone of this node. Kafka consumers with the same client.rack read from it, even if it is a follower",
+        derived="none",
+    )
+    kafka_spread_reads: bool = setting(
+        SWITCH,
+        False,
+        "serve a share of the Kafka consumers, even as a follower. A consumer whose rack has a node stays in that rack",
     )
     kafka_session_timeout_s: float = setting(
         SECONDS,

@@ -9,6 +9,7 @@ the connections.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Callable, Mapping
 
@@ -16,6 +17,7 @@ from distlog.base.addresses import address_text, host_and_port
 from distlog.cluster.discovery.backend import Backend
 from distlog.cluster.discovery.view import NodeDescription
 from distlog.cluster.replica.formation import OLD_COPY, PASSING, REMOVED, Formation
+from distlog.cluster.replica.read_replicas import NO_OFFER, ReadOffer
 from distlog.cluster.replica.relay import RELAY_LEVEL
 from distlog.cluster.replica.replica import Replica
 from distlog.cluster.transport.handshake import Hello
@@ -29,6 +31,8 @@ logger = logging.getLogger("distlog.membership.known_peers")
 
 # How long Kafka clients are still told the address of a peer after its connection was lost.  Kafka lists a crashed broker for 9 s.
 LOST_LISTED_S = 10.0
+# After a restart, Metadata waits at most this long for the addresses of the other voters.
+MEETING_S = 10.0
 
 
 class KnownPeers:
@@ -60,6 +64,12 @@ class KnownPeers:
         # The Kafka addresses in the last hello of each node, and the monotonic time at which its last connection was lost.
         self._kafka_addresses: dict[str, str] = {}
         self._lost_at: dict[str, float] = {}
+        # Unset from a restart until this node has met the other voters, or has waited long enough.
+        self.met = asyncio.Event()
+        if formation.configuration is None:
+            self.met.set()
+        # The term in which this node stopped.
+        self._first_term = 0
         self._clock = interfaces.clock
         self._is_listening = False
         # The members of the last committed configuration that was applied here.
@@ -120,6 +130,8 @@ class KnownPeers:
             reports_clock=True,
             kafka_address=kafka_address,
             more_kafka_addresses=tuple(more_kafka_addresses),
+            rack=self._settings.read_offer.rack,
+            spreads_reads=self._settings.read_offer.spreads,
         )
 
     def _own_addresses(self) -> Addresses:
@@ -235,6 +247,22 @@ class KnownPeers:
             self._kafka_addresses[hello.node_id] = _kafka_addresses(hello)
         return True
 
+    def begin_meeting(self, term: int) -> None:
+        """Start the wait for the other voters.  Call it when a restarted node has opened its files."""
+        self._first_term = term
+        asyncio.get_running_loop().call_later(MEETING_S, self.met.set)
+        self.check_met()
+
+    def check_met(self) -> None:
+        """End the wait if all voters have connected, or the leader has outlived this node's restart."""
+        replica = self._replica()
+        if replica is not None and not self.met.is_set():
+            raft = replica.raft
+            has_same_leader = raft.leader_id is not None and raft.term == self._first_term
+            connected_ever = self._lost_at.keys() | self.peers.connected_ids
+            if has_same_leader or raft.voters <= connected_ever:
+                self.met.set()
+
     def peer_disconnected(self, node_id: str) -> None:
         if node_id in self._kafka_addresses:
             self._lost_at[node_id] = self._clock.monotonic()
@@ -268,6 +296,15 @@ class KnownPeers:
         lost_at = self._lost_at.get(node_id)
         is_recent = lost_at is not None and self._clock.monotonic() - lost_at < LOST_LISTED_S
         return self._kafka_addresses[node_id] if is_recent else ""
+
+    def offer_of(self, node_id: str) -> ReadOffer:
+        """Return which consumers a node serves as a follower; none if it is not connected."""
+        if node_id == self._settings.node_id:
+            return self._settings.read_offer
+        if node_id not in self.peers.connected_ids:
+            return NO_OFFER
+        hello = self.peers.connected_hello(node_id)
+        return ReadOffer(hello.rack, hello.spreads_reads)
 
     def invite(self, node_id: str, peer_address: str) -> None:
         """Connect to a node that should join.  Raises InvalidRequest for an invalid address."""

@@ -294,6 +294,7 @@ def _kafka(samples: MetricSamples, listener: KafkaCounters) -> None:
     for reason, count in stats.refusals.items():
         samples.put("kafka_disconnections_total", count, reason)
     samples.put("kafka_unread_bytes", stats.unread_size)
+    samples.put("kafka_redirects_total", stats.redirect_count)
     samples.put("kafka_unread_max_bytes", listener.limits.unread_size_max)
     sessions = listener.fetch_sessions
     samples.put("kafka_fetch_sessions", len(sessions))

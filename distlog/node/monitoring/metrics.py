@@ -198,6 +198,7 @@ CHAPTERS = (
                 "api",
             ),
             _counter("kafka_bytes", "Bytes of requests and of answers.", "direction"),
+            _counter("kafka_redirects", "Answers to Fetch that sent a consumer to a follower."),
             _gauge("kafka_connections", "Open connections."),
             _gauge("kafka_connections_max", "The limit of kafka_connections."),
             _counter(

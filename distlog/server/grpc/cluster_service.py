@@ -366,6 +366,7 @@ def member_message(member: MemberStatus) -> log_pb2.MemberStatus:
         learner=not member.is_voter,
         peer_address=member.peer_address,
         level_max=member.level_max,
+        rack=member.rack,
     )
 
 

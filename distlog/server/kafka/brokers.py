@@ -28,6 +28,7 @@ class Broker:
     broker_id: int
     host: str
     port: int
+    rack: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +79,8 @@ def brokers_of(nodes: ClusterNodes, node_id: str, listener: int = 0) -> Brokers:
         name, text = node.node_id, addresses[node.node_id]
         address = host_and_port(text)
         if address is not None and (name == node_id or text != addresses.get(node_id)):
-            (reachable if node.kafka_address else lost).append(Broker(ids[name], *address))
+            broker = Broker(ids[name], *address, node.rack or None)
+            (reachable if node.kafka_address else lost).append(broker)
     reached = {broker.broker_id for broker in reachable}
     leader_id, own_id = (
         ids[name] if ids.get(name) in reached else NO_BROKER_ID

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Mapping, Sequence
 from dataclasses import dataclass
 
 from distlog.errors import DistlogError, NotAuthenticated
+from distlog.records.partitions import TopicPartition
 from distlog.security.certificates import names_in
 from distlog.security.operations import Operation
 from distlog.security.scram import ServerExchange
@@ -56,6 +57,11 @@ class Caller:
         self._names = auth_context_of(names_in(certificate))
         # Why the last `catch_up` failed; None: it succeeded.
         self._unconfirmed: DistlogError | None = None
+        # For follower_reads.py: when the leader sent the client away, by the hash of a position, and until when it serves the client.
+        self.redirected: dict[int, float] = {}
+        self.stays_until_s = float("-inf")
+        # When the client first asked for these offsets, which were beyond this follower's end.
+        self.ahead: dict[tuple[TopicPartition, int], float] = {}
 
     @property
     def is_node_behind(self) -> bool:

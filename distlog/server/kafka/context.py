@@ -48,6 +48,8 @@ class KafkaStats:
         self.by_api: defaultdict[str, ApiStats] = defaultdict(ApiStats)
         # Connections that this node has closed, by reason.
         self.refusals: Counter[str] = Counter()
+        # Responses to Fetch that named a preferred replica.
+        self.redirect_count = 0
 
 
 @dataclass(slots=True, kw_only=True, eq=False, repr=False)
@@ -85,6 +87,8 @@ class KafkaContext:
     # Tasks that complete a pipelined request.  The event loop keeps no reference to them.
     tasks: set[asyncio.Task[None]] = field(default_factory=set)
     is_stopping: bool = False
+    # As a follower, this node has applied everything that was acknowledged before this time.
+    confirmed_at_s: float = float("-inf")
     _logged_at_s: float = float("-inf")
     # When each missing feature was last logged.
     _lack_logged_at_s: dict[str, float] = field(default_factory=dict)

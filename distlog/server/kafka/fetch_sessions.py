@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Hashable, Iterable
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator
 from typing import Any
 
 import numpy as np
@@ -195,6 +195,12 @@ class FetchSession:
             self._tails.unwatch(partition.partition_id, partition)
             partition.partition_id = partition_id
         self._tails.watch(partition_id, partition, self.watch)
+
+    def positions(self) -> Iterator[tuple[TopicKey, int, int]]:
+        """Yield the topic, the number and the offset of every partition."""
+        for key, topic in self.topics.items():
+            for each in topic.partitions.values():
+                yield key, each.partition, each.fetch_offset
 
     def make_all_due(self) -> None:
         for topic in self.topics.values():

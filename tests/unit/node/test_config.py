@@ -37,6 +37,8 @@ SAMPLES: dict[str, tuple[str, object]] = {
     "kafka_listen": ("127.0.0.2:0", (Address("127.0.0.2", 0),)),
     "kafka_advertise": ("n2.example:9092", (Address("n2.example", 9092),)),
     "kafka_create_topics": ("false", False),
+    "rack": ("eu-west-1a", "eu-west-1a"),
+    "kafka_spread_reads": ("true", True),
     "kafka_session_timeout_s": ("10", 10.0),
     "kafka_client_certificates": ("optional", "optional"),
     "peers": ("n2=127.0.0.1:1, n1=h:2", {"n2": Address("127.0.0.1", 1), "n1": Address("h", 2)}),

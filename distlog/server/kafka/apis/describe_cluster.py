@@ -35,6 +35,7 @@ async def describe_cluster(
             broker_id=each.broker_id,
             host=each.host,
             port=each.port,
+            rack=each.rack,
             is_fenced=each.broker_id not in brokers.connected_ids,
         )
         for each in brokers.reachable

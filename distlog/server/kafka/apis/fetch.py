@@ -6,7 +6,7 @@
     offset elsewhere     -> "out of range", but only after the cluster has confirmed that this node still leads
 
 After "out of range", a client jumps to the start or the end of the log.  So only the leader sends that.  Other nodes send "not leader",
-and the client goes to the leader.
+and the client goes to the leader.  `follower_reads.py` decides which node serves a client.
 
 For `read_committed`, a partition ends at its last stable offset.  The node removes aborted batches itself, so it lists no aborted
 transactions.
@@ -33,6 +33,8 @@ from distlog.records.kafka.header import PREFIX_SIZE
 from distlog.records.partitions import TopicPartition
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import RefusalConfirmer
+from distlog.server.kafka import follower_reads
+from distlog.server.kafka.brokers import NO_BROKER_ID
 from distlog.server.kafka.codec import INT32, INT64
 from distlog.server.kafka.context import KafkaContext
 from distlog.server.kafka.error_codes import Code, code_of
@@ -143,10 +145,16 @@ class Fetch:
         self._size_max = min(size_max, body.max_bytes)
         # The request waits no longer: its time is over, or a partition has an error or more records than fit.
         self._is_ready = False
+        # This node leads, or may serve the client as a follower.
+        self._serves = False
+        # The follower to which the leader sends the client.
+        self._replica = NO_BROKER_ID
 
     async def run(self) -> Parts:
         context, body, session = self._context, self._body, self._session
         await (self._name_all() if self._is_full else self._name_changes())
+        request, rack, positions = self._request, body.rack_id, session.positions()
+        self._replica = follower_reads.preferred_replica(context, request, rack, positions)
         await self._read_due()
         self._keep_session()
         wait_s = min(body.max_wait_ms / 1000, context.limits.fetch_wait_max_s)
@@ -157,6 +165,8 @@ class Fetch:
                 break
             await self._wait(deadline_s)
             await self._read_due()
+        if self._replica != NO_BROKER_ID:
+            context.stats.redirect_count += any(each.preferred_replica >= 0 for each in self._read)
         await self._check_again()
         return await self._respond()
 
@@ -216,7 +226,7 @@ class Fetch:
     def _conditions(self) -> object:
         """Return everything but its log that the response for a partition depends on."""
         context = self._context
-        role = context.log.is_leader, context.role_change_count
+        role = context.log.is_leader, context.role_change_count, self._serves, self._replica
         return role, context.gate.change_count, self._is_committed, self._request.version
 
     def _take_due(self) -> Iterable[SessionPartition]:
@@ -234,6 +244,7 @@ class Fetch:
     async def _read_due(self) -> None:
         """Read more of every due partition, up to the limit."""
         context = self._context
+        self._serves = await follower_reads.serves(context, self._request, self._body.rack_id)
         refusals = RefusalConfirmer(context.log, context.limits.read_timeout_s)
         dropped_size = last_size = part_count = 0
         async for each in paced(self._take_due()):
@@ -242,6 +253,7 @@ class Fetch:
             size_left = self._size_max - self._size
             is_full = size_left < min(last_size, self._size_max * UNUSED_PART_MAX)
             is_full |= dropped_size > max(DROPPED_SIZE_MIN, self._size * DROPPED_PART_MAX)
+            is_leader = context.log.is_leader
             try:
                 if self._may_read(each):
                     dropped_size += await self._read_one(each, 0 if is_full else size_left)
@@ -249,7 +261,10 @@ class Fetch:
                 each.download, each.has_more = downloading.done, False
                 self._cold.append(each)
             except DistlogError as error:
-                each.code = code_of(await refusals.confirmed(error))
+                each.code = code_of(await refusals.confirmed(error) if is_leader else error)
+            if each.code and not is_leader:
+                # A follower may lack the topic, the permission or a sound copy.  The leader decides.
+                each.refuse(Code.NOT_LEADER_OR_FOLLOWER)
             self._size += each.size - before
             last_size = each.size - before or last_size
             if each.code or each.has_more or each.preferred_replica >= 0:
@@ -269,7 +284,7 @@ class Fetch:
             wanted.refuse(Code.UNKNOWN_TOPIC_OR_PARTITION)
         elif code:
             wanted.refuse(code)
-        elif not self._context.log.is_leader:
+        elif not self._serves:
             wanted.code = Code.NOT_LEADER_OR_FOLLOWER
         elif wanted.log.topic != name:
             wanted.log = TopicPartition(name, wanted.partition)
@@ -283,9 +298,14 @@ class Fetch:
         self._session.follow(wanted, extent.partition_id)
         start_offset, end = extent.start_offset, extent.high_watermark
         wanted.start_offset, wanted.high_watermark = start_offset, end
-        if not start_offset <= wanted.offset <= end:
+        if wanted.offset > end and not context.log.is_leader:
+            follower_reads.note_ahead(self._request, wanted.log, wanted.offset)
+        elif not start_offset <= wanted.offset <= end:
             raise OffsetOutOfRange(wanted.offset, start_offset, end)
         wanted.stable_offset = extent.stable_offset
+        if self._replica != NO_BROKER_ID:
+            wanted.preferred_replica = self._replica
+            return 0
         if self._is_committed:
             end = wanted.stable_offset
         if wanted.offset >= end:
@@ -332,7 +352,12 @@ class Fetch:
         if session.conditions != self._conditions():
             return
         watch, downloads = session.watch, [each.download for each in self._cold if each.download]
-        timer = asyncio.get_running_loop().call_at(deadline_s, self._time_out)
+        loop = asyncio.get_running_loop()
+        if not context.log.is_leader and loop.time() + follower_reads.STALE_MAX_S < deadline_s:
+            # A follower that is cut off gets no event, so it checks itself from time to time.
+            timer = loop.call_later(follower_reads.STALE_MAX_S, watch.wake)
+        else:
+            timer = loop.call_at(deadline_s, self._time_out)
         context.fetch_waits[watch] = None
         for download in downloads:
             download.add_done_callback(watch.wake)
@@ -358,7 +383,7 @@ class Fetch:
         access, codes = self._request.access() if is_outdated else None, {}
         async for topic in paced(self._resolved):
             if code := resolve(self._context.log, topic.key, access)[1]:
-                codes[topic] = code
+                codes[topic] = code if self._context.log.is_leader else Code.NOT_LEADER_OR_FOLLOWER
         for each in self._read if codes else ():
             if each.topic in codes:
                 each.refuse(codes[each.topic])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 
@@ -32,6 +33,7 @@ TOPIC_ID_VERSION = 12
 async def metadata(
     context: KafkaContext, request: Request, body: MetadataRequest
 ) -> MetadataResponse:
+    await _meet_peers(context)
     # Version 0 has no null: an empty list means all topics.
     if body.topics is None or (request.version == 0 and not body.topics):
         if request.caller.is_node_behind:
@@ -60,7 +62,9 @@ async def metadata(
     listed = brokers.reachable + (brokers.lost if body.topics else ())
     return MetadataResponse(
         brokers=[
-            MetadataResponseBroker(node_id=each.broker_id, host=each.host, port=each.port)
+            MetadataResponseBroker(
+                node_id=each.broker_id, host=each.host, port=each.port, rack=each.rack
+            )
             for each in listed
         ],
         cluster_id=cluster_id,
@@ -79,6 +83,15 @@ async def metadata(
             for each in topics
         ],
     )
+
+
+async def _meet_peers(context: KafkaContext) -> None:
+    """Wait until a restarted node can list the other voters.  One of them may be the coordinator whose absence makes librdkafka hang."""
+    met = context.log.peers_met
+    if met is not None and not met.is_set():
+        with suppress(TimeoutError):
+            async with asyncio.timeout(context.limits.read_timeout_s):
+                await met.wait()
 
 
 def _partitions(request: Request, brokers: Brokers, count: int) -> Sequence[bytes]:

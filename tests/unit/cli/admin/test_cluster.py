@@ -391,6 +391,7 @@ def node_of(node_id: str, role: str, number: int | None, topics: dict[str, Any])
         "node_id": node_id,
         "address": "h:1",
         "role": role,
+        "rack": None,
         "connected": number is not None,
         "term": number,
         "applied_index": number,

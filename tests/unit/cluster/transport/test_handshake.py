@@ -50,9 +50,10 @@ OLD_GREETING = (
 GOLDEN = [
     (
         Greeting(1, 2, HELLO),
-        b"\x3d\x01\x00\x00\xd7\xe4\xe9\xbf\x00\x00\x00\x00\x00\x00\x00\x00"
-        + OLD_GREETING.replace(b"hello\x8f", b"hello\xde\x00\x13")
-        + b"\xa5level\x02\xadkafka_address\xa3h:3\xadreports_clock\xc3\xb4more_kafka_addresses\x90",
+        b"\x52\x01\x00\x00\x30\x96\x5b\x6a\x00\x00\x00\x00\x00\x00\x00\x00"
+        + OLD_GREETING.replace(b"hello\x8f", b"hello\xde\x00\x15")
+        + b"\xa5level\x02\xadkafka_address\xa3h:3\xadreports_clock\xc3\xb4more_kafka_addresses\x90"
+        + b"\xa4rack\xa0\xadspreads_reads\xc2",
     ),
     (
         Accepted(),
