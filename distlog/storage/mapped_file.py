@@ -4,8 +4,7 @@ A map and pwrite see the same pages, so a read returns written bytes at once.  W
 may wait for the file system's journal and would block the event loop (docs/decisions/0010).  Reads of complete files do not use one
 either: a cold page of a map would stop every thread until the disk has answered.
 
-Space is reserved in steps before it is written, so a full disk raises StorageFull before anything has changed.  Small appends may wait in
-a buffer (write_buffers.py), which reads see too.
+Space is reserved in steps before it is written, so a full disk raises StorageFull before anything has changed.
 """
 
 from __future__ import annotations
@@ -68,9 +67,6 @@ class MappedFile:
         # A map of bytes [0, len(view)).  Repeated reads create it, and a change of the size ends it.
         self._map: DiskMap | None = None
         self._view = memoryview(b"")
-        # Bytes that belong at `_buffer_position` and are not in the file yet.  No data follows them.
-        self._buffer = bytearray()
-        self._buffer_position = 0
 
     @property
     def path(self) -> str:
@@ -105,25 +101,9 @@ class MappedFile:
         assert position + len(data) <= self.size, "space is reserved before it is written"
         self.file.write_at(position, (data,))
 
-    def buffer(self, position: int, data: Octets) -> None:
-        """Like `write`, but keep the data in memory until `flush`.  It must follow any data that is already buffered."""
-        if not self._buffer:
-            self._buffer_position = position
-        self._buffer += data
-
-    def flush(self) -> None:
-        """Write the buffered data.  Raises StorageFull, and then it stays buffered."""
-        if self._buffer:
-            self.file.write_at(self._buffer_position, (self._buffer,))
-            self._buffer = bytearray()
-
     def read(self, position: int, size: int) -> bytes:
         """Return `size` bytes from `position`; fewer only if the file is shorter than expected."""
         end = position + size
-        if self._buffer and end > self._buffer_position:
-            start = position - self._buffer_position
-            written = self.read(position, -start) if start < 0 else b""
-            return written + self._buffer[max(0, start) : start + size]
         if self._size_max is None or end > self.size:
             return self.file.read_at(position, size)
         if end > len(self._view):

@@ -30,19 +30,16 @@ from distlog.records.block import (
     RECORD_COUNT_MAX,
     Block,
     crc32c,
-    crc32c_of_bytes,
 )
 from distlog.storage.batch_table import (
     AHEAD_MAX_S,
-    CHECKED,
-    CHECKSUM,
     BatchRow,
     BatchTable,
     seconds_ahead,
 )
 from distlog.storage.batch_table import ROW_SIZE as TABLE_ROW_SIZE
 from distlog.storage.index import ROW_SIZE as INDEX_ROW_SIZE
-from distlog.storage.index import Index, block_rows
+from distlog.storage.index import Index
 from distlog.storage.log_mark import LogMark, MarkFile
 from distlog.storage.mapped_file import MappedFile, Maps
 from distlog.storage.segment_files import (
@@ -56,7 +53,7 @@ from distlog.storage.segment_files import (
 )
 from distlog.storage.stored_batch import StoredBatch
 from distlog.storage.verified_records import VerifiedRecords
-from distlog.storage.write_buffers import SEGMENT_BUFFER_SIZE_MAX, WriteBuffers
+from distlog.storage.write_buffers import RowFields, WriteBuffer, WriteBuffers, encode_rows
 
 Result = TypeVar("Result")
 
@@ -141,21 +138,20 @@ class Segment:
         """Append one batch.  Raises StorageFull, and then nothing was appended."""
         active = self._active
         assert active is not None, "only the active segment is written"
-        files = active.open()
-        frames, next_offset, position = block.frames, self.next_offset, files.store.size
-        record_count = block.record_count
+        next_offset, position = self.next_offset, self.store_size
+        record_count, frame_count, size = block.record_count, block.frame_count, len(block.frames)
         unindexed_count, ahead_s = self.unindexed_count, self.ahead_s
         if block.attributes & ATTRIBUTE_KAFKA:
-            unindexed_count += record_count - block.frame_count
+            unindexed_count += record_count - frame_count
             latest_ms = block.kafka_timestamp_ms()
             if latest_ms > timestamp_ms + 1000 * ahead_s:
                 ahead_s = seconds_ahead(latest_ms, timestamp_ms)
         # The fields of BatchRow.
-        row = CHECKED.pack(
+        row = (
             next_offset,
             position,
             record_count,
-            len(frames),
+            size,
             timestamp_ms,
             raft_index,
             term,
@@ -164,11 +160,9 @@ class Segment:
             unindexed_count,
             block.data_crc32c,
         )
-        row += CHECKSUM.pack(crc32c_of_bytes(row))
-        active.changed = True
-        files.append(frames, block_rows(block, next_offset, position), row, self._cache.buffers)
+        active.append(row, block, frame_count)
         self.next_offset = next_offset + record_count
-        self.store_size = position + len(frames)
+        self.store_size = position + size
         self.batch_count += 1
         self.unindexed_count, self.ahead_s = unindexed_count, ahead_s
 
@@ -209,6 +203,8 @@ class Segment:
 
         Ends before a batch with a wrong checksum; raises CorruptBatch if that is the first one.
         """
+        if self._active is not None and (buffered := self._active.buffer.read(offset, size_max)):
+            return buffered
         with self._files() as files:
             guess = (offset - self.base_offset) * self.batch_count // self.record_count
             number, first = files.table.find(offset, guess)
@@ -420,6 +416,8 @@ class WrittenFiles:
         self.changed = False
         # The last sync that covers them, finished or not.
         self.last_sync: LogSync | None = None
+        # The batches that follow those in the files.
+        self.buffer = WriteBuffer(cache.buffers)
         # Bytes of store that the last sync covered.
         self._synced_size = files.store.size
         cache.used(self)
@@ -431,7 +429,7 @@ class WrittenFiles:
 
     @property
     def counts(self) -> Counts:
-        """How much data they hold."""
+        """How much data they hold, without the buffer."""
         return self._counts if self._files is None else self._files.counts
 
     @property
@@ -441,7 +439,8 @@ class WrittenFiles:
         return sum(file_sizes) - sum(self.counts.sizes)
 
     def open(self) -> SegmentFiles:
-        """Return the files for immediate use.  Do not keep them: opening those of another segment may close these."""
+        """Flush, and return the files for immediate use.  Do not keep them: opening those of another segment may close these."""
+        self.flush()
         if self._files is None:
             files = self._cache.with_room(
                 lambda: SegmentFiles.open(
@@ -464,10 +463,30 @@ class WrittenFiles:
         if self._files is not None:
             self._files.limit(limits)
 
+    def append(self, row: RowFields, block: Block, frame_count: int) -> None:
+        """Write or buffer one batch.  Raises StorageFull, and then nothing was appended."""
+        self.changed = True
+        buffer, size = self.buffer, len(block.frames)
+        if buffer.buffers.admits(size):
+            if buffer.add(row, block, size, frame_count):
+                return
+            files = self.open()
+            store_size, index_size, table_size = files.file_sizes
+            row_room = min(
+                index_size // INDEX_ROW_SIZE - files.index.row_count,
+                table_size // TABLE_ROW_SIZE - files.table.row_count,
+            )
+            buffer.begin(self.flush, store_size - files.store.size, row_room)
+            if buffer.add(row, block, size, frame_count):
+                return
+        self.open().append(block.frames, *encode_rows(row, block))
+
     def flush(self) -> None:
         """Write the buffered batches.  Raises StorageFull, and then they stay buffered."""
-        if self._files is not None:
-            self._files.flush()
+        if self.buffer.batches:
+            assert self._files is not None, "closing the files empties the buffer"
+            self._files.append(*self.buffer.encode())
+        self.buffer.end()
 
     def seal(self) -> None:
         """Mark the flushed segment complete, so that its sync cuts off the space beyond the data."""
@@ -487,6 +506,7 @@ class WrittenFiles:
 
     def sync_now(self) -> None:
         """Make written data durable on the log's thread, through the open files if that is enough."""
+        self.flush()
         if self._files is None or self.is_sealed:
             self.sync()
         else:
@@ -515,7 +535,8 @@ class WrittenFiles:
     # --- End ----------------------------------------------------------------------------------------
 
     def close(self) -> None:
-        """Close the files; `open` opens them again."""
+        """Close the files; `open` opens them again.  Buffered batches are lost, so sync first unless the log is being removed."""
+        self.buffer.end()
         self._cache.forget(self)
         if self._files is not None:
             self._counts, self._file_sizes = self._files.counts, self._files.file_sizes
@@ -581,9 +602,6 @@ class SegmentFiles:
         # None if the files were opened for reading.
         self.limits = limits
         self.verified = VerifiedRecords()
-        # Bytes that the three files buffer, and where these are registered; None if there are none.
-        self._buffered_size = 0
-        self._buffers: WriteBuffers | None = None
 
     @classmethod
     def create(
@@ -669,16 +687,9 @@ class SegmentFiles:
 
     # --- Data ---------------------------------------------------------------------------------------
 
-    def append(
-        self,
-        frames: bytes | memoryview,
-        index_rows: bytes,
-        table_row: bytes,
-        buffers: WriteBuffers | None = None,
-    ) -> None:
-        """Write one batch: its frames, its index rows, and last its table row, without which it does not exist.
+    def append(self, frames: bytes | memoryview, index_rows: bytes, table_rows: bytes) -> None:
+        """Write batches: their frames, their index rows, and last their table rows, without which they do not exist.
 
-        buffers: decides whether the batch waits in memory until `flush`.
         Raises StorageFull.  Nothing was appended then, and the next batch overwrites what was written.
         """
         store, index, table = self.store, self.index, self.table
@@ -689,45 +700,19 @@ class SegmentFiles:
         if (
             position + size > store_file.size
             or index_position + len(index_rows) > index_file.size
-            or table_position + TABLE_ROW_SIZE > table_file.size
+            or table_position + len(table_rows) > table_file.size
         ):
             # All space is reserved before the first write.
             store_file.reserve(position + size)
             index_file.reserve(index_position + len(index_rows))
-            table_file.reserve(table_position + TABLE_ROW_SIZE)
-        if buffers is not None and buffers.admits(size):
-            if self._buffered_size >= SEGMENT_BUFFER_SIZE_MAX:
-                self.flush()
-            if self._buffers is None:
-                self._buffers = buffers
-                buffers.add(self.flush)
-            store_file.buffer(position, frames)
-            index_file.buffer(index_position, index_rows)
-            table_file.buffer(table_position, table_row)
-            added_size = size + len(index_rows) + TABLE_ROW_SIZE
-            self._buffered_size += added_size
-            buffers.size += added_size
-        else:
-            self.flush()
-            store_file.file.write_at(position, (frames,))
-            index_file.file.write_at(index_position, (index_rows,))
-            table_file.file.write_at(table_position, (table_row,))
+            table_file.reserve(table_position + len(table_rows))
+        store_file.file.write_at(position, (frames,))
+        index_file.file.write_at(index_position, (index_rows,))
+        table_file.file.write_at(table_position, (table_rows,))
         # Last: a refused write leaves the counts as they were.
         store.size = position + size
         index.row_count += len(index_rows) // INDEX_ROW_SIZE
-        table.row_count += 1
-
-    def flush(self) -> None:
-        """Write the buffered batches, their table rows last.  Raises StorageFull, and then the rest stays buffered."""
-        if self._buffers is not None:
-            for file in self._files:
-                file.flush()
-            self._leave_buffers()
-
-    def _leave_buffers(self) -> None:
-        if self._buffers is not None:
-            self._buffers.remove(self.flush, self._buffered_size)
-            self._buffers, self._buffered_size = None, 0
+        table.row_count += len(table_rows) // TABLE_ROW_SIZE
 
     def limit(self, limits: SegmentLimits) -> None:
         """Set other limits for the growth of the files."""
@@ -758,7 +743,6 @@ class SegmentFiles:
 
     def sync(self) -> None:
         """Make all three durable.  Blocks."""
-        self.flush()
         for file in self._files:
             file.file.sync()
 
@@ -768,8 +752,6 @@ class SegmentFiles:
             file.unmap()
 
     def close(self) -> None:
-        """Close the files.  Buffered batches are lost, so sync first unless the log is being removed."""
-        self._leave_buffers()
         for file in self._files:
             file.close()
 

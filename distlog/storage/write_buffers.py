@@ -1,22 +1,34 @@
-"""Decides when small batches wait in memory, so that several of them share the three writes to a segment's files.
+"""Lets small batches wait in memory, so that several of them share the three writes to a segment's files.
+
+    WriteBuffer     the latest batches of one segment
+    WriteBuffers    decides for many logs when they buffer, and when they write
 
 With keys and many partitions, most batches hold a few records, and their writes cost more than everything else in `Log.append`.  A node
-may delay them: a restart cuts every log back to the checkpoint and applies the journal again.  Reads see buffered batches at once, and a
-sync writes them first.  Their disk space is reserved when they are appended.
+may delay them: a restart cuts every log back to the checkpoint and applies the journal again.  A consumer at the end of the log
+gets them from the buffer, and every other use of the files writes them first.  A buffer takes only batches whose disk space is reserved.
 
 Only a busy node buffers, and only while its owner calls `WriteBuffers.tick`.  The files of an idle node hold every applied record.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable
 from itertools import islice
 
-# Bytes of store.  A larger batch is written at once.
-BUFFERED_BATCH_SIZE_MAX = 4 << 10
-# Buffered bytes at which a segment writes its batches, and at which all segments stop buffering.
-SEGMENT_BUFFER_SIZE_MAX = 32 << 10
-BUFFERS_SIZE_MAX = 8 << 20
+from distlog.records.block import VIEW_SIZE_MIN, Block, crc32c_of_bytes
+from distlog.storage.batch_table import CHECKED, CHECKSUM
+from distlog.storage.index import block_rows
+from distlog.storage.stored_batch import StoredBatch
+
+# Bytes of store.  A larger batch is written at once: it may be a view, which would keep its whole entry in memory.
+BUFFERED_BATCH_SIZE_MAX = VIEW_SIZE_MIN - 1
+# The bytes of store and the frames that one buffer may hold.
+BUFFER_SIZE_MAX = 32 << 10
+BUFFER_FRAME_COUNT_MAX = 512
+# The memory of all buffers, and the part that a batch takes besides its frames.
+BUFFERS_SIZE_MAX = 16 << 20
+BATCH_OVERHEAD = 600
 # A node is busy if it appends this many small batches between two ticks.
 BUSY_BATCH_COUNT = 32
 # Each tick of a busy node writes one in this many buffers, so that no tick blocks the event loop for long.
@@ -25,19 +37,86 @@ TICKS_PER_ROUND = 16
 IDLE_FLUSH_COUNT = 256
 
 Flush = Callable[[], None]
+# The fields of a `BatchRow`.  A plain tuple takes a fifth of the time to make.
+RowFields = tuple[int, ...]
+
+
+class WriteBuffer:
+    """Consecutive batches at the end of a segment that are not in its files yet."""
+
+    def __init__(self, buffers: WriteBuffers) -> None:
+        self.buffers = buffers
+        self.batches: list[tuple[RowFields, Block]] = []
+        # The bytes of store and the frames that still fit; 0 except between `begin` and `end`.
+        self._store_room = self._frame_room = 0
+        # The memory of the batches.
+        self._size = 0
+
+    def begin(self, flush: Flush, store_room: int, frame_room: int) -> None:
+        """Accept batches up to the space that the files have reserved.  flush(): writes the batches, and calls `end`."""
+        self._store_room = min(store_room, BUFFER_SIZE_MAX)
+        self._frame_room = min(frame_room, BUFFER_FRAME_COUNT_MAX)
+        self.buffers.flushes[self] = flush
+
+    def add(self, row: RowFields, block: Block, size: int, frame_count: int) -> bool:
+        """Keep a batch of `size` bytes; return False if it does not fit."""
+        if size > self._store_room or frame_count > self._frame_room:
+            return False
+        self._store_room -= size
+        self._frame_room -= frame_count
+        self._size += size + BATCH_OVERHEAD
+        self.buffers.size += size + BATCH_OVERHEAD
+        self.batches.append((row, block))
+        return True
+
+    def read(self, offset: int, size_max: int) -> list[StoredBatch]:
+        """Return batches as `Segment.read` does; none if `offset` lies before the buffer."""
+        first = bisect_right(self.batches, offset, key=lambda batch: batch[0][0]) - 1
+        found: list[StoredBatch] = []
+        for row, block in self.batches[first:] if first >= 0 else ():
+            base_offset, _, count, size, timestamp_ms, raft_index, term, attributes, _, _, crc = row
+            size_max -= size
+            if found and size_max < 0:
+                break
+            frames = bytes(block.frames)
+            found.append(
+                StoredBatch(
+                    base_offset, count, attributes, timestamp_ms, raft_index, term, crc, frames
+                )
+            )
+        return found
+
+    def encode(self) -> tuple[bytes, bytes, bytes]:
+        """Return the bytes for the store, the index and the batch table."""
+        index_rows, table_rows = zip(*[encode_rows(*each) for each in self.batches], strict=True)
+        frames = b"".join([block.frames for _, block in self.batches])
+        return frames, b"".join(index_rows), b"".join(table_rows)
+
+    def end(self) -> None:
+        """Forget the batches, and accept none until the next `begin`."""
+        if self.buffers.flushes.pop(self, None) is not None:
+            self.buffers.size -= self._size
+            self._store_room = self._frame_room = self._size = 0
+            self.batches = []
+
+
+def encode_rows(row: RowFields, block: Block) -> tuple[bytes, bytes]:
+    """Return the index rows and the table row of a batch."""
+    checked = CHECKED.pack(*row)
+    return block_rows(block, row[0], row[1]), checked + CHECKSUM.pack(crc32c_of_bytes(checked))
 
 
 class WriteBuffers:
     """The write buffers of all logs that share a `SegmentCache`.  It belongs to the thread of these logs."""
 
     def __init__(self) -> None:
-        # Buffered bytes, and their current limit: 0 unless the node is busy.
+        # The memory of all buffers, and its current limit: 0 unless the node is busy.
         self.size = 0
         self._size_max = 0
         # Small batches since the last tick.
         self._batch_count = 0
-        # The function that writes each buffer, and then calls `remove`.  The oldest buffer comes first.
-        self._flushes: dict[Flush, None] = {}
+        # The buffers that have begun, the oldest first, and the function that writes each.
+        self.flushes: dict[WriteBuffer, Flush] = {}
 
     def admits(self, size: int) -> bool:
         """Count a batch of `size` bytes, and tell whether it may wait in memory."""
@@ -45,15 +124,6 @@ class WriteBuffers:
             return False
         self._batch_count += 1
         return self.size < self._size_max
-
-    def add(self, flush: Flush) -> None:
-        """Register a buffer that has got its first batch.  The caller adds the size of each batch to `size`."""
-        self._flushes[flush] = None
-
-    def remove(self, flush: Flush, size: int) -> None:
-        """Forget a buffer of `size` bytes that was written or dropped."""
-        del self._flushes[flush]
-        self.size -= size
 
     def tick(self, *, may_buffer: bool) -> None:
         """Write the oldest buffers, and decide whether to buffer until the next tick.  Call it a few times per second.
@@ -63,8 +133,8 @@ class WriteBuffers:
         is_busy = may_buffer and self._batch_count >= BUSY_BATCH_COUNT
         self._batch_count = 0
         self._size_max = BUFFERS_SIZE_MAX if is_busy else 0
-        count = -(-len(self._flushes) // TICKS_PER_ROUND)
-        for flush in list(
-            islice(self._flushes, count if is_busy else max(count, IDLE_FLUSH_COUNT))
-        ):
+        count = -(-len(self.flushes) // TICKS_PER_ROUND)
+        if not is_busy:
+            count = max(count, IDLE_FLUSH_COUNT)
+        for flush in list(islice(self.flushes.values(), count)):
             flush()

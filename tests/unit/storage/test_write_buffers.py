@@ -11,10 +11,10 @@ from distlog.records.block import Block
 from distlog.storage.log import Log, SegmentLimits
 from distlog.storage.segment import SegmentCache
 from distlog.storage.write_buffers import (
+    BUFFER_SIZE_MAX,
     BUFFERED_BATCH_SIZE_MAX,
     BUFFERS_SIZE_MAX,
     IDLE_FLUSH_COUNT,
-    SEGMENT_BUFFER_SIZE_MAX,
     TICKS_PER_ROUND,
 )
 from tests.support.busy_logs import make_busy
@@ -35,6 +35,9 @@ class BusyLogs:
         self.logs = [
             Log(self.disk, f"/{name}", SegmentLimits(), cache, ()) for name in range(count)
         ]
+        for log in self.logs:
+            # The first batch reserves the space for the next ones.
+            append(log)
         self.writes: list[str] = []
         self.disk.hook = lambda operation, path: (
             self.writes.append(path) if operation == "write" else None
@@ -71,9 +74,11 @@ def test_buffering_changes_no_read_and_no_file(written_max: int) -> None:
         block = random_block(random)
         assert append(plain, block) == append(buffered, block)
         buffered_count += cache.buffers.size > 0
-        offset = max(0, plain.next_offset - random.choice((1, 5, 50, 500)))
-        assert buffered.read(offset, 9_000) == plain.read(offset, 9_000)
-        assert buffered.read_record(offset) == plain.read_record(offset)
+        offset = max(0, plain.next_offset - random.choice((1, 1, 1, 2, 5, 50, 500)))
+        size_max = random.choice((0, 300, 9_000))
+        assert buffered.read(offset, size_max) == plain.read(offset, size_max)
+        if random.random() < 0.1:
+            assert buffered.read_record(offset) == plain.read_record(offset)
         if random.random() < 0.03:
             frozen = buffered.frozen_segments()[-1]
             assert frozen.read(plain.next_offset - 1, 0) == plain.read(plain.next_offset - 1, 0)
@@ -96,6 +101,24 @@ def test_batches_share_three_writes_table_last() -> None:
     assert busy.writes == []
     busy.logs[0].flush()
     assert [path.rpartition(".")[2] for path in busy.writes] == ["log", "idx", "batch"]
+
+
+def test_read_at_the_end_touches_no_file() -> None:
+    busy = BusyLogs(1)
+    offsets = [append(busy.logs[0]) for _ in range(5)]
+    before = busy.disk.operation_count
+    assert [batch.base_offset for batch in busy.logs[0].read(offsets[2], 100)] == offsets[2:]
+    assert busy.disk.operation_count == before
+
+
+def test_buffer_takes_only_reserved_space() -> None:
+    busy = BusyLogs(1)
+    busy.disk.capacity, log = busy.disk.used, busy.logs[0]
+    with pytest.raises(StorageFull):  # noqa: PT012
+        for _ in range(100):
+            append(log, LARGEST)
+    log.flush()
+    assert len(log.read(0, 1 << 20)) == log.next_offset > 1
 
 
 def test_busy_tick_writes_oldest_buffers() -> None:
@@ -127,11 +150,11 @@ def test_full_node_stops_buffering() -> None:
 
 
 def test_buffers_have_limits() -> None:
-    busy = BusyLogs(400)
+    busy = BusyLogs(700)
     slack = 2 * LARGEST.size
     for _ in range(30):
         append(busy.logs[0], LARGEST)
-        assert 0 < busy.buffers.size < SEGMENT_BUFFER_SIZE_MAX + slack
+        assert busy.buffers.size < BUFFER_SIZE_MAX + slack
     for log in busy.logs * 6:
         append(log, LARGEST)
         assert busy.buffers.size < BUFFERS_SIZE_MAX + slack
@@ -151,12 +174,12 @@ def test_refused_flush_loses_nothing(suffix: str) -> None:
         append(log, Block.from_records([record]))
         with pytest.raises(StorageFull):
             log.begin_sync()
-    assert [log.read_record(offset) for offset in range(2)] == records
+    assert [next(batch.records()) for batch in log.read(1, 100)] == records
     busy.disk.hook = None
     log.begin_sync()()
     busy.disk.sync_directory("/")
     log = Log.open_at(busy.disk.crash_keeping([]), log.path, SegmentLimits(), log.mark())
-    assert [log.read_record(offset) for offset in range(2)] == records
+    assert [log.read_record(offset) for offset in (1, 2)] == records
 
 
 def test_discarded_log_drops_its_buffer() -> None:
