@@ -262,8 +262,8 @@ tests:
   - name: BackupOld
     interval: 1m
     input_series:
-      # The test begins at time 0, almost 26 hours after the backup.  n1 then restarts, and the other cluster never had one.
-      - {series: 'distlog_backup_timestamp_seconds{job="distlog", instance="n1"}', values: '-93000x2 0x30'}
+      # The test begins at time 0, almost 26 hours after the backup.  n1 then stops, and the other cluster never had one.
+      - {series: 'distlog_backup_timestamp_seconds{job="distlog", instance="n1"}', values: '-93000x2 stale'}
       - {series: 'distlog_backup_timestamp_seconds{job="other", instance="m1"}', values: '0x36'}
     alert_rule_test:
       - eval_time: 12m

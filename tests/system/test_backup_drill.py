@@ -44,7 +44,8 @@ async def rows_of(client: Client, topic: str, prefer: str = "") -> list[Row]:
 
 def transact(address: str) -> Producer:
     """Commit one transaction, abort one, and leave a third open."""
-    producer = Producer({"bootstrap.servers": address, "transactional.id": "billing"})
+    identity = {"transactional.id": "billing", "transaction.timeout.ms": 600_000}
+    producer = Producer({"bootstrap.servers": address, **identity})
     producer.init_transactions(TIMEOUT_S)
     for value, end in (
         (b"committed", producer.commit_transaction),
