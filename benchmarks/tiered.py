@@ -2,6 +2,7 @@
 
 history  Nodes with 1 GiB of disk each take more than that, return all of it, and add a fourth node.  Only root gets real small disks.
 cost     The throughput of a producer on a tiered topic, against an ordinary one.
+backup   The bytes that a second backup uploads.
 
 BENCH_OBJECT_STORE=s3://... names another store.  The objects of the run stay there.
 """
@@ -9,6 +10,7 @@ BENCH_OBJECT_STORE=s3://... names another store.  The objects of the run stay th
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import re
 import shutil
@@ -21,7 +23,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 
-from benchmarks.cluster import NAMES, TIMEOUT_S, BenchCluster, running_cluster, until
+from benchmarks.cluster import DISTLOG, NAMES, TIMEOUT_S, BenchCluster, running_cluster, until
 from benchmarks.figures import Figure
 from benchmarks.operations import join_s, start_voter
 from benchmarks.processes import resident_mb
@@ -191,7 +193,24 @@ def cost(bench: Bench) -> list[Figure]:
     return [Figure(name, "records/s", rates[True], rates[False], "not tiered", at_least=0.85)]
 
 
-SECTIONS = {each.__name__: each for each in (history, cost)}
+def backup(bench: Bench) -> list[Figure]:
+    size = bench.size(8 * MIB, 512 * MIB)
+    bench.require_space(8 * size + GIB)
+
+    def uploaded_mb() -> float:
+        command = [sys.executable, *DISTLOG, "backup", str(cluster.root / "backups"), "--json"]
+        report = subprocess.check_output([*command, "--server", cluster.addresses()])
+        return float(json.loads(report)["uploaded_size"] / 1e6)
+
+    with nodes(bench) as cluster:
+        cluster.call(lambda client: client.create_topic(TOPIC, configs=tiered(bench)))
+        cluster.call(lambda client: write(client, range(size // RECORD_SIZE)))
+        first, second = uploaded_mb(), uploaded_mb()
+    name = "a second backup of an unchanged cluster uploads"
+    return [Figure(name, "MB", [second], [first], "the first", at_most=0.01)]
+
+
+SECTIONS = {each.__name__: each for each in (history, cost, backup)}
 
 if __name__ == "__main__":
     # The disks must be unmounted, also after a time limit.
