@@ -13,7 +13,6 @@ import asyncio
 import json
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -36,6 +35,17 @@ RECORD_SIZE = 16 << 10
 FILLING = os.urandom(RECORD_SIZE - 8)
 DISK_SIZE = GIB
 SAMPLE_INTERVAL_S = 0.25
+# Direct I/O keeps each page from being cached and written back twice.  The detached device lasts until it is unmounted.
+MOUNT = """
+set -e
+PATH=$PATH:/usr/sbin:/sbin
+fallocate --length "$3" "$1"
+mkfs.ext4 -q -m 0 -E nodiscard,lazy_itable_init=0,lazy_journal_init=0 "$1"
+device=$(losetup --find --show "$1")
+trap 'losetup --detach "$device"' EXIT
+losetup --direct-io=on "$device" || true
+mount "$device" "$2"
+"""
 
 
 @contextmanager
@@ -59,12 +69,8 @@ def nodes(bench: Bench, *, has_small_disks: bool = False) -> Iterator[BenchClust
 def small_disk(place: Path) -> Iterator[None]:
     """Mount a new ext4 of DISK_SIZE, if this user may."""
     place.mkdir()
-    image = place.with_suffix(".image")
-    with image.open("wb") as file:
-        file.truncate(DISK_SIZE)
-    mkfs = shutil.which("mkfs.ext4", path=f"{os.defpath}:/usr/sbin:/sbin")
-    commands = [mkfs, "-q", "-m", "0", image], ["mount", "-o", "loop", image, place]
-    if not mkfs or os.geteuid() or any(subprocess.call(each) for each in commands):
+    command = ["sh", "-c", MOUNT, "mount", place.with_suffix(".image"), place, str(DISK_SIZE)]
+    if os.geteuid() or subprocess.call(command):
         print(f"cannot mount a disk for {place.name}: only its use is measured", file=sys.stderr)
         yield
         return
@@ -155,14 +161,17 @@ def history(bench: Bench) -> list[Figure]:
         watching, began_at = asyncio.ensure_future(peaks.watch()), time.perf_counter()
         await write(client, range(count // 2))
         peaks.halve()
+        print(f"half is written after {time.perf_counter() - began_at:.0f} s", file=sys.stderr)
         await write(client, range(count // 2, count))
         written_mb_s = size / 1e6 / (time.perf_counter() - began_at)
         memory = [peaks.memory_mb], [peaks.earlier_memory_mb], "first half"
+        print(f"all is written, at {written_mb_s:.0f} MB/s", file=sys.stderr)
         await until(lambda: asyncio.to_thread(is_archived, cluster), "the leader archives")
         began_at = time.perf_counter()
         await read(client, count)
         read_mb_s = size / 1e6 / (time.perf_counter() - began_at)
         watching.cancel()
+        print(f"all is read, at {read_mb_s:.0f} MB/s", file=sys.stderr)
         joins = [await join_s(cluster, client) for _ in range(min(bench.runs, 3))]
         name = f"{size / GIB:.3g} GiB of history"
         return [
