@@ -38,8 +38,12 @@ class Topics:
         self.pids = pids
         self._brokers = brokers
         self._config = config
-        self._admin = AdminClient({"bootstrap.servers": brokers, "log_level": 0})
+        self._admin = self._connect()
         self._names: dict[int, str] = {}
+
+    def _connect(self) -> AdminClient:
+        settings = {"allow.auto.create.topics": False, "log_level": 0}
+        return AdminClient({"bootstrap.servers": self._brokers, **settings})
 
     def topic(self, partition_count: int) -> Topic:
         """Return a topic with its present end.  Create it if necessary."""
@@ -58,6 +62,8 @@ class Topics:
         }
         futures = self._admin.list_offsets(wanted, request_timeout=CONNECT_S)
         if any(future.exception() for future in futures.values()):
+            # A broker may not know a new topic yet, and librdkafka caches such an answer.
+            self._admin = self._connect()
             return []
         return [futures[each].result().offset for each in wanted]
 
