@@ -92,10 +92,15 @@ class Comparison(contextlib.ExitStack):
     def measure(self) -> None:
         """Measure all systems.  Each turn begins with another one."""
         ends_at = self._began_at + 60 * self._options.minutes
+        visits = []
         for turn in range(self._options.runs):
             first = turn % len(self._names)
-            for name, stage in self._visits(self._names[first:] + self._names[:first], self._loads):
-                self._visit(name, stage, turn, ends_at)
+            names = self._names[first:] + self._names[:first]
+            visits += [(*visit, turn) for visit in self._visits(names, self._loads)]
+        # Repetitions of the slow last stage come at the end: if time runs out, the comparison is whole.
+        visits.sort(key=lambda visit: visit[2] > 0 and visit[1][0] in STAGES[-1])
+        for name, stage, turn in visits:
+            self._visit(name, stage, turn, ends_at)
 
     @staticmethod
     def _visits(names: Sequence[str], loads: Sequence[str]) -> Iterator[tuple[str, list[str]]]:
