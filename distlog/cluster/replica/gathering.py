@@ -15,11 +15,13 @@ import asyncio
 from collections.abc import Callable
 
 from distlog.base.runtime import Clock
+from distlog.state.kafka_producers import BATCH_COUNT
 
 # The wait for callers ends when none has arrived for GATHER_PAUSE_S, or after GATHER_TIME_MAX_S.
 GATHER_PAUSE_S = 0.001
 GATHER_TIME_MAX_S = 0.005
-# The distance between the entries of a stream.  The stream has paused if nothing arrived in the second half.
+# The distance between the entries of a stream.  The stream has paused if it brought no more batches than one idempotent producer may
+# have in flight, or none in the second half of the time since the last answer.
 STREAM_INTERVAL_S = 0.007
 # The distance ends when the entries with a pause outnumber those without.  At most this many of the latter count.
 STREAM_CREDIT_MAX = 3
@@ -40,6 +42,7 @@ class Gathering:
         self._arrived_at_s = 0.0
         # All of them are tiny Kafka batches.
         self._are_tiny = True
+        self._answered_at_s = 0.0
         # Set during a wait.  It ends early with this many commands; None: it is the distance of a stream, and does not.
         self._timer: asyncio.TimerHandle | None = None
         self._expected_count: int | None = 0
@@ -65,10 +68,12 @@ class Gathering:
     def proposed(self) -> None:
         """Record that the waiting commands are in an entry."""
         self.end()
-        now_s, may_be_stream = self._clock.monotonic(), self._are_tiny and self._arrived_count > 1
+        now_s, count = self._clock.monotonic(), self._arrived_count
+        may_be_stream = self._are_tiny and count > 1
         self._arrived_count, self._are_tiny = 0, True
         if self._credit:
-            goes_on = may_be_stream and now_s - self._arrived_at_s < STREAM_INTERVAL_S / 2
+            is_late = self._arrived_at_s >= (self._answered_at_s + now_s) / 2
+            goes_on = may_be_stream and count > BATCH_COUNT and is_late
             self._credit = min(self._credit + 1, STREAM_CREDIT_MAX) if goes_on else self._credit - 1
         elif may_be_stream and now_s >= self._next_trial_s:
             self._credit, self._next_trial_s = 1, now_s + TRIAL_INTERVAL_S
@@ -78,12 +83,13 @@ class Gathering:
 
     def answered(self, count: int) -> None:
         """Wait until the `count` callers that are answered now have sent again."""
+        self._answered_at_s = self._clock.monotonic()
         if self._expected_count is None:
             return
         self.end()
         if count + self._arrived_count > 1:
             self._expected_count = count + self._arrived_count
-            self._watch(self._clock.monotonic() + GATHER_TIME_MAX_S)
+            self._watch(self._answered_at_s + GATHER_TIME_MAX_S)
 
     def end(self) -> None:
         """End the wait."""

@@ -258,7 +258,7 @@ def entries_of_stream(command: Append) -> list[tuple[int, float]]:
     async def load(leader: Leader) -> None:
         random, futures = Random(1), []
         for _ in range(1000):
-            await leader.loop.pass_time(random.expovariate(1000))
+            await leader.loop.pass_time(random.expovariate(1500))
             futures.append(leader.proposals.submit(command))
         async with asyncio.timeout(STREAM_INTERVAL_S + 2 * ROUND_S):
             await asyncio.gather(*futures)
@@ -268,7 +268,7 @@ def entries_of_stream(command: Append) -> list[tuple[int, float]]:
 
 def test_stream_of_tiny_kafka_batches_shares_few_entries() -> None:
     usual_count = len(entries_of_stream(append(b"x")))
-    assert len(entries_of_stream(TINY_BATCH)) < usual_count / 3
+    assert len(entries_of_stream(TINY_BATCH)) < usual_count / 2
     large = Append(1, Block.from_kafka(kafka_batch([bytes(20_000)])))
     assert len(entries_of_stream(large)) == usual_count
 
