@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace
+from types import NoneType
+from typing import Any
 
 import pytest
 
@@ -12,9 +14,10 @@ from distlog.cluster.replica import group_commits
 from distlog.cluster.replica.group_coordinator import NewOffset
 from distlog.errors import DistlogError, GroupMemberUnknown, GroupNotEmpty, NoLeader, NotLeader
 from distlog.records.partitions import TopicPartition
+from distlog.state.commands import CommitOffsets, StoreGroup
 from distlog.state.groups.classic import ClassicGroup, GroupProblem, JoinRequest, JoinResponse
 from distlog.state.groups.cooperative import CooperativeGroup, HeartbeatRequest, HeartbeatResponse
-from distlog.state.groups.stored import GroupTable, StoredGroup
+from distlog.state.groups.stored import CommittedOffset, GroupTable, StoredGroup, StoredMember
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation import group_members
 from tests.simulation.faults import Faults
@@ -163,6 +166,46 @@ def test_steady_commits_share_fewer_entries() -> None:
         async with asyncio.timeout(0.1):
             await asyncio.gather(*filter(None, commits))
         assert log.status().last_index - before < 28
+
+    simulated(story, ("n1",))
+
+
+@pytest.mark.parametrize("fence", ["none", "applied", "proposed"])
+def test_joined_commits_end_as_they_would_alone(
+    fence: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        groups, queue = log.groups, log.groups.commits
+        await log.create_topic("jobs", SegmentLimits(4096, 16), partition_count=2)
+        members = tuple(StoredMember(name, "", "", "", 60_000, 60_000, b"", b"") for name in "ab")
+        both = StoredGroup("g", 1, "consumer", "range", "a", members)
+        await log._propose(StoreGroup(both))
+        running, topic_id = groups._find("g"), log.topic_id("jobs")
+        assert running is not None
+
+        def commit(member: str, partition: int, offset: int, metadata: str = "") -> Any:
+            moved = CommittedOffset(topic_id, partition, offset, -1, metadata)
+            return queue.add(CommitOffsets("g", member, 1, (moved,)))
+
+        await asyncio.gather(commit("a", 0, 0), commit("b", 1, 0))
+        # The generation stays, as when a static member restarts.
+        without_b = replace(both, members=members[:1])
+        if fence == "applied":
+            await log._propose(StoreGroup(without_b))
+        proposed, propose = [], queue._propose
+        monkeypatch.setattr(queue, "_propose", lambda each: proposed.append(each) or propose(each))
+        commits = [commit("a", 0, 1), commit("b", 1, 2), commit("a", 0, 3, "x"), commit("a", 0, 4)]
+        if fence == "proposed":
+            groups._store("g", running, without_b)
+        queue._propose_commits()
+        results = await asyncio.gather(*commits, return_exceptions=True)
+        is_fenced = fence != "none"
+        assert isinstance(results.pop(1), GroupMemberUnknown if is_fenced else NoneType)
+        assert results == [None] * 3
+        offsets = sorted(log._state.groups.offsets_of("g"))
+        assert [each.offset for each in offsets] == [4, 0 if is_fenced else 2]
+        assert len(proposed) == (4 if is_fenced else 3)
 
     simulated(story, ("n1",))
 

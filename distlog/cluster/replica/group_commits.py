@@ -1,7 +1,7 @@
 """Batches the offset commits of consumer groups on the leader.
 
-The first commit is proposed at once, and those that arrive within the next 20 ms share an entry.  Each stays a command of its own, so it
-succeeds or fails as it would alone.
+The first commit is proposed at once, and those that arrive within the next 20 ms share an entry.  Each succeeds or fails as it would alone.
+So the commits of a group are joined into one command only if the state machine is sure to accept each of them.
 
 A Raft round costs as much as dozens of commits.  So while many members of the last batch have not committed again, the next batch waits
 for them, up to 50 ms.  Members that commit as fast as they are answered are back in time, and do not wait longer.
@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -21,6 +22,8 @@ from distlog.state.commands import Command, CommitOffsets
 
 # An offset commit, its weight in offsets, and the future that resolves when it is stored.
 Commit = tuple[CommitOffsets, int, asyncio.Future[None]]
+# Commits that become one command, and their futures.
+Run = tuple[list[CommitOffsets], list[asyncio.Future[None]]]
 # Commits that arrive within this time after the last batch share an entry.
 GATHER_COMMITS_S = 0.02
 # A batch waits up to this much longer for the members of the last one, and checks at this interval.
@@ -43,11 +46,16 @@ class CommitQueue:
         clock: Clock,
         propose: Callable[[Command], asyncio.Future[Any]],
         lead: Callable[[], None],
+        may_join: Callable[[CommitOffsets], bool],
     ) -> None:
-        """propose: as for `GroupCoordinator`.  lead(): raises if this node is not the leader."""
+        """propose: as for `GroupCoordinator`.  lead(): raises if this node is not the leader.
+
+        may_join(commit): whether the state machine will accept it if it is proposed now, also in the name of another such member.
+        """
         self._clock = clock
         self._propose = propose
         self._lead = lead
+        self._may_join = may_join
         # Commits that wait for an entry, their total weight, and the earliest time to propose the next batch.
         self._commits: deque[Commit] = deque()
         self._waiting_offset_count = 0
@@ -94,6 +102,22 @@ class CommitQueue:
             # Only a leader can propose them, and they would be stale by the time this node leads again.
             self.refuse_all(error)
             return
+        for commands, futures in self._take_batch():
+            try:
+                proposed = self._propose(_joined(commands))
+            except DistlogError as error:
+                self._settle(futures, error)
+            else:
+                proposed.add_done_callback(partial(self._commits_settled, futures))
+        self._absent_count_max = max(ABSENT_COUNT_MAX, ABSENT_PART_MAX * len(self._absent))
+        if self._commits:
+            asyncio.get_running_loop().call_later(GATHER_COMMITS_S, self._propose_commits)
+
+    def _take_batch(self) -> list[Run]:
+        """Take the next commits, as runs that become one command each.  The commits of a group keep their order."""
+        runs: list[Run] = []
+        # The last run of each group, while further commits may join it.
+        open_runs: dict[str, Run] = {}
         room = OFFSETS_PER_BATCH
         while self._commits and room > 0:
             command, weight, future = self._commits.popleft()
@@ -102,24 +126,31 @@ class CommitQueue:
                 continue
             room -= weight
             self._absent.add((command.group, command.member_id))
-            try:
-                self._propose(command).add_done_callback(partial(self._commit_settled, future))
-            except DistlogError as error:
-                future.set_exception(error)
-        self._absent_count_max = max(ABSENT_COUNT_MAX, ABSENT_PART_MAX * len(self._absent))
-        if self._commits:
-            asyncio.get_running_loop().call_later(GATHER_COMMITS_S, self._propose_commits)
+            run, may_join = open_runs.pop(command.group, None), self._may_join(command)
+            if run is None or not may_join:
+                run = ([], [])
+                runs.append(run)
+            run[0].append(command)
+            run[1].append(future)
+            if may_join:
+                open_runs[command.group] = run
+        return runs
 
-    def _commit_settled(self, future: asyncio.Future[None], proposed: asyncio.Future[Any]) -> None:
-        """Report the outcome of a commit, if its caller still waits."""
-        error = proposed.exception()
-        self.stored_count += error is None
-        if future.done():
-            return
-        if error is None:
-            future.set_result(None)
-        else:
-            future.set_exception(error)
+    def _commits_settled(
+        self, futures: list[asyncio.Future[None]], proposed: asyncio.Future[Any]
+    ) -> None:
+        self._settle(futures, proposed.exception())
+
+    def _settle(self, futures: list[asyncio.Future[None]], error: BaseException | None) -> None:
+        """Report the outcome of a command to the callers that still wait."""
+        self.stored_count += len(futures) if error is None else 0
+        for future in futures:
+            if future.done():
+                continue
+            if error is None:
+                future.set_result(None)
+            else:
+                future.set_exception(error)
 
     def refuse_all(self, refusal: DistlogError) -> None:
         """Fail all commits that wait for an entry."""
@@ -127,3 +158,11 @@ class CommitQueue:
         for _, _, future in commits:
             if not future.done():
                 future.set_exception(refusal)
+
+
+def _joined(commands: list[CommitOffsets]) -> CommitOffsets:
+    """Return one command with the last offset of each partition."""
+    if len(commands) == 1:
+        return commands[0]
+    offsets = {each[:2]: each for command in commands for each in command.offsets}
+    return replace(commands[0], offsets=tuple(offsets.values()))

@@ -202,7 +202,7 @@ class GroupCoordinator:
         self._leading_term = leading_term
         self._learn = learn
         self.lifetime = GroupLifetime(clock, propose, settled)
-        self.commits = CommitQueue(clock, propose, self._lead)
+        self.commits = CommitQueue(clock, propose, self._lead, self._may_join)
         self._state: StateMachine | None = None
         self._random: Random | None = None
         # The term that `_running` belongs to; 0 if this node is not the leader.
@@ -464,6 +464,13 @@ class GroupCoordinator:
         if command is not None and only_forward and self._known_state.level >= TRANSACTIONS_LEVEL:
             command = replace(command, only_forward=True)
         return refusals, None if command is None else self.commits.add(command)
+
+    def _may_join(self, commit: CommitOffsets) -> bool:
+        """Tell whether a commit may share a command.  A rebalance that is on its way may still fence its member."""
+        running, table = self._running.get(commit.group), self._known_state.groups
+        if running is None or running.storing is not None or commit.only_forward:
+            return False
+        return table.only_moves(commit.group, commit.member_id, commit.generation, commit.offsets)
 
     def check_offsets(
         self,

@@ -401,6 +401,18 @@ class GroupTable:
         )
         return InvalidRequest("group", problem)
 
+    def only_moves(
+        self, name: str, member_id: str, generation: int, offsets: Sequence[CommittedOffset]
+    ) -> bool:
+        """Tell whether a current member only moves stored offsets.  That needs no room and no new level, and any member may do it."""
+        found = self._groups.get(name)
+        if found is None or member_id not in found.member_ids or found.stored.has_epochs:
+            return False
+        for topic_id, partition, offset, _, metadata in offsets:
+            if metadata or offset < 0 or partition not in found.offsets.get(topic_id, ()):
+                return False
+        return generation == found.stored.generation
+
     def _has_room(self, group: _AppliedGroup | None, offsets: Sequence[CommittedOffset]) -> bool:
         """Tell whether a group can store these offsets, after other groups were evicted if necessary."""
         known = {} if group is None else group.offsets
