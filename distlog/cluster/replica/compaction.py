@@ -367,27 +367,19 @@ class Compactor:
         """Return the id of the output (0 if there is none), the end of the pass, and the bytes written."""
         steps, partition_id = self._interfaces.cleaner.steps(job), partition.partition_id
         log_id, offset, size = 0, job.start_offset, 0
-        upcoming = self._worker.submit(next, steps)
-        try:
-            while not isinstance(step := await upcoming, PassEnd):
-                # The worker takes the next step while this one is replicated.
-                upcoming = self._worker.submit(next, steps)
-                if step is None:
-                    continue
-                block, timestamp_ms, term = step
-                self._require_space(block.size)
-                next_at = self._clock.monotonic() + block.size / self._rate_max
-                if not log_id:
-                    log_id = (await self._commit(BeginCleaning(partition_id, offset))).log_id
-                await self._commit(
-                    AppendCleaned(partition_id, log_id, offset, timestamp_ms, term, block)
-                )
-                offset, size = offset + block.record_count, size + block.size
-                await asyncio.sleep(next_at - self._clock.monotonic())
-        finally:
-            if not upcoming.cancel() and not upcoming.cancelled():
-                # Otherwise asyncio reports an error of a step that nobody needs.
-                upcoming.exception()
+        while not isinstance(step := await self._worker.submit(next, steps), PassEnd):
+            if step is None:
+                continue
+            block, timestamp_ms, term = step
+            self._require_space(block.size)
+            next_at = self._clock.monotonic() + block.size / self._rate_max
+            if not log_id:
+                log_id = (await self._commit(BeginCleaning(partition_id, offset))).log_id
+            await self._commit(
+                AppendCleaned(partition_id, log_id, offset, timestamp_ms, term, block)
+            )
+            offset, size = offset + block.record_count, size + block.size
+            await asyncio.sleep(next_at - self._clock.monotonic())
         return log_id, step, size
 
     async def _commit(self, command: Command) -> Any:
