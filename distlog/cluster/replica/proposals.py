@@ -54,7 +54,6 @@ from distlog.errors import (
     UpgradeNeeded,
     UserNotFound,
 )
-from distlog.records.block import ATTRIBUTE_KAFKA
 from distlog.records.partitions import TopicPartition
 from distlog.state.archive import ArchiveSegment, TrimLocal
 from distlog.state.cleaning_commands import AbandonCleaning, CleaningCommand, FinishCleaning
@@ -84,8 +83,6 @@ ENTRY_SIZE_TARGET = 1 << 20
 # A lone append is proposed at once.  Later ones wait for the entry in flight, and then share one entry and its fsyncs, which makes each
 # cheaper.  Once this many bytes are queued they no longer wait, because their own transfer time dominates.
 WAITING_SIZE_MAX = 256 << 10
-# Kafka batches that are larger together are no stream of tiny ones (gathering.py).
-STREAM_SIZE_MAX = 32 << 10
 
 # Commands that free disk space.  A node with a full disk accepts them while half of the reserve is left.  Otherwise only another program
 # could free space.  Ending a transaction frees none, but it writes to no log, and readers wait for it.
@@ -224,9 +221,7 @@ class Proposals:
             self.waiting.append(proposal)
             self._waiting_size += size
             self._size += size
-            self.gathering.arrived(
-                self._waiting_size <= STREAM_SIZE_MAX and _is_kafka_batch(command)
-            )
+            self.gathering.arrived()
             if self._may_go:
                 self._kick()
 
@@ -270,7 +265,7 @@ class Proposals:
             self._refuse_waiting(self._unless_it_frees)
             if not self.waiting:
                 return ()
-        self.gathering.proposed()
+        self.gathering.end()
         timestamp_ms = self._clock.wall_ms()
         entries: list[tuple[bytes, Done]] = []
         if self._level_wanted and self._needs_level():
@@ -321,7 +316,7 @@ class Proposals:
         """Tell whether to propose the waiting commands now, rather than wait for the entry in flight or for more commands."""
         if self._waiting_size >= WAITING_SIZE_MAX:
             return True
-        return not self._proposed and not self.gathering.is_on
+        return not self._proposed and not self.gathering.missing_count
 
     def _unless_it_frees(self, command: Command) -> DistlogError | None:
         return None if isinstance(command, FREEING) else self._space.refusal()
@@ -363,7 +358,7 @@ class Proposals:
         if proposals is None:
             # This node has lost leadership meanwhile, and the waiters already got OutcomeUnknown.
             return
-        self.gathering.answered(len(proposals))
+        self.gathering.begin(len(proposals), len(self.waiting))
         if self.waiting and self._may_go:
             # There is room for another entry.
             self._kick()
@@ -428,10 +423,6 @@ class Proposals:
             for proposal in proposals:
                 self._settle(proposal, OutcomeUnknown(cause=cause))
         self._answer_soon()
-
-
-def _is_kafka_batch(command: Command) -> bool:
-    return isinstance(command, Append) and command.block.attributes == ATTRIBUTE_KAFKA
 
 
 def _end_of_entry(

@@ -489,7 +489,9 @@ class Replica:
             return
         try:
             # An entry that is being gathered will carry the news.
-            is_gathering = self.service is not None and self.service.proposals.gathering.is_on
+            is_gathering = (
+                self.service is not None and self.service.proposals.gathering.missing_count
+            )
             if self._news_timer is None and not is_gathering and self.raft.has_news:
                 self._news_timer = self._loop.call_later(COMMIT_NEWS_DELAY_S, self._tell_news)
             if self._transfer.under_way is not None:

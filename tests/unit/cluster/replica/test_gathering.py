@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from itertools import pairwise
-from random import Random
 from typing import Any
 
 import pytest
@@ -14,7 +12,7 @@ from distlog.base.reserve import Reserve
 from distlog.cluster.raft.pysyncobj_adapter import Done
 from distlog.cluster.raft.space import Space
 from distlog.cluster.replica.cluster_level import ClusterLevel
-from distlog.cluster.replica.gathering import GATHER_PAUSE_S, GATHER_TIME_MAX_S, STREAM_INTERVAL_S
+from distlog.cluster.replica.gathering import GATHER_PAUSE_S, GATHER_TIME_MAX_S
 from distlog.cluster.replica.proposals import (
     WAITING_SIZE_MAX,
     Proposals,
@@ -229,68 +227,3 @@ def test_retry_is_recognized_under_overload() -> None:
         assert repr(first.exception()) == repr(again.exception())
 
     story(body)
-
-
-TINY_BATCH = Append(1, Block.from_kafka(kafka_batch([b"x"])))
-ROUND_S = 0.001
-
-
-def entries_under(load: Callable[[Leader], Awaitable[object]]) -> list[tuple[int, float]]:
-    """Return the command count and the time of each entry, if a Raft round takes ROUND_S."""
-    entries = []
-
-    async def body(leader: Leader) -> None:
-        def step() -> None:
-            for payload, done in leader.proposals.take_entries():
-                count = len(decode_entry(payload).commands)
-                entries.append((count, leader.loop.time()))
-                leader.loop.call_later(ROUND_S, done, [None] * count, 0)
-
-        leader._step = step
-        leader.replica.machine.level = 2
-        await load(leader)
-
-    story(body)
-    return entries
-
-
-def entries_of_stream(command: Append) -> list[tuple[int, float]]:
-    async def load(leader: Leader) -> None:
-        random, futures = Random(1), []
-        for _ in range(1000):
-            await leader.loop.pass_time(random.expovariate(1500))
-            futures.append(leader.proposals.submit(command))
-        async with asyncio.timeout(STREAM_INTERVAL_S + 2 * ROUND_S):
-            await asyncio.gather(*futures)
-
-    return entries_under(load)
-
-
-def test_stream_of_tiny_kafka_batches_shares_few_entries() -> None:
-    usual_count = len(entries_of_stream(append(b"x")))
-    assert len(entries_of_stream(TINY_BATCH)) < usual_count / 2
-    large = Append(1, Block.from_kafka(kafka_batch([bytes(20_000)])))
-    assert len(entries_of_stream(large)) == usual_count
-
-
-@pytest.mark.parametrize(("caller_count", "trial_count"), [(1, 0), (2, 2), (16, 2)])
-def test_kafka_callers_that_wait_lose_only_the_trials(caller_count: int, trial_count: int) -> None:
-    async def call(leader: Leader) -> None:
-        for _ in range(1500):
-            await leader.proposals.submit(TINY_BATCH)
-
-    entries = entries_under(lambda leader: asyncio.gather(*map(call, [leader] * caller_count)))
-    distances_s = [later - earlier for (_, earlier), (_, later) in pairwise(entries)]
-    assert len(entries) == 1500
-    assert sum(each > 1.1 * ROUND_S for each in distances_s) == trial_count
-
-
-def test_stream_does_not_delay_other_commands() -> None:
-    async def load(leader: Leader) -> None:
-        await asyncio.gather(*(leader.proposals.submit(TINY_BATCH) for _ in range(2)))
-        leader.proposals.submit(TINY_BATCH)
-        await leader.loop.pass_time(2 * ROUND_S)
-        await leader.submit()[0]
-
-    (_, first_at), (count, second_at) = entries_under(load)
-    assert (count, second_at - first_at) == (2, pytest.approx(3 * ROUND_S))
