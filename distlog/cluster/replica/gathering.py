@@ -12,8 +12,9 @@ from collections.abc import Callable
 
 from distlog.base.runtime import Clock
 
-# The wait also ends when no command has arrived for GATHER_PAUSE_S, and after GATHER_TIME_MAX_S.
-GATHER_PAUSE_S = 0.001
+# The wait also ends when no command has arrived for GATHER_PAUSE_S, and after GATHER_TIME_MAX_S.  The event loop counts whole
+# milliseconds, so a pause of one could end before the answers have left.
+GATHER_PAUSE_S = 0.002
 GATHER_TIME_MAX_S = 0.005
 
 

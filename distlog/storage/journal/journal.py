@@ -69,7 +69,7 @@ FILE_SIZE_LIMIT = 1 << 30
 # The default for `Journal.entries`: in effect no limit.
 ENTRIES_SIZE_MAX = 1 << 62
 # Writes up to this size run on the loop instead of the worker.  They reach the page cache in microseconds.
-LOOP_WRITE_MAX = 64 << 10
+LOOP_WRITE_MAX = 128 << 10
 
 
 @dataclass(frozen=True, slots=True)
