@@ -3,5 +3,5 @@
 common   shared by all protocols: permissions, deadlines and memory budgets
 grpc     the gRPC services
 kafka    Kafka's protocol
-http     the listener of the monitoring port
+http     the monitoring port, the console and its API
 """

@@ -6,6 +6,8 @@
       producers    deduplicates the appends of idempotent producers; kafka_producers: the same for Kafka clients
       groups       consumer groups; group_commands: the encoding of their commands
       transactions Kafka's transactions: their ids, ranges and staged offsets; transaction_commands: their commands
+      cleaning     compaction; cleaning_commands: its commands
+      archiving    tiered storage; archive: the segments of a partition that are in the object store
       access       encodes policy rules and users, and holds the user table
     configuration  the members of the cluster
     checkpoint     the whole state after one entry, as a file

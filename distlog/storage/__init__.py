@@ -10,6 +10,7 @@
     journal          Raft's log
     data_directory   the identity and the layout of a node's directory
     listing          lists the segments of a log for a snapshot transfer; incoming: stages the transferred ones
+    segment_object   a segment as one object of a store; remote_segment: reads such an object
     survey           checks a log without changing it, using segment_scan; comparison: compares two logs
     seed             the files of the system that preceded distlog: read in place, or imported
 

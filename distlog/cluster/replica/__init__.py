@@ -12,6 +12,11 @@
       leader_clock      the time that the leader stamps and trims by, guarded against wrong clocks
       tails             readers that wait at the end of a log
       retention         trims old records, on the leader
+      compaction        compacts partitions, on the leader; cleaner: chooses the surviving records
+      archiver          moves sealed segments to the object store, on the leader; store_workers: runs the store's calls
+      remote_reads      reads archived segments; searches: finds a time in a whole partition
+      backups           fixes the state of one instant, and reads it out
+      read_replicas     the followers to which the leader may send Kafka's consumers
       group_coordinator consumer groups, on the leader
         group_commits   batches their offset commits
         group_progress  their offsets and lag

@@ -9,6 +9,7 @@
         produce       Produce, ProduceStream and ProduceBatch; blocks checks their records; stream_budget limits their memory
         consume       Consume, ConsumeStream and ConsumeBatch; read_budget limits the memory for clients that read slowly
       cluster_service the service log.v1.Cluster; access_calls: its calls for the policy and for users; about: facts about the process
+        backup_call   Backup: streams the state of one instant
       group_service   the service log.v1.Groups
       health          grpc.health.v1, computed for each request; reflection lists the services for tools
     requests          parses a request, and finds the topic and the partition that it names

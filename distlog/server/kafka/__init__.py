@@ -10,7 +10,8 @@
     messages/       generated declarations (schema.py)   codec.py    reads and writes messages by their declarations
     error_codes.py  the Kafka error for each of ours     limits.py   every limit of this package
 
-The other files hold code that several handlers use.
+Fetch has three more files: fetch_sessions.py remembers a consumer's partitions, fetch_encoding.py reads and writes the messages, and
+follower_reads.py chooses the node that serves the consumer.  The other files hold code that several handlers use.
 
 Invariants
 - The response to a Produce leaves after a majority has the batch, whatever `acks` says.
@@ -21,5 +22,5 @@ Invariants
 - The policy treats each request like the same call of gRPC.
 - Kafka's record batches are stored and sent as their producer made them.
 
-Deliberately absent: reading from followers.
+Deliberately absent: forwarding of Produce and Fetch.  A node names the leader or a follower, and the client connects to it.
 """
