@@ -69,6 +69,6 @@ def test_data_directory_has_documented_parts() -> None:
 
 
 def test_each_verify_invariant_is_documented_once() -> None:
-    section = DOCUMENT.partition("## What `distlog verify` checks\n")[2]
+    section = DOCUMENT.partition("## What `distlog verify` checks\n")[2].partition("\n## ")[0]
     named = re.findall(r"^\| ([a-z-]+) \|", section, re.MULTILINE)
     assert named == ["invariant", *(each.value for each in Invariant)]
