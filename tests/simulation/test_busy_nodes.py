@@ -1,16 +1,29 @@
-"""Nodes that buffer small batches lose none of them, and their scrub takes no buffered batch for damage."""
+"""Nodes that buffer small batches lose none of them, backups have them, and the scrub takes none for damage."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from pathlib import Path
+from random import Random
+from typing import Any
 
 import pytest
 
+import distlog
+from distlog.api.log.v1 import log_pb2
+from distlog.base.disk import RealDisk
+from distlog.cli.backup.node_stream import NodeStream
+from distlog.cli.backup.repository import Repository
+from distlog.cli.backup.restore import Target, restore
+from distlog.cli.backup.upload import Upload
+from distlog.cluster.replica.backups import FrozenState
 from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.cluster.snapshot.scrub import ScrubSettings
 from distlog.records.partitions import TopicPartition
+from distlog.storage.segment_object import encode_segments
 from tests.simulation.short_journals import LIMITS, simulated
+from tests.support.faulty_store import FaultyStore
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import block, led, log_of
 
@@ -69,3 +82,53 @@ def test_scrub_finds_no_damage_on_busy_node() -> None:
         assert scrub.counters["faults_found"] == 0
 
     simulated(story, scrub=ScrubSettings(interval_s=0.5, rate_max=64 << 20))
+
+
+class Recorded(NodeStream):
+    """Replays what a simulated node has read out for a backup."""
+
+    def __init__(self, state: FrozenState, listed: bytes, objects: list[bytes]) -> None:
+        self.address, self._state, self._listed, self._objects = "n1:1", state, listed, objects
+
+    def ask(self, step: Any, segment: int = 0, position: int = 0) -> log_pb2.BackupResponse:
+        state = self._state
+        whole = {
+            log_pb2.BACKUP_STEP_CHECKPOINT: state.checkpoint,
+            log_pb2.BACKUP_STEP_LIST: self._listed,
+        }
+        return log_pb2.BackupResponse(
+            cluster_id=state.cluster_id,
+            raft_index=state.raft_index,
+            time_ms=state.time_ms,
+            checkpoint_size=len(state.checkpoint),
+            segment_count=state.segment_count,
+            data=whole.get(step, self._objects[segment])[position:],
+        )
+
+    def keep_alive(self) -> None:
+        return
+
+
+def test_backup_has_buffered_records_and_no_later_ones(tmp_path: Path) -> None:
+    repository, records = Repository(FaultyStore()), []
+
+    async def story(cluster: SimulatedCluster) -> None:
+        log, leader = await led(cluster), cluster.leader()
+        assert leader is not None
+        await log.create_topic("busy", LIMITS, partition_count=len(PARTITIONS))
+        records.extend(await write_until(log, lambda: is_buffering(leader)))
+        async with log.backups.open(log.wall_ms()) as state:
+            segments = await state.next_segments()
+            await asyncio.gather(*[log.propose_append(each, block(b"late")) for each in PARTITIONS])
+            objects = [await state.read(number, 0) for number in range(len(segments))]
+        Upload(repository, lambda *_: None).take(
+            Recorded(state, encode_segments(segments), objects)
+        )
+
+    simulated(story)
+    contents, target = repository.contents(repository.choose(None)), tmp_path / "restored"
+    restore(repository, contents, Target(RealDisk(), str(target), "n1"), Random(0), lambda *_: None)
+    with distlog.open(target) as client:
+        for name, number in PARTITIONS:
+            with client.consume(name, partition=number, end="latest") as restored:
+                assert [each.value for each in restored] == records

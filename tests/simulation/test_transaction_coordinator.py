@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from typing import Any
 
 import pytest
 
 from distlog.client.values import TimePosition
+from distlog.cluster.replica.read_replicas import ReadOffer
 from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.cluster.replica.transaction_coordinator import ConnectionOutdated
 from distlog.errors import (
@@ -24,8 +26,9 @@ from distlog.server.kafka.error_codes import Code
 from distlog.state.commands import CommitOffsets, ProducerStamp
 from distlog.state.groups.stored import CommittedOffset
 from distlog.state.transaction_commands import TransactionalProducer
+from tests.simulation.transactional_workers import Ports, values_in
 from tests.support.kafka_batches import kafka_batch
-from tests.support.kafka_protocol import Key, produce_values, read_response, request
+from tests.support.kafka_protocol import Key, fetch_values, produce_values, read_response, request
 from tests.support.kafka_recorder import Port
 from tests.support.partitions import DEFAULT
 from tests.support.simulated_client import client_of
@@ -70,6 +73,52 @@ def test_follower_holds_readers_back_until_the_commit() -> None:
         assert follower.extent(DEFAULT).stable_offset == 3
 
     simulated(story)
+
+
+@pytest.mark.parametrize("is_follower", [False, True])
+@pytest.mark.parametrize("is_waiting", [False, True])
+def test_fetch_session_reads_only_committed_records(is_follower: bool, is_waiting: bool) -> None:
+    """The end of a transaction writes to no log.  It comes while a request waits, or between two requests."""
+
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        machine = followers(cluster)[0] if is_follower else cluster.leader()
+        connection = await Ports(cluster).connect(machine)
+        session = {"session_id": 0, "session_epoch": 0, "rack_id": machine.name}
+
+        async def fetch(offset: int | None = None, wait_s: float = 0) -> list[Any]:
+            named = {} if offset is None else {"default": {0: offset}}
+            values = fetch_values(named, isolation_level=1, max_wait_s=wait_s, **session)
+            frame = await connection.call(request(Key.FETCH, 12, values, 1))
+            answer = read_response(Key.FETCH, 12, frame)
+            assert (answer.error_code, bool(answer.session_id)) == (Code.NONE, True)
+            session.update(session_id=answer.session_id, session_epoch=session["session_epoch"] + 1)
+            return [
+                (each.high_watermark, each.last_stable_offset, values_in(each.records))
+                for topic in answer.responses
+                for each in topic.partitions
+            ]
+
+        async def fetch_across_end(producer: TransactionalProducer, *, commit: bool) -> list[Any]:
+            assert await fetch() == []
+            waiting = asyncio.ensure_future(fetch(wait_s=20)) if is_waiting else None
+            await asyncio.sleep(0.2)
+            await end(log, producer, commit=commit)
+            await log_of(machine).confirm()
+            return await asyncio.wait_for(waiting or fetch(), 0.2)
+
+        assert await fetch(0) == [(0, 0, [])]
+        aborted = await written(log, "aborted")
+        await log.propose_append(DEFAULT, block(b"plain"))
+        committed = await written(log, "committed")
+        await log_of(machine).confirm()
+        assert await fetch() == [(3, 0, [])]
+        assert await fetch_across_end(aborted, commit=False) == [(3, 2, [b"plain"])]
+        assert await fetch(2) == []
+        assert await fetch_across_end(committed, commit=True) == [(3, 3, [b"committed"])]
+        assert await fetch(0) == [(3, 3, [b"plain", b"committed"])]
+
+    simulated(story, read_offers={name: ReadOffer(name) for name in ("n1", "n2", "n3")})
 
 
 def test_group_consumer_waits_for_staged_offsets() -> None:
