@@ -101,7 +101,7 @@ class SimulatedCluster:
             self.watch.add(machine.name)
             machine.release = RELEASES[version] if machine.name in released else None
             if expect or not is_fixed or machine.name in spares:
-                machine.way = "bootstrap" if machine.name == names[0] and not expect else "join"
+                machine.way = "bootstrap" if not expect and machine.name == names[0] else "join"
 
     async def start(self) -> None:
         for name in self.names:

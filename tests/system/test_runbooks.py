@@ -100,6 +100,19 @@ async def test_spare_replaces_dead_node(steps: Steps) -> None:
     await have(cluster, records, *left)
 
 
+@follows("Serve more readers")
+async def test_node_for_readers_stays_a_learner(steps: Steps) -> None:
+    cluster = await steps.grown(spares=("n4",))
+    records = await write(cluster)
+    await steps.run()
+    host = cluster["n4"].host
+    steps.left[0] += f" --kafka-listen {host}:{free_ports(host, 1)[0]}"
+    steps.serve("n4", HOST_PORT=cluster["n1"].address)
+    await have(cluster, records, "n4")
+    shown = await run("cluster", "status", "--server", cluster["n1"].address)
+    assert "learner" in node_lines(shown.output)["n4"]
+
+
 @follows("Grow from one node")
 async def test_a_cluster_of_one_grows_to_three(steps: Steps) -> None:
     cluster = steps.stopped()

@@ -153,7 +153,7 @@ def test_trickle_does_not_delay_waiters() -> None:
         answered_at = leader.loop.time()
         while len(leader.entries) == 1:
             leader.submit()
-            await leader.loop.pass_time(GATHER_PAUSE_S / 2)
+            await leader.loop.pass_time(GATHER_TIME_MAX_S / 10)
         assert leader.entries[1][1] - answered_at <= GATHER_TIME_MAX_S + 2 * GATHER_PAUSE_S
         assert leader.counts[1] >= 8
 

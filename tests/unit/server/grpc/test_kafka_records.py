@@ -64,11 +64,15 @@ def test_records_are_read_one_by_one(codec: int) -> None:
 def test_new_client_gets_kafka_batches_as_stored() -> None:
     async def body(server: Serving) -> None:
         fill(server.fake, 4)
-        request = log_pb2.ConsumeBatchRequest(offset=50, attributes_known=ATTRIBUTE_KAFKA)
-        response = await server.log.ConsumeBatch(request).read()
         stored = server.fake.topics["default"].batches[1]
-        assert (response.base_offset, response.record_count) == (1, 102)
-        assert (response.attributes, response.frames) == (ATTRIBUTE_KAFKA, stored.frames)
+        # A Kafka batch that ends before the offset is left out.
+        for offset, frame in zip((2, 50), stored.split(), strict=True):
+            request = log_pb2.ConsumeBatchRequest(offset=offset, attributes_known=ATTRIBUTE_KAFKA)
+            response = await server.log.ConsumeBatch(request).read()
+            assert response.base_offset == frame.base_offset
+            assert response.base_offset + response.record_count == 103
+            assert response.attributes == ATTRIBUTE_KAFKA
+            assert response.frames == stored.frames[frame.position :]
 
     serve(body)
 
