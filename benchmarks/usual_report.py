@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import statistics
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -150,7 +150,7 @@ class Results:
 
     def _notes(self, systems: Sequence[str]) -> str:
         return "\n".join(
-            f"One run of `{load}` on {self._headings[system]} {problem}."
-            for system, load, problem in self.problems
+            f"{'One run' if count == 1 else f'Each of {count} runs'} of `{load}` on {self._headings[system]} {problem}."
+            for (system, load, problem), count in Counter(self.problems).items()
             if system in systems
         )
