@@ -20,6 +20,7 @@ import grpc
 import grpc.aio
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
+from distlog.api.wake_ups import all_wake_ups_read
 from distlog.errors import (
     DistlogError,
     InvalidRequest,
@@ -516,12 +517,14 @@ class FakeNode:
     async def start(self) -> None:
         # A node that starts again keeps its address.
         port = self.address.rpartition(":")[2] or "0"
-        self._server = grpc.aio.server(
-            options=[
-                ("grpc.max_receive_message_length", self._cluster.message_size_max),
-                ("grpc.max_concurrent_streams", self._cluster.stream_count_max),
-            ]
-        )
+        # As in a real node.  Otherwise a late event of an earlier test's loop is logged as an error of this one.
+        with all_wake_ups_read():
+            self._server = grpc.aio.server(
+                options=[
+                    ("grpc.max_receive_message_length", self._cluster.message_size_max),
+                    ("grpc.max_concurrent_streams", self._cluster.stream_count_max),
+                ]
+            )
         log_pb2_grpc.add_LogServicer_to_server(FakeLogService(self._cluster, self), self._server)
         log_pb2_grpc.add_ClusterServicer_to_server(
             FakeClusterService(self._cluster, self), self._server
