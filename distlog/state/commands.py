@@ -94,7 +94,7 @@ COMMAND_COUNT_MAX = 1 << 16
 
 # The cluster level determines the parts of this format that members may write (distlog/cluster/replica/cluster_level.py).  The first
 # release supports only level 1.
-FIRST_LEVEL, HIGHEST_LEVEL = 1, 4
+FIRST_LEVEL, HIGHEST_LEVEL = 1, 5
 # From this level on, offsets have a replicated lifetime, and a full table of consumer groups evicts idle ones.
 GROUP_LIFETIME_LEVEL = 4
 # From this level on, committed offsets can be negative.

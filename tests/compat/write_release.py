@@ -55,7 +55,7 @@ from tests.support.node_files import NodeFiles
 from tests.support.paths import DATA
 
 # The cluster level of each directory.  Its name begins with the version that first wrote it.
-LEVELS = {"0.1.0": 1, "0.2.0": 2, "0.2.0-level-3": 3, "0.3.0": 4}
+LEVELS = {"0.1.0": 1, "0.2.0": 2, "0.2.0-level-3": 3, "0.3.0": 4, "0.4.0": 5}
 RELEASES = DATA / "releases"
 BEGIN_MS = 1_700_000_000_000
 SMALL = SegmentLimits(store_size_max=4096, row_count_max=16)
@@ -255,6 +255,8 @@ def write(path: Path, name: str) -> dict[str, Any]:
     if level >= 4:
         writer.commit(RaiseLevel(4))
         write_level_4(writer, 100)
+    if level >= 5:
+        writer.commit(RaiseLevel(5))
     # Another leader wins, and two uncommitted entries are truncated.
     block = Block.from_records([b"never committed"])
     for _ in range(2):

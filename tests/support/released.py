@@ -28,6 +28,7 @@ from tests.support.paths import DATA
 
 PACKAGE = "distlog"
 SHARED = ("distlog.errors", "distlog.api")
+NAMESAKES = re.compile("/client/|/server/http/|/server/kafka/messages/")
 # Shared modules that have moved since.
 MOVED = {
     "distlog.error_class": "distlog.errors.base",
@@ -46,6 +47,8 @@ class Release(importlib.abc.MetaPathFinder, importlib.abc.InspectLoader):
     def __init__(self, version: str, level: int, former_names: dict[str, str]) -> None:
         """level: the highest cluster level that it knows.  former_names: its names of classes and fields that have been renamed since."""
         self.version, self.level = version, level
+        # The first two releases name partitions by text, and lack the newer calls of the gRPC API.
+        self.is_early = level < 4
         self._former_names = former_names
         self._archive = DATA / "releases" / f"{version}-source.tar.xz"
         # Its test support is below this package, as `tests`.
@@ -72,8 +75,8 @@ class Release(importlib.abc.MetaPathFinder, importlib.abc.InspectLoader):
                 for path, source in self.sources.items()
                 if f" {name}" in source and definition.search(source)
             ]
-            # The client has a `Node` of its own.
-            (path,) = [path for path in paths if "/client/" not in path]
+            # The client and the messages of the servers have a `Node` of their own.
+            (path,) = [path for path in paths if not NAMESAKES.search(path)]
             module = path.removeprefix(f"{PACKAGE}/").removesuffix(".py").replace("/", ".")
             self._found[name] = getattr(importlib.import_module(f"{self._package}.{module}"), name)
         return self._found[name]
@@ -177,9 +180,10 @@ class _Renamed(ast.NodeTransformer):
         return node
 
 
-# Today's names of classes and fields, and their names in both releases.
+# Today's names of classes and fields, and their names in the first two releases.
 FORMER_NAMES = {"NodeInterfaces": "NodePorts", "replica": "group"}
 RELEASES = {
     "0.1.0": Release("0.1.0", 1, FORMER_NAMES | {"ReplicaSettings": "GroupSettings"}),
     "0.2.0": Release("0.2.0", 3, FORMER_NAMES | {"ReplicaSettings": "RaftGroupSettings"}),
+    "0.3.0": Release("0.3.0", 4, {}),
 }

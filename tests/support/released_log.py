@@ -1,4 +1,4 @@
-"""The replicated log of a released version, with today's interface for partitions."""
+"""The replicated log of an early release, with today's interface for partitions."""
 
 from __future__ import annotations
 

@@ -107,8 +107,8 @@ class Machine:
     def replica(self) -> Any:
         if self.node is None:
             return None
-        # The releases call it `group`.
-        return self.node.replica if isinstance(self.node, Node) else self.node.group
+        # The early releases call it `group`.
+        return self.node.replica if hasattr(self.node, "replica") else self.node.group
 
     @property
     def address(self) -> str:
@@ -147,7 +147,9 @@ class Machine:
         make_server: Any = SimulatedServer
         if release := self.release:
             make_ports, make_node = release.find("NodeInterfaces"), release.find("Node")
-            make_server = partial(released_server, release.find("SimulatedServer"))
+            make_server = release.find("SimulatedServer")
+            if release.is_early:
+                make_server = partial(released_server, make_server)
             settings = release.translated(settings)
             assert rules is complete_rules, "a release has its own rules"
             rules = release.find("complete_rules")
@@ -166,7 +168,8 @@ class Machine:
         try:
             node = make_node(settings, ports, rules=rules)
             self.node = node
-            self._log: Any = ReleasedLog(node.replicated_log) if release else node.replicated_log
+            log = node.replicated_log
+            self._log: Any = ReleasedLog(log) if release and release.is_early else log
             self._watch(node, incarnation)
             await node.start(self.address)
             self._server = make_server(node.replicated_log, random)

@@ -1,4 +1,4 @@
-# By Helm from the chart with the digest a6af164f7f342eaf7c4caf46ce6e07c2b5bdbd82ac37ac6f17637e7697db5f37
+# By Helm from the chart with the digest 02ff15012c3eda0ce6eeb894e12bde17545df5f27146ae154098710603ba39c2
 ---
 # Source: distlog/templates/disruption-budget.yaml
 apiVersion: policy/v1
@@ -8,7 +8,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.1.0
 spec:
@@ -27,7 +27,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.1.0
 spec:
@@ -58,7 +58,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.1.0
     app.kubernetes.io/component: client
@@ -83,7 +83,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.1.0
     app.kubernetes.io/component: http
@@ -106,7 +106,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.1.0
 spec:
@@ -127,7 +127,7 @@ spec:
       labels:
         app.kubernetes.io/name: distlog
         app.kubernetes.io/instance: distlog
-        app.kubernetes.io/version: "0.3.0"
+        app.kubernetes.io/version: "0.4.0"
         app.kubernetes.io/managed-by: Helm
         helm.sh/chart: distlog-0.1.0
     spec:
@@ -156,7 +156,7 @@ spec:
               app.kubernetes.io/instance: distlog
       containers:
         - name: distlog
-          image: "distlog:0.3.0"
+          image: "distlog:0.4.0"
           imagePullPolicy: IfNotPresent
           args:
             - serve
@@ -259,7 +259,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.3.0"
+    app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.1.0
 spec:

@@ -1,3 +1,3 @@
-# By Helm from the chart with the digest a6af164f7f342eaf7c4caf46ce6e07c2b5bdbd82ac37ac6f17637e7697db5f37
+# By Helm from the chart with the digest 02ff15012c3eda0ce6eeb894e12bde17545df5f27146ae154098710603ba39c2
 # Error: execution error at (distlog/templates/statefulset.yaml:1:4): tls.secretName and insecure are two ways to listen: give one of them
 # Use --debug flag to render out invalid YAML

@@ -1,4 +1,4 @@
-# By Helm from the chart with the digest a6af164f7f342eaf7c4caf46ce6e07c2b5bdbd82ac37ac6f17637e7697db5f37
+# By Helm from the chart with the digest 02ff15012c3eda0ce6eeb894e12bde17545df5f27146ae154098710603ba39c2
 # Error: values don't meet the specifications of the schema(s) in the following chart(s):
 # distlog:
 # - at '': additional properties 'replica' not allowed

@@ -100,7 +100,7 @@ asyncio.run(main())
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("version", RELEASES)
+@pytest.mark.parametrize("version", [name for name in RELEASES if RELEASES[name].is_early])
 def test_released_client_is_told_to_upgrade(version: str, tmp_path: Path) -> None:
     source = RELEASES[version].unpack(tmp_path)
 
