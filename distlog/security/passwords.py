@@ -16,7 +16,7 @@ from enum import IntEnum
 
 # These are also Kafka's limits.  With the highest count, a guess takes about 10 ms.
 ITERATIONS_MIN, ITERATIONS_MAX = 4096, 16_384
-SALT_SIZE, SALT_SIZE_MIN, SALT_SIZE_MAX = 32, 8, 256
+SALT_SIZE, SALT_SIZE_MAX = 32, 256
 PASSWORD_LENGTH_MAX = 512
 
 
@@ -97,10 +97,8 @@ def problem_of_credential(credential: Credential) -> str:
         return (
             f"iterations must be {ITERATIONS_MIN} to {ITERATIONS_MAX}, not {credential.iterations}"
         )
-    if not SALT_SIZE_MIN <= len(credential.salt) <= SALT_SIZE_MAX:
-        return (
-            f"a salt must have {SALT_SIZE_MIN} to {SALT_SIZE_MAX} bytes, not {len(credential.salt)}"
-        )
+    if len(credential.salt) > SALT_SIZE_MAX:
+        return f"a salt must have at most {SALT_SIZE_MAX} bytes, not {len(credential.salt)}"
     size = credential.mechanism.key_size
     if len(credential.stored_key) != size or len(credential.server_key) != size:
         return f"a key of {credential.mechanism.sasl_name} must have {size} bytes"

@@ -107,6 +107,8 @@ TRANSACTIONS_LEVEL = 4
 MEMBER_EPOCHS_LEVEL = 4
 # From this level on, topics have configs, such as those of compaction.
 TOPIC_CONFIGS_LEVEL = 4
+# Below this level, nodes refuse a SCRAM salt of fewer bytes.
+SHORT_SALTS_LEVEL, OLD_SALT_SIZE_MIN = 5, 8
 
 APPEND, CREATE_TOPIC, TRIM_TOPIC, DELETE_TOPIC, OPEN_PRODUCER, CONFIGURE_TOPIC, CHANGE_POLICY = (
     range(1, 8)

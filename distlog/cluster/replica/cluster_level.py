@@ -22,7 +22,9 @@ from distlog.state.commands import (
     GROUP_LIFETIME_LEVEL,
     MEMBER_EPOCHS_LEVEL,
     NEGATIVE_OFFSETS_LEVEL,
+    OLD_SALT_SIZE_MIN,
     ORPHANS_LEVEL,
+    SHORT_SALTS_LEVEL,
     TOPIC_CONFIGS_LEVEL,
     TRANSACTIONS_LEVEL,
     AddPartitions,
@@ -68,6 +70,7 @@ NEWER_RULES = Need(3, "Rules for consumer groups, for the cluster alone, and to 
 TRANSACTION_RULES = Need(4, "Rules for transactional ids")
 ATOMIC_WRITES = Need(TRANSACTIONS_LEVEL, "Transactions")
 USERS = Need(3, "Users with passwords")
+SHORT_SALTS = Need(SHORT_SALTS_LEVEL, f"SCRAM salts of fewer than {OLD_SALT_SIZE_MIN} bytes")
 GROUP_LIFETIME = Need(GROUP_LIFETIME_LEVEL, "Changes to the lifetime of committed offsets")
 TRANSACTIONS = Need(TRANSACTIONS_LEVEL, "Kafka's transactions")
 MEMBER_EPOCHS = Need(MEMBER_EPOCHS_LEVEL, "Groups with group.protocol=consumer")
@@ -111,6 +114,8 @@ def need_of(command: Command) -> Need:
             return GROUPS
         case ExpireGroups() | SetOffsetLifetime():
             return GROUP_LIFETIME
+        case SetUser(user) if any(len(each.salt) < OLD_SALT_SIZE_MIN for each in user.credentials):
+            return SHORT_SALTS
         case SetUser() | RemoveUser():
             return USERS
         case _:

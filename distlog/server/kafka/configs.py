@@ -199,9 +199,14 @@ def topic_entries(topic: TopicConfiguration, cluster: ClusterFacts) -> tuple[Con
 
 
 def node_entries(
-    cluster: ClusterFacts, *, creates_topics: bool, offset_lifetime_ms: int
+    cluster: ClusterFacts,
+    *,
+    creates_topics: bool,
+    offset_lifetime_ms: int,
+    rack: str,
+    listeners: Sequence[str],
 ) -> list[ConfigEntry]:
-    """Return the settings of a node that clients read, by the names of Kafka's brokers."""
+    """Return the settings of a node that clients read, by the names of Kafka's brokers.  listeners: each as PROTOCOL://HOST:PORT."""
     defaults = cluster.defaults
     of_topics = {entry.name: entry for entry in topic_entries(defaults.configuration, cluster)}
     found = [of_topics[name]._replace(name=node_name) for node_name, name in NODE_NAMES.items()]
@@ -235,6 +240,12 @@ def node_entries(
         _rounded_up(offset_lifetime_ms, MINUTE_MS) or INT_MAX,
         "How long a group without members keeps its offsets. `distlog group lifetime` changes it.",
     )
+    for name, text, kind, documentation in (
+        ("advertised.listeners", ",".join(listeners), ConfigKind.LIST, "--kafka-advertise"),
+        ("broker.rack", rack or None, ConfigKind.STRING, "--rack"),
+    ):
+        source, about = NODE_SOURCE if text else DEFAULT_SOURCE, f"The node's {documentation}."
+        found.append(ConfigEntry(name, text, text, False, kind, about, True, source))
     return sorted(entry._replace(is_read_only=True) for entry in found)
 
 

@@ -218,7 +218,7 @@ GOOD = user_with("a", "p").credentials[0]
         StoredUser("a", (GOOD, GOOD)),
         StoredUser("a", (Credential(SHA_256, 4095, GOOD.salt, GOOD.stored_key, GOOD.server_key),)),
         StoredUser("a", (Credential(SHA_256, 16385, GOOD.salt, GOOD.stored_key, GOOD.server_key),)),
-        StoredUser("a", (Credential(SHA_256, 4096, b"salt", GOOD.stored_key, GOOD.server_key),)),
+        StoredUser("a", (Credential(SHA_256, 4096, bytes(257), GOOD.stored_key, GOOD.server_key),)),
         StoredUser("a", (Credential(SHA_512, 4096, GOOD.salt, GOOD.stored_key, GOOD.server_key),)),
     ],
 )

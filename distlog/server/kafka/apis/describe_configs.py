@@ -57,7 +57,7 @@ async def describe_configs(
             found = refusal_of(name, access) or _of_topic(context, name, cluster)
         elif kind == ResourceType.BROKER:
             refusal = cluster_refusal_of(request.access(Operation.DESCRIBE_CLUSTER))
-            found = refusal or _of_node(context, name, cluster)
+            found = refusal or _of_node(context, request, name, cluster)
         else:
             found = KafkaRefusal(Code.INVALID_REQUEST, ONLY_TOPICS)
         (code, problem), entries = (
@@ -87,17 +87,24 @@ def _of_topic(
 
 
 def _of_node(
-    context: KafkaContext, name: str, cluster: ClusterFacts
+    context: KafkaContext, request: Request, name: str, cluster: ClusterFacts
 ) -> KafkaRefusal | Sequence[ConfigEntry]:
     """Return the settings of this node; "" stands for the settings of all nodes together, of which there are none."""
     if not name:
         return ()
-    own_id = broker_ids(each.node_id for each in context.log.nodes().members)[context.node_id]
+    members = {each.node_id: each for each in context.log.nodes().members}
+    own, own_id = members[context.node_id], broker_ids(members)[context.node_id]
     if name != str(own_id):
         return KafkaRefusal(Code.INVALID_REQUEST, f"this is node {own_id}: ask node {name} itself")
-    lifetime_ms = context.log.groups.lifetime.get()
+    # All listeners have the same security settings, and each takes clients with and without a login.
+    protocol = "SSL" if request.caller.is_encrypted else "PLAINTEXT"
+    protocol = protocol if request.caller.user is None else f"SASL_{protocol}"
     return node_entries(
-        cluster, creates_topics=context.creates_topics, offset_lifetime_ms=lifetime_ms
+        cluster,
+        creates_topics=context.creates_topics,
+        offset_lifetime_ms=context.log.groups.lifetime.get(),
+        rack=own.rack,
+        listeners=[f"{protocol}://{each}" for each in own.kafka_address.split(",") if each],
     )
 
 

@@ -15,7 +15,9 @@ from distlog.cluster.replica.cluster_level import ClusterLevel, need_of
 from distlog.cluster.replica.proposals import Proposals
 from distlog.errors import DistlogError, StorageFull, UpgradeNeeded
 from distlog.records.block import Block
+from distlog.security.passwords import Mechanism, credential_of
 from distlog.security.policy import Permission, RoleMembership
+from distlog.security.users import StoredUser
 from distlog.state.commands import (
     Append,
     ChangePolicy,
@@ -23,6 +25,7 @@ from distlog.state.commands import (
     OpenProducer,
     ProducerStamp,
     RaiseLevel,
+    SetUser,
     TrimTopic,
     decode_entry,
 )
@@ -97,6 +100,12 @@ def test_commands_after_first_release_need_level_2(command: Command) -> None:
 
 def test_rule_for_a_transactional_id_needs_level_4() -> None:
     assert need_of(ChangePolicy((Permission("jane", "transaction:app", "produce"),), ())).level == 4
+
+
+@pytest.mark.parametrize(("size", "level"), [(0, 5), (7, 5), (8, 3)])
+def test_short_salt_needs_level_5(size: int, level: int) -> None:
+    credential = credential_of(Mechanism.SCRAM_SHA_256, 4096, bytes(size), bytes(32))
+    assert need_of(SetUser(StoredUser("jane", (credential,)))).level == level
 
 
 def test_consumer_group_rule_needs_level_3() -> None:

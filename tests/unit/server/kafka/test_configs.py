@@ -187,6 +187,7 @@ def test_defaults_of_the_node_are_reported_and_restored() -> None:
         server.fake.topic_defaults = TopicDefaults(6, Retention(1000, 7_200_000))
         configs = (await describe(client, "1", BROKER)).configs
         assert {each.name: each.value for each in configs if each.config_source == 4} == {
+            "advertised.listeners": f"PLAINTEXT://127.0.0.1:{server.port}",
             "num.partitions": "6",
             "log.retention.bytes": "1000",
             "log.retention.hours": "2",

@@ -78,7 +78,7 @@ def test_passwords_are_managed_per_mechanism() -> None:
         ([deletion("bob", 1)], Code.RESOURCE_NOT_FOUND),
         ([upsertion("bob", 1, iterations=100)], Code.UNACCEPTABLE_CREDENTIAL),
         ([upsertion("bob", 1, iterations=1 << 30)], Code.UNACCEPTABLE_CREDENTIAL),
-        ([upsertion("bob", 1, salt=b"")], Code.UNACCEPTABLE_CREDENTIAL),
+        ([upsertion("bob", 1, salt=bytes(257))], Code.UNACCEPTABLE_CREDENTIAL),
         ([upsertion("a\nb", 1)], Code.UNACCEPTABLE_CREDENTIAL),
         ([upsertion("", 1)], Code.UNACCEPTABLE_CREDENTIAL),
         ([upsertion("bob", 9)], Code.UNSUPPORTED_SASL_MECHANISM),
