@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import struct
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Protocol
@@ -38,21 +39,24 @@ NAMES = (
     ),
     *("partition_index", "partition", "index", "operation"),
 )
-# Texts for people, and sizes on disk.
-IGNORED = {
-    *("error_message", "documentation", "record_errors"),
-    *("partition_size", "total_bytes", "usable_bytes"),
-}
-# These differ between any two clusters.  It only counts whether they are set.
+# Texts for people, and values that differ between any two clusters.  It only counts whether they are set, and how they are unset.
 ARBITRARY = {
+    *("error_message", "batch_index_error_message", "documentation"),
     *("host", "port", "cluster_id", "log_dir", "topic_id"),
     *("member_id", "leader", "client_host", "producer_id"),
     *("transaction_start_time_ms", "last_timestamp"),
     *("log_end_offset", "last_fetch_timestamp", "last_caught_up_timestamp"),
+    *("partition_size", "total_bytes", "usable_bytes", "finalized_features_epoch"),
 }
 # Brokers count these differently.  All positive values are the same.
 EPOCHS = {"member_epoch", "group_epoch", "assignment_epoch"}
 UNSET = (None, "", -1, bytes(16))
+BATCH_FIELDS = (
+    *("base_offset", "size", "partition_leader_epoch", "magic", "crc", "attributes"),
+    *("last_offset_delta", "first_timestamp", "max_timestamp"),
+    *("producer_id", "producer_epoch", "base_sequence", "record_count"),
+)
+BATCH_HEADER = struct.Struct(">qiibIhiqqqhii")
 
 
 class Broker(Protocol):
@@ -138,12 +142,11 @@ class Conversation:
     def _rows(self, path: str, structure: Values) -> Iterator[tuple[str, Values]]:
         row: Values = {}
         for field, value in structure.items():
-            if field in IGNORED:
-                continue
-            if isinstance(value, list) and all(isinstance(each, dict) for each in value):
+            if field == "records" and value is not None:
+                yield from self._elements(f"{path}.batches", list(_batches(value)))
+            elif isinstance(value, list) and all(isinstance(each, dict) for each in value):
                 yield from self._elements(f"{path}.{field}".lstrip("."), value)
-            elif field == "error_code" or not structure.get("error_code"):
-                # Clients ignore the other fields beside an error.
+            else:
                 row[field] = self._plain(field, value)
         yield path, row
 
@@ -160,13 +163,11 @@ class Conversation:
 
     def _plain(self, field: str, value: Any) -> Any:
         if field in ARBITRARY:
-            return "unset" if value in UNSET else "set"
+            return "set" if value not in UNSET else "zero" if value == bytes(16) else value
         if field in EPOCHS:
             return min(value, 1)
         if field == "session_id":
             return "set" if value else "unset"
-        if field == "records":
-            return " ".join(_records(value or b""))
         if isinstance(value, dict):
             return {name: self._plain(name, each) for name, each in value.items()}
         if isinstance(value, list) and any(isinstance(each, dict) for each in value):
@@ -178,10 +179,17 @@ class Conversation:
         return value.replace(self.prefix, "$") if isinstance(value, str) else value
 
 
-def _records(data: bytes) -> Iterator[str]:
-    batches = MemoryRecords(data)
+def _batches(data: bytes) -> Iterator[Values]:
+    """Yield the header and the records of each complete batch.  Clients drop an incomplete one."""
+    batches, position = MemoryRecords(data), 0
     while batches.has_next():
-        yield from (f"{r.offset}={r.value.decode()}@{r.timestamp}" for r in batches.next_batch())
+        header = dict(zip(BATCH_FIELDS, BATCH_HEADER.unpack_from(data, position), strict=True))
+        position += 12 + header["size"]
+        batch = batches.next_batch()
+        # The checksum covers the producer's id.
+        header["crc"] = batch.validate_crc()
+        records = (f"{r.offset} {r.key}={r.value} {list(r.headers)}@{r.timestamp}" for r in batch)
+        yield header | {"contents": ", ".join(records)}
 
 
 def save(name: str, rows: Rows) -> None:
@@ -205,7 +213,10 @@ def load(name: str) -> Rows:
 
 
 def differences(name: str, kafka: Rows, distlog: Rows) -> Iterator[str]:
-    """Yield a line for each difference: `API vN case | path.field: Kafka's value -> distlog's`."""
+    """Yield a line for each difference: `API vN case | path.field: Kafka's value -> distlog's`.
+
+    If both have the same error, ` (error N)` follows the path.  If the errors differ, the other fields follow from that, and have no line.
+    """
     for key in sorted(kafka.keys() | distlog.keys()):
         head = f"{name} v{key[0]} {key[1]} | {key[2]}"
         if key not in kafka or key not in distlog:
@@ -219,4 +230,14 @@ def differences(name: str, kafka: Rows, distlog: Rows) -> Iterator[str]:
                 break
         for field in fields:
             if theirs.get(field) != ours.get(field):
-                yield f"{head}.{field}: {theirs.get(field)} -> {ours.get(field)}"
+                error = (
+                    f" (error {code})"
+                    if (code := ours.get("error_code")) and field != "error_code"
+                    else ""
+                )
+                yield f"{head}{error}.{field}: {_shown(theirs, field)} -> {_shown(ours, field)}"
+
+
+def _shown(row: Values, field: str) -> str:
+    """An array has rows of its own, unless it is null."""
+    return (str(row[field]) or "empty") if field in row else "array"

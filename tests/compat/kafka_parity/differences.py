@@ -1,6 +1,7 @@
 """The differences between distlog's answers and Kafka's.  docs/use/kafka.md shows both tables.
 
-A pattern is a regular expression for the lines of `conversation.differences`.  It must still match one, so a fix removes its pattern.
+A pattern is a regular expression for the lines of `conversation.differences`.  If it names its scenarios, it must still match in each,
+so a fix removes it.
 """
 
 from __future__ import annotations
@@ -8,11 +9,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+ANY = "*"
+
 
 class Difference(NamedTuple):
     what: str
     comment: str
-    # The pattern for some scenarios, whose names are separated by spaces.
+    # The pattern for some scenarios, whose names are separated by spaces.  Under ANY, a pattern need not match in each scenario.
     patterns: dict[str, str]
 
     def patterns_of(self, scenario: str) -> list[str]:
@@ -20,6 +23,67 @@ class Difference(NamedTuple):
 
 
 INTENDED = (
+    Difference(
+        "Some errors have a text that Kafka's lack, or the other way round. Without an error the text is null",
+        "clients decide by the code, and have their own text for each",
+        {
+            ANY: r"\(error \d+\).error_message: ((None|empty) -> set|set -> None)$"
+            r"|[^)].error_message: empty -> None$",
+            "FindCoordinator": r"\| .error_message: set -> None$",
+        },
+    ),
+    Difference(
+        "Beside an error, some ids, epochs, names and authorized operations have other placeholders",
+        "clients do not read them after that error",
+        {
+            "DeleteTopics": r"\(error 42\).topic_id: zero -> set$",
+            "DescribeQuorum": r"\(error 3\).leader_(id|epoch): 0 -> -1$",
+            "DescribeTopicPartitions": r"\(error (3|17)\).topic_authorized_operations: 3576 -> -2147483648$",
+            "DescribeTransactions": r"\(error 105\).producer_(id: set|epoch: 0) -> -1$",
+            "JoinGroup": r"\(error \d+\).protocol_name: None -> empty$",
+        },
+    ),
+    Difference(
+        "A Fetch that is out of range gets the start and the end of the partition",
+        "Kafka sends -1; the real range helps to find the cause",
+        {ANY: r"\(error 1\).(high_watermark|log_start_offset): -1 -> \d+$"},
+    ),
+    Difference(
+        "A refused batch gets the start of its partition after other errors than in Kafka",
+        "producers read it only after `UNKNOWN_PRODUCER_ID` and `OUT_OF_ORDER_SEQUENCE_NUMBER`",
+        {
+            ANY: r"\(error (32|87)\).log_start_offset: 0 -> -1$"
+            r"|\(error 4[789]\).log_start_offset: -1 -> 0$"
+        },
+    ),
+    Difference(
+        "Nodes announce some old request versions that Kafka 4 has dropped",
+        "old clients keep working",
+        {"ApiVersions": r"oldest versions .*: (\d -> 0|2 -> 1)$"},
+    ),
+    Difference(
+        "ApiVersions lacks features such as `metadata.version`",
+        "they steer the upgrades of Kafka's brokers; distlog has its own [levels](../change/formats.md#levels)",
+        {"ApiVersions": r"_features\[[a-z.]+\]: present -> absent$|features_epoch: set -> -1$"},
+    ),
+    Difference(
+        "`min.insync.replicas` is a built-in default, and `advertised.listeners` is read-only in every version",
+        "no request can change the settings of a node",
+        {
+            "config_values": r"\[min.insync.replicas\].config_source: 3 -> 5$",
+            "DescribeConfigs": r"v0 .*\[advertised.listeners\].read_only: False -> True$",
+        },
+    ),
+    Difference(
+        "DeleteRecords trims a topic whose policy is only `compact`",
+        "programs may rely on it since 0.3.0",
+        {"DeleteRecords": r"compacted .*: 44 -> 0$"},
+    ),
+    Difference(
+        "A SCRAM salt of more than 256 bytes gets `UNACCEPTABLE_CREDENTIAL`",
+        "every node keeps all users in memory; clients send about 32 bytes",
+        {"AlterUserScramCredentials": r"salt257.*: 0 -> 93$"},
+    ),
     Difference(
         "Produce 0 to 2 gets `UNSUPPORTED_FOR_MESSAGE_FORMAT`",
         "only clients older than Kafka 0.11 send it; Kafka 4 refuses it too",
@@ -45,6 +109,7 @@ INTENDED = (
             "Metadata DescribeTopicPartitions OffsetForLeaderEpoch": r"leader_epoch: 0 -> 1$",
             "OffsetForLeaderEpoch": r"later epoch .*(leader_epoch: -1 -> 1|end_offset: -1 -> 2)$",
             "ListOffsets sequences": r"ListOffsets.*leader_epoch: 0 -> -1$",
+            ANY: r"partition_leader_epoch: 0 -> 1$",
         },
     ),
     Difference(
@@ -67,7 +132,7 @@ INTENDED = (
     Difference(
         "CreateTopics with `validate_only` returns no topic id",
         "Kafka makes one up, which no topic will have",
-        {"CreateTopics": r"validate only .*topic_id: set -> unset$"},
+        {"CreateTopics": r"validate only .*topic_id: set -> zero$"},
     ),
     Difference(
         "The response to a repeated batch has no append time",
@@ -150,6 +215,16 @@ INTENDED = (
 )
 
 OPEN = (
+    Difference(
+        "Produce has no `record_errors`",
+        "all records of a refused batch get the same error text",
+        {ANY: r"record_errors\[\d+\]: present -> absent$"},
+    ),
+    Difference(
+        "DescribeLogDirs has no `total_bytes`",
+        "tools show the free space of a disk, but not its size",
+        {"DescribeLogDirs": r"total_bytes: set -> -1$"},
+    ),
     Difference(
         "`transaction.version=2` and the error `TRANSACTION_ABORTABLE` are missing",
         "clients use the older protocol of transactions",

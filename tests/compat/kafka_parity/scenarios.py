@@ -266,6 +266,9 @@ async def delete_records(c: Conversation) -> None:
     for offset in (1, 0, 9, -2, -1):
         await c.ask(f"offset {offset}", topics=nested({"$t": [0]}, offset=offset), **TIMEOUT)
     await c.ask("odd partitions", topics=nested(ODD, offset=0), **TIMEOUT)
+    compacted = configured_topic("$c", {"cleanup.policy": "compact"})
+    await c.call("CreateTopics", 4, topics=[compacted], **TIMEOUT)
+    await c.ask("compacted", topics=nested({"$c": [0]}, offset=0), **TIMEOUT)
 
 
 @scenario("InitProducerId")
@@ -413,8 +416,8 @@ async def describe_log_dirs(c: Conversation) -> None:
 @scenario("ApiVersions")
 async def api_versions(c: Conversation) -> None:
     answer = await c.call(c.api, c.version, client_software_name="a", client_software_version="1")
-    # Only the newest versions count: distlog serves more of the old ones.
     newest = {each["api_key"]: each["max_version"] for each in answer["api_keys"]}
+    oldest = {each["api_key"]: each["min_version"] for each in answer["api_keys"]}
     c.compare("usual", answer | {"api_keys": []})
     own = (await c.call("Metadata", 4, topics=[]))["cluster_id"]
     destinations = {
@@ -436,6 +439,7 @@ async def api_versions(c: Conversation) -> None:
         c.compare(case, found | {"api_keys": bool(found["api_keys"])})
     if c.version == VERSIONS[c.api][-1]:
         c.compare("newest versions", {api.name: newest[api.key] for api in APIS.values()})
+        c.compare("oldest versions", {api.name: oldest[api.key] for api in APIS.values()})
 
 
 @scenario("DescribeCluster")
@@ -496,6 +500,12 @@ async def describe_configs(c: Conversation) -> None:
         for each in ("1", "7", "x", "")
     ]
     await c.ask("brokers", resources=brokers)
+    place = resource("1", BROKER, configuration_keys=["broker.rack", "advertised.listeners"])
+    answer = await c.call(c.api, c.version, resources=[place])
+    for config in answer["results"][0]["configs"]:
+        # Kafka has a second listener, for logins.
+        config["value"] = config["value"] and re.sub(r"//[^,:]+:\d+.*", "//", config["value"])
+    c.compare("rack and listeners", answer)
     answer = await c.call(c.api, c.version, resources=[resource("$t", configuration_keys=[])])
     c.compare("no keys", {"has_configs": bool(answer["results"][0]["configs"])})
 
@@ -552,8 +562,7 @@ async def config_values(c: Conversation) -> None:
         c.compare(f"{name}={value}", {"error_code": codes[f"{c.prefix}t{number}"], "value": found})
     await c.call("CreateTopics", 4, topics=[new_topic("$plain")], **TIMEOUT)
     (result,) = (await c.call("DescribeConfigs", 3, resources=[resource("$plain")]))["results"]
-    fields = ("name", "value", "config_type")
-    c.compare("defaults", {"configs": [{key: x[key] for key in fields} for x in result["configs"]]})
+    c.compare("defaults", result)
 
 
 @scenario("config_effects")
@@ -569,12 +578,13 @@ async def config_effects(c: Conversation) -> None:
         configs = described["results"][0]["configs"]
         found = {x["name"]: x["value"] for x in configs if x["config_source"] == 1}
         code = answer["responses"][0]["error_code"]
-        c.compare(f"{len(c.rows)} {name} {operation} {value}", {"code": code, **found})
+        c.compare(f"{next(steps)} {name} {operation} {value}", {"code": code, **found})
 
     async def send(case: str, keys: Sequence[bytes | None], times: Sequence[int]) -> None:
         batch = kafka_batch([b"v"] * len(keys), list(times), keys=keys)
         c.compare(case, await c.call("Produce", 8, **producing({"$t": [0]}, batch)))
 
+    steps = itertools.count()
     policy, lag = "cleanup.policy", "{}.compaction.lag.ms"
     await c.call("CreateTopics", 4, topics=[configured_topic("$t", {policy: "compact"})], **TIMEOUT)
     for count in (1, 40):
@@ -756,8 +766,9 @@ async def named_groups(c: Conversation) -> None:
 # --- Logins, users and access control lists ---
 
 
-def password_of(name: str, mechanism: int = 1, iterations: int = 4096) -> Values:
-    salt = b"salt" * 4
+def password_of(
+    name: str, mechanism: int = 1, iterations: int = 4096, salt: bytes = b"salt" * 4
+) -> Values:
     values = {"salt": salt, "salted_password": hashlib.pbkdf2_hmac("sha256", b"secret", salt, 4096)}
     return {"name": name, "mechanism": mechanism, "iterations": iterations, **values}
 
@@ -796,6 +807,8 @@ async def alter_users(c: Conversation) -> None:
     odd = [password_of("$mechanism", 9), password_of("$iterations", 1, 5), password_of("")]
     await c.ask("add", upsertions=[password_of("$a"), *odd])
     await c.ask("repeated", upsertions=[password_of("$b")] * 2)
+    salted = [password_of(f"$salt{size}", salt=b"s" * size) for size in (0, 1, 7, 256, 257)]
+    await c.ask("salts", upsertions=salted)
     await c.ask("delete", deletions=[{"name": each, "mechanism": 1} for each in ("$a", "$no")])
 
 

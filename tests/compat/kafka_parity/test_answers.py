@@ -14,7 +14,7 @@ from tests.compat.kafka_parity import (  # noqa: F401 (they add their scenarios)
     transaction_scenarios,
 )
 from tests.compat.kafka_parity.conversation import Rows, differences, load
-from tests.compat.kafka_parity.differences import INTENDED, OPEN, table
+from tests.compat.kafka_parity.differences import ANY, INTENDED, OPEN, table
 from tests.compat.kafka_parity.scenarios import SCENARIOS, VERSIONS, converse, versions_of
 from tests.support.kafka_recorder import Connection, Port
 from tests.support.paths import ROOT
@@ -53,7 +53,8 @@ def answers_of_distlog(name: str) -> Rows:
 def test_answers_are_those_of_kafka(name: str) -> None:
     found = list(differences(name, load(name), answers_of_distlog(name)))
     patterns = [pattern for each in (*INTENDED, *OPEN) for pattern in each.patterns_of(name)]
-    unlisted = [line for line in found if not any(re.search(each, line) for each in patterns)]
+    known = patterns + [pattern for each in (*INTENDED, *OPEN) for pattern in each.patterns_of(ANY)]
+    unlisted = [line for line in found if not any(re.search(each, line) for each in known)]
     assert not unlisted, "\n".join(["Kafka -> distlog:", *unlisted])
     gone = [each for each in patterns if not any(re.search(each, line) for line in found)]
     assert not gone, "these differences are gone: remove them from differences.py and the manual"

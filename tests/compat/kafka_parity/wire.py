@@ -48,7 +48,7 @@ def _value(field: Field, values: Mapping[str, Any]) -> Any:
 
 
 def decoded(schema: Schema[Any, Any], version: int, frame: bytes) -> Values:
-    """Return a response without its tagged fields, which are only hints.  frame: without its size."""
+    """Return a response.  A tagged field that it lacks has its default.  frame: without its size."""
     reader = _Reader(frame, version, version >= schema.flexible_from)
     if reader.is_flexible and schema.key != Key.API_VERSIONS:
         reader.position = codec.skip_tagged_fields(frame, reader.position)
@@ -64,14 +64,20 @@ class _Reader:
         self.position = 4
 
     def structure(self, kind: type[Message]) -> Values:
-        values = {
-            field.name: self._field(field)
-            for field in kind.FIELDS
-            if field.first <= self._version <= field.last and field.tag is None
-        }
-        if self.is_flexible:
-            self.position = codec.skip_tagged_fields(self._data, self.position)
+        fields = [each for each in kind.FIELDS if each.first <= self._version <= each.last]
+        values = {each.name: self._field(each) for each in fields if each.tag is None}
+        tagged = {each.tag: each for each in fields if each.tag is not None}
+        values |= {each.name: [] if each.is_array else each.default for each in tagged.values()}
+        for _ in range(self._varint() if self.is_flexible else 0):
+            tag, size = self._varint(), self._varint()
+            if tag in tagged:
+                values[tagged[tag].name] = self._field(tagged[tag])
+            else:
+                values[f"tag_{tag}"] = self._take(size)
         return values
+
+    def _varint(self) -> int:
+        return self._size(codec.read_compact) + 1
 
     def _field(self, field: Field) -> Any:
         if field.is_array:
