@@ -85,7 +85,7 @@ class ConsolePort:
             *TransactionRoutes(gateway).routes,
             *AccessRoutes(gateway).routes,
         ]
-        app = ConsoleApp(gateway, sessions, routes, limits, self._host_names)
+        app = ConsoleApp(gateway, sessions, routes, limits, self.host_names)
         self._server = HttpServer(
             app,
             HttpLimits(
@@ -119,11 +119,11 @@ class ConsolePort:
         self._server.stop()
         self._interfaces.worker.close()
 
-    def _host_names(self) -> set[str]:
+    def host_names(self) -> set[str]:
+        """Return the names by which both HTTP ports may be reached."""
         config, credentials = self._config, self._interfaces.credentials
-        names = [
-            each.host for each in (config.console_listen, config.listen, config.advertise) if each
-        ]
+        addresses = config.console_listen, config.http_listen, config.listen, config.advertise
+        names = [each.host for each in addresses if each]
         if credentials is not None:
             names += [each[4:] for each in credentials.identity.names if each.startswith("DNS:")]
         return {name.lower().removesuffix(".") for name in (*names, *config.console_hosts)}

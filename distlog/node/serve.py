@@ -175,9 +175,9 @@ async def _run(
     address = client_address(config, await listener.start())
     _say_what_starts(config)
     try:
-        if config.http_listen is not None:
+        if (listen := config.http_listen) is not None:
             # Before the node, which may take long to start: probes need a response in the meantime.
-            await monitor.start(http, config.http_listen.host, config.http_listen.port)
+            await monitor.start(http, listen.host, listen.port, console.host_names)
         kafka_address = await kafka.start(kafka_clients)
         url = await console.start(console_network(credentials))
         await node.start(address, kafka_address)

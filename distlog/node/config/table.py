@@ -146,8 +146,8 @@ class ServeConfig:
     console_hosts: tuple[str, ...] = setting(
         NAMES,
         (),
-        "further host names by which browsers reach the console, such as that of a proxy. IP addresses, localhost, and the names in "
-        "--advertise and --tls-cert always work",
+        "further host names of the console, and of a monitoring port on loopback, such as that of a proxy. IP addresses, localhost, and "
+        "the names in --advertise and --tls-cert always work",
         derived="none",
     )
     advertise: Address | None = setting(  # noqa: RUF009 (its values are immutable)

@@ -27,6 +27,7 @@ from distlog.node.monitoring.collector import (
 )
 from distlog.node.node import Node
 from distlog.server.grpc.about import About
+from distlog.server.http.hosts import HostNames
 from distlog.server.http.listener import HttpLimits, HttpServer
 from distlog.server.http.monitoring import JSON, MonitoringApp, Page, text_page
 
@@ -74,14 +75,20 @@ class Monitor:
         self.registry.register(NodeCollector(sources))
         if with_process:
             ProcessCollector(namespace="distlog", registry=self.registry)
-        self._server = HttpServer(
-            MonitoringApp(pages_of(self, self.exposition), clock, () if is_open else GUARDED),
-            limits,
-        )
+        pages = pages_of(self, self.exposition)
+        self._app = MonitoringApp(pages, clock, () if is_open else GUARDED)
+        self._server = HttpServer(self._app, limits)
 
-    async def start(self, network: Network, host: str, port: int) -> int:
-        """Listen; return the port.  Raises AddressUnavailable."""
-        return await self._server.start(network, host, port, "--http-listen")
+    async def start(
+        self, network: Network, host: str, port: int, host_names: HostNames = tuple
+    ) -> int:
+        """Listen; return the port.  Raises AddressUnavailable.
+
+        On loopback, the port takes only `host_names`.  Elsewhere it takes any name, because scrapers use names that the node cannot know.
+        """
+        port = await self._server.start(network, host, port, "--http-listen")
+        self._app.host_names = host_names if self._server.is_loopback else None
+        return port
 
     def stop(self) -> None:
         """Close the port."""

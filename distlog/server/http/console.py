@@ -7,10 +7,9 @@ that the browser marks as coming from another origin, which includes other ports
 
 from __future__ import annotations
 
-import ipaddress
 import logging
 import re
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Sequence
 from contextlib import ExitStack
 from functools import cache
 from importlib.resources import files
@@ -30,6 +29,7 @@ from distlog.errors import DistlogError, InternalError, NoLeader, OutcomeUnknown
 from distlog.server.common.deadlines import RETRY_DELAY_S
 from distlog.server.grpc.calls import INCIDENT_ID_SIZE
 from distlog.server.http.gateway import Gateway
+from distlog.server.http.hosts import HostNames, host_problem
 from distlog.server.http.limits import ConsoleLimits, Quota
 from distlog.server.http.openapi import describe_api
 from distlog.server.http.routing import (
@@ -46,7 +46,6 @@ logger = logging.getLogger("distlog.server.console")
 
 # The paths at which the page shows a view.
 VIEWS = re.compile(r"/|/(topics|groups|search|transactions|access|cluster)(/.*)?")
-HOST = re.compile(r"(?:\[([0-9a-f:.]+)\]|([a-z0-9._-]+))(?::[0-9]{1,5})?")
 POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; font-src 'self'; connect-src 'self'; "
     "base-uri 'none'; form-action 'self'; frame-ancestors 'none'; require-trusted-types-for 'script'"
@@ -70,9 +69,8 @@ class ConsoleApp:
         sessions: Sessions,
         routes: Sequence[Route],
         limits: ConsoleLimits,
-        host_names: Callable[[], Collection[str]],
+        host_names: HostNames,
     ) -> None:
-        """host_names(): the names of this node beside localhost, in lower case.  `*.example.com` stands for one more label."""
         self._gateway = gateway
         self._sessions = sessions
         self._limits = limits
@@ -99,7 +97,8 @@ class ConsoleApp:
 
         with ExitStack() as held:
             try:
-                self._check_host(request.headers.get("host", ""))
+                if problem := host_problem(request.headers.get("host", ""), self._host_names):
+                    raise HttpRefusal(421, "Host", problem)
                 response = await (self._api(request, held) if is_api else self._page(request))
             except ClientDisconnect:
                 return
@@ -110,15 +109,6 @@ class ConsoleApp:
     async def get_description(self, call: Call) -> dict:  # type: ignore[type-arg]
         """Describe this API in OpenAPI 3.1."""
         return self._description()
-
-    def _check_host(self, header: str) -> None:
-        found = HOST.fullmatch(header.lower())
-        name = (found[1] or found[2]).removesuffix(".") if found else ""
-        if name == "localhost" or name.endswith(".localhost") or _is_ip_address(name):
-            return
-        if not name or {name, f"*.{name.partition('.')[2]}"}.isdisjoint(self._host_names()):
-            problem = f"{header!r} is not a name of this node: use its address, or add the name to --console-hosts"
-            raise HttpRefusal(421, "Host", problem)
 
     async def _page(self, request: Request) -> Response:
         path: str = request.scope["path"]
@@ -151,6 +141,8 @@ class ConsoleApp:
         request.scope["path_params"] = match.groupdict()
         method = f"{route.method} {route.path}"
         caller = await self._sessions.identify(request, method, is_public=route.is_public)
+        if not self._sessions.is_stranger(caller):
+            request.state.connection.trust()
         return await route.respond(Call(request, caller, method, held), self._limits, self._bodies)
 
     def _refusal(self, request: Request, error: Exception) -> Response:
@@ -189,11 +181,3 @@ def _wrong_method(allowed: Sequence[str]) -> Response:
     methods = ", ".join(allowed)
     refusal = HttpRefusal(405, "method", f"must be one of {methods}")
     return json_response(error_body(refusal.error), refusal.status, {"allow": methods})
-
-
-def _is_ip_address(name: str) -> bool:
-    try:
-        ipaddress.ip_address(name)
-    except ValueError:
-        return False
-    return True

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -13,7 +14,7 @@ KIB, MIB = 1 << 10, 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class ConsoleLimits:
-    """Sizes in bytes, times in seconds."""
+    """Sizes in bytes, times in seconds.  The limits for bodies, pages and tails under way are those of one subject: see `Quota`."""
 
     # As in `HttpLimits`.  A head has the cookies of all programs on the same host.
     connection_count_max: int = 256
@@ -23,6 +24,8 @@ class ConsoleLimits:
     records_body_size_max: int = 12 * MIB
     body_size_max: int = 256 * KIB
     bodies_size_max: int = 48 * MIB
+    # The body of a login.  It is outside the quota for bodies, which strangers could use up.
+    login_size_max: int = 16 * KIB
     # Pages and search steps under way, until the client has taken the response.
     read_count_max: int = 32
     # A page or a search step ends with the record that reaches this size, or after this time.
@@ -41,20 +44,27 @@ class ConsoleLimits:
 
 
 class Quota:
-    """An amount that requests share."""
+    """An amount that the requests of one subject share.  All anonymous callers are one subject.
+
+    All subjects together get twice as much, so one of them cannot take what the others need.
+    """
 
     def __init__(self, name: str, limit: int) -> None:
         self._name = name
         self._limit = limit
-        self._used = 0
+        self._used: Counter[str] = Counter()
 
     @contextmanager
-    def hold(self, amount: int = 1) -> Iterator[None]:
+    def hold(self, subject: str, amount: int = 1) -> Iterator[None]:
         """Hold a part during the body.  Raises Overloaded if it does not fit."""
-        if self._used + amount > self._limit:
+        if self._used[subject] + amount > self._limit:
             raise Overloaded(self._name, self._limit)
-        self._used += amount
+        if self._used.total() + amount > 2 * self._limit:
+            raise Overloaded(f"{self._name}, for all callers,", 2 * self._limit)
+        self._used[subject] += amount
         try:
             yield
         finally:
-            self._used -= amount
+            self._used[subject] -= amount
+            if not self._used[subject]:
+                del self._used[subject]

@@ -1,8 +1,12 @@
 """Serves an ASGI application with uvicorn's HTTP/1.1 protocol, and adds the limits that uvicorn lacks.
 
-There are time limits for the arrival of a request, and for each part of a response.  At the limit of connections, a new one replaces the
-oldest idle one, so that nobody can block the port.  There is no pipelining: if a request arrives before the last response is sent, the
-connection closes after that response.
+There are time limits for the arrival of a request, and for each part of a response.  There is no pipelining: if a request arrives before
+the last response is sent, the connection closes after that response.
+
+A connection is a stranger's until it shows a certificate, or the application trusts it.  Each kind has its own limit, at which a new
+connection replaces an old one of that kind.  So nobody can block the port, and strangers displace no client that has logged in.
+
+`HttpConnection` extends a class that is internal to uvicorn, so pyproject.toml allows only the versions that were tested.
 """
 
 from __future__ import annotations
@@ -20,7 +24,7 @@ from uvicorn.config import Config
 from uvicorn.protocols.http.h11_impl import H11Protocol
 from uvicorn.server import ServerState
 
-from distlog.base.addresses import address_text
+from distlog.base.addresses import address_text, is_loopback
 from distlog.base.runtime import Network
 from distlog.errors import AddressUnavailable
 from distlog.server.common.deadlines import expire_now
@@ -34,7 +38,7 @@ LINGER_S = 1.0
 class HttpLimits:
     """Limits of a port.  Sizes are in bytes, times in seconds.  The defaults are those of the monitoring port."""
 
-    # Open connections.  A new one beyond the limit replaces an old one.
+    # Open connections of strangers, and as many trusted ones.  A new one beyond the limit replaces an old one.
     connection_count_max: int = 32
     # Size of the head of a request; beyond it, the response is 431.
     request_size_max: int = 8 << 10
@@ -45,7 +49,7 @@ class HttpLimits:
 
 
 class HttpServer:
-    """Serves an application at one address.  `scope["state"]["tls"]` is the `SSLObject` of a request, or None."""
+    """Serves an application at one address.  `scope["state"]` has the `connection` of a request, and `tls`: its `SSLObject`, or None."""
 
     def __init__(self, app: ASGIApp, limits: HttpLimits | None = None) -> None:
         self.app = app
@@ -61,12 +65,18 @@ class HttpServer:
             log_level="error",
             access_log=False,
             proxy_headers=False,
+            # Without these two, uvicorn reads WEB_CONCURRENCY and FORWARDED_ALLOW_IPS.
+            workers=1,
+            forwarded_allow_ips="",
             timeout_keep_alive=int(self.limits.idle_timeout_s) + 1,
             h11_max_incomplete_event_size=self.limits.request_size_max,
         )
         self.state = ServerState()
-        # The open connections, the oldest first.
-        self._connections: dict[HttpConnection, None] = {}
+        # Only this machine can reach the port.
+        self.is_loopback = False
+        # The open connections of each kind, the oldest first.
+        self._strangers: dict[HttpConnection, None] = {}
+        self._trusted: dict[HttpConnection, None] = {}
         self._server: asyncio.AbstractServer | None = None
 
     async def start(self, network: Network, host: str, port: int, flag: str) -> int:
@@ -77,6 +87,7 @@ class HttpServer:
             problem = error.strerror or str(error)
             raise AddressUnavailable(address_text(host, port), problem, flag) from None
         sockets: Any = getattr(self._server, "sockets", ())
+        self.is_loopback = all(is_loopback(each.getsockname()[0]) for each in sockets)
         return int(sockets[0].getsockname()[1])
 
     async def drain(self, timeout_s: float) -> None:
@@ -88,18 +99,28 @@ class HttpServer:
         """Close the port and all connections, and end their requests."""
         if self._server is not None:
             self._server.close()
-        for connection in list(self._connections):
+        for connection in [*self._strangers, *self._trusted]:
             connection.abort()
             connection.interrupt()
 
     def opened(self, connection: HttpConnection) -> None:
-        """Add a connection.  At the limit, close the oldest of those that do least."""
-        if len(self._connections) >= self.limits.connection_count_max:
-            min(self._connections, key=lambda each: each.activity).abort()
-        self._connections[connection] = None
+        """Add a stranger's connection.  At the limit, close the oldest, but streams last."""
+        if len(self._strangers) >= self.limits.connection_count_max:
+            # A client that is about to log in is idle, so stalled requests must not count as more active.
+            min(self._strangers, key=lambda each: each.activity is Activity.STREAMING).abort()
+        self._strangers[connection] = None
+
+    def trust(self, connection: HttpConnection) -> None:
+        """Count a connection among the trusted ones.  At the limit, close the oldest of those that do least."""
+        if connection in self._strangers:
+            del self._strangers[connection]
+            if len(self._trusted) >= self.limits.connection_count_max:
+                min(self._trusted, key=lambda each: each.activity).abort()
+            self._trusted[connection] = None
 
     def closed(self, connection: HttpConnection) -> None:
-        self._connections.pop(connection, None)
+        self._strangers.pop(connection, None)
+        self._trusted.pop(connection, None)
 
 
 class Activity(IntEnum):
@@ -128,9 +149,16 @@ class HttpConnection(H11Protocol):
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
-        self.app_state = {"connection": self, "tls": transport.get_extra_info("ssl_object")}
+        tls = transport.get_extra_info("ssl_object")
+        self.app_state = {"connection": self, "tls": tls}
         self._expect_within(self._limits.exchange_timeout_s)
         self._owner.opened(self)
+        if tls is not None and tls.getpeercert(True):
+            self.trust()
+
+    def trust(self) -> None:
+        """Keep this connection open, however many connections strangers open."""
+        self._owner.trust(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)

@@ -11,6 +11,7 @@ from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from distlog.base.runtime import Clock
+from distlog.server.http.hosts import HostNames, host_problem
 
 logger = logging.getLogger("distlog.monitoring.http")
 
@@ -56,6 +57,8 @@ class MonitoringApp:
         self._clock = clock
         self._guarded = guarded
         self._page_age_max_s = page_age_max_s
+        # The names that `Host` may have; None: any.
+        self.host_names: HostNames | None = None
         # The last generated version of each page, with its time.
         self._made: dict[str, tuple[float, Page]] = {}
 
@@ -71,11 +74,19 @@ class MonitoringApp:
         ):
             page = text_page("requests must not have a body", 413)
             headers["connection"] = "close"
+        elif problem := self._host_problem(request.headers.get("host")):
+            page = text_page(problem, 421)
         else:
             is_stranger = tls is not None and tls.getpeercert(True) is None
             page = self._page(scope["path"], is_stranger=is_stranger)
         headers["content-type"] = page.content_type
         await Response(page.body, page.status, headers)(scope, receive, send)
+
+    def _host_problem(self, header: str | None) -> str:
+        # Browsers always send the header, but some probes speak HTTP/1.0 and do not.
+        if header is None or self.host_names is None:
+            return ""
+        return host_problem(header, self.host_names)
 
     def _page(self, path: str, *, is_stranger: bool) -> Page:
         make = self._pages.get(path)

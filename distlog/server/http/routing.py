@@ -106,6 +106,9 @@ class Route:
             raise InvalidRequest("query", "this operation has no parameters")
         if "body" in self.types:
             size_max = limits.records_body_size_max if self.takes_records else limits.body_size_max
+            if self.is_public:
+                size_max = limits.login_size_max
+                bodies = Quota("the bytes of a login", size_max)
             arguments["body"] = await _body_of(call, self.types["body"], size_max, bodies)
         result = await self.handler(call, **arguments)
         if isinstance(result, Response):
@@ -144,8 +147,8 @@ async def _body_of(call: Call, kind: Any, size_max: int, bodies: Quota) -> Any:
                 raise too_large
             arriving.close()
             data += part
-            arriving.enter_context(bodies.hold(len(data)))
-    call.held.enter_context(bodies.hold(len(data)))
+            arriving.enter_context(bodies.hold(call.caller.subject, len(data)))
+    call.held.enter_context(bodies.hold(call.caller.subject, len(data)))
     if kind is bytes:
         return bytes(data)
     # Every object has a name in quotes, and quotes within a string are escaped.

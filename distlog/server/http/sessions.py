@@ -81,6 +81,10 @@ class Sessions:
             raise NotAuthenticated("this node needs a certificate or a password")
         return caller
 
+    def is_stranger(self, caller: Caller) -> bool:
+        """Tell whether a caller is anonymous, at a node that does not let everybody do everything."""
+        return not (caller.subject or (self._admits_anonymous and self._gate.is_open))
+
     async def get_session(self, call: Call) -> Session:
         """Say who the caller is."""
         if call.caller.user is None and self._cookie_name(call.request) in call.request.cookies:

@@ -184,7 +184,7 @@ class ReadRoutes:
 
     async def _admit(self, call: Call, topic: str) -> Access:
         access = await admit_reader(self._gateway, call, topic)
-        call.held.enter_context(self._reads.hold())
+        call.held.enter_context(self._reads.hold(call.caller.subject))
         return access
 
     def _budget(self, count: int, size_max: int | UnsetType) -> Budget:

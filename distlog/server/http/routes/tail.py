@@ -49,7 +49,7 @@ class TailRoutes:
         The data of the event `records` is an array of `Record`, which may be empty. The event `failure` has an `Error`, and is the last.
         """
         access = await admit_reader(self._gateway, call, topic)
-        call.held.enter_context(self._tails.hold())
+        call.held.enter_context(self._tails.hold(call.caller.subject))
         topic_id, names = self._log.topic_id(topic), self._partitions(topic, query)
         if last_id := call.request.headers.get("last-event-id") or query.after:
             known_id, offsets = parse_event_id(last_id)
