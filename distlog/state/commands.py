@@ -109,6 +109,8 @@ MEMBER_EPOCHS_LEVEL = 4
 TOPIC_CONFIGS_LEVEL = 4
 # Below this level, nodes refuse a SCRAM salt of fewer bytes.
 SHORT_SALTS_LEVEL, OLD_SALT_SIZE_MIN = 5, 8
+# From this level on, the appends of an atomic command can have a Kafka producer.
+ATOMIC_KAFKA_LEVEL = 5
 
 APPEND, CREATE_TOPIC, TRIM_TOPIC, DELETE_TOPIC, OPEN_PRODUCER, CONFIGURE_TOPIC, CHANGE_POLICY = (
     range(1, 8)

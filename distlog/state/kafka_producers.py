@@ -165,11 +165,23 @@ class KafkaProducerTable:
             if expected is None:
                 return ProducerUnknown(stamp.producer_id)
             return OutOfSequence(stamp.producer_id, expected, stamp.sequence)
+        return self.check_room(1, now_ms)
+
+    def check_room(self, count: int, now_ms: int) -> Overloaded | None:
+        """Return an error if `count` new windows would evict one whose producer may still retry."""
         limit = self._limits.window_count_max
-        if len(self._rows) >= limit:
-            oldest = next(iter(self._rows.values()))
-            if now_ms - _last_used_ms(oldest) <= self._limits.retry_ms_max:
+        surplus = len(self._rows) + count - limit
+        if surplus > 0:
+            last = next(islice(self._rows.values(), surplus - 1, None), None)
+            if last is None or now_ms - _last_used_ms(last) <= self._limits.retry_ms_max:
                 return Overloaded("windows of Kafka producers", limit)
+        return None
+
+    def find(self, producer_id: int, log_ids: Iterable[int]) -> tuple[int, int] | None:
+        """Return the place in `log_ids` of the first log in which a producer has a window, and its epoch there."""
+        for place, log_id in enumerate(log_ids):
+            if row := self._rows.get(KEY.pack(producer_id, log_id)):
+                return place, ROW_START.unpack_from(row)[2]
         return None
 
     def record(

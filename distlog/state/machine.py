@@ -436,8 +436,9 @@ class StateMachine:
         if len({each.partition_id for each in appends}) < len(appends):
             return InvalidRequest("appends", "name each partition once")
         stamps = [each.producer for each in appends if each.producer is not None]
-        if len({each.producer_id for each in stamps}) > 1 or any(each.is_kafka for each in stamps):
-            return InvalidRequest("appends", "must have the same producer, opened by OpenProducer")
+        producers = {(each.producer_id, each.is_kafka) for each in stamps}
+        if len(producers) > 1 or any(each.is_transactional for each in stamps):
+            return InvalidRequest("appends", "must have the same producer, outside a transaction")
         found = [self.check_append(each) for each in appends]
         repeated = [each.base_offset for each in found if isinstance(each, AppendResult)]
         if repeated and len(repeated) == len(appends):
@@ -447,6 +448,8 @@ class StateMachine:
                 # Only some sequences were used, so this is no retry.  Or a topic was created again since the first attempt.
                 return OutOfSequence(stamp.producer_id, stamp.sequence + 1, stamp.sequence)
         refused = next((each for each in found if isinstance(each, DistlogError)), None)
+        if refused is None and stamps and stamps[0].is_kafka:
+            refused = self.kafka_producers.check_room(len(stamps), self.producers.now_ms)
         if refused is not None or command.commit is None:
             return refused
         return self._check_progress(command.commit, command.previous_offsets)

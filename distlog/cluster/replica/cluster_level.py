@@ -18,6 +18,7 @@ from distlog.errors import UpgradeNeeded
 from distlog.records.block import ATTRIBUTE_KAFKA
 from distlog.security.policy import TRANSACTION, Action, Permission, Rule
 from distlog.state.commands import (
+    ATOMIC_KAFKA_LEVEL,
     FIRST_LEVEL,
     GROUP_LIFETIME_LEVEL,
     MEMBER_EPOCHS_LEVEL,
@@ -69,6 +70,7 @@ TOPIC_CONFIGS = Need(TOPIC_CONFIGS_LEVEL, "Compaction and other new settings of 
 NEWER_RULES = Need(3, "Rules for consumer groups, for the cluster alone, and to create topics")
 TRANSACTION_RULES = Need(4, "Rules for transactional ids")
 ATOMIC_WRITES = Need(TRANSACTIONS_LEVEL, "Transactions")
+ATOMIC_KAFKA = Need(ATOMIC_KAFKA_LEVEL, "Batches for several partitions with an idempotency key")
 USERS = Need(3, "Users with passwords")
 SHORT_SALTS = Need(SHORT_SALTS_LEVEL, f"SCRAM salts of fewer than {OLD_SALT_SIZE_MIN} bytes")
 GROUP_LIFETIME = Need(GROUP_LIFETIME_LEVEL, "Changes to the lifetime of committed offsets")
@@ -87,6 +89,8 @@ def need_of(command: Command) -> Need:
                 return KAFKA_BATCHES
             stamp = command.producer
             return KAFKA_PRODUCERS if stamp is not None and stamp.is_kafka else NOTHING_NEW
+        case Atomic(appends) if any(each.producer and each.producer.is_kafka for each in appends):
+            return ATOMIC_KAFKA
         case Atomic() | CommitOffsets(only_forward=True):
             return ATOMIC_WRITES
         case CommitOffsets(offsets=offsets):

@@ -637,6 +637,11 @@ class ReplicatedLog:
         """Return the id of a topic, as this node has applied it.  Raises TopicNotFound."""
         return self._topic(name).topic_id
 
+    def kafka_window(self, topic: str, producer_id: int) -> tuple[int, int] | None:
+        """Return the first partition that remembers a Kafka producer, and its epoch there.  Raises TopicNotFound."""
+        log_ids = (each.partition_id for each in self._topic(topic).partitions)
+        return self._state.kafka_producers.find(producer_id, log_ids)
+
     def committed_ms(self, group: str, name: TopicPartition) -> int | None:
         """Return when a group last committed in a partition; None if it never did.  Raises TopicNotFound."""
         return self._state.groups.committed_ms(group, self.topic_id(name.topic), name.partition)

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec import structs
 
-from distlog.errors import InvalidRequest, OffsetMismatch, OutOfSequence, TopicNotFound
+from distlog.cluster.replica.cluster_level import need_of
+from distlog.errors import InvalidRequest, OffsetMismatch, OutOfSequence, Overloaded, TopicNotFound
 from distlog.records.block import Block
 from distlog.state.commands import (
     Append,
@@ -19,6 +20,7 @@ from distlog.state.commands import (
     encode_entry,
 )
 from distlog.state.groups.stored import CommittedOffset
+from distlog.state.kafka_producers import KafkaProducerLimits, KafkaProducerTable
 from distlog.state.results import AtomicResult
 from distlog.storage.segment_files import SegmentLimits
 from tests.support.states import Replica
@@ -49,6 +51,34 @@ def test_retry_in_the_same_entry_is_a_duplicate(replica: Replica) -> None:
         AtomicResult((0, 0), True),
     ]
     assert counts(replica) == (1, 1)
+
+
+def of_kafka(producer_id: int, *, is_transactional: bool = False) -> Atomic:
+    stamp = ProducerStamp(1 << 62 | producer_id, 2, 0, True, is_transactional)
+    return Atomic(
+        tuple(Append(each, Block.from_records([b"r"]), stamp) for each in (DEFAULT, ORDERS))
+    )
+
+
+def test_kafka_producer_is_recognized_and_needs_level_5(replica: Replica) -> None:
+    assert replica.apply(of_kafka(1), of_kafka(2), of_kafka(1)) == [
+        AtomicResult((0, 0), False),
+        AtomicResult((1, 1), False),
+        AtomicResult((0, 0), True),
+    ]
+    assert isinstance(replica.apply(of_kafka(3, is_transactional=True))[0], InvalidRequest)
+    assert counts(replica) == (2, 2)
+    assert (need_of(of_kafka(1)).level, need_of(Atomic((append(DEFAULT),))).level) == (5, 4)
+
+
+def test_kafka_windows_evict_none_that_may_retry(replica: Replica) -> None:
+    limits = KafkaProducerLimits(window_count_max=3)
+    replica.machine.kafka_producers = KafkaProducerTable(limits)
+    _, refused, repeated = replica.apply(of_kafka(1), of_kafka(2), of_kafka(1))
+    assert isinstance(refused, Overloaded)
+    assert repeated == AtomicResult((0, 0), True)
+    later = replica.apply(of_kafka(2), timestamp_ms=limits.retry_ms_max + 1)
+    assert later == [AtomicResult((1, 1), False)]
 
 
 def test_partly_repeated_command_is_refused(replica: Replica) -> None:
