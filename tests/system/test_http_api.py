@@ -17,6 +17,7 @@ import pytest
 
 import distlog
 from distlog.cli.main import main
+from distlog.records.partitions import partition_of_key
 from distlog.server.http.limits import ConsoleLimits
 from tests.support.console import Api, texts
 from tests.support.process_cluster import ProcessCluster, environment, until
@@ -106,6 +107,47 @@ def test_records_keep_bytes_nulls_headers_and_times(api: Api) -> None:
         413,
         "RECORD_TOO_LARGE",
     )
+
+
+def test_batch_for_several_partitions_is_atomic_and_repeatable(api: Api) -> None:
+    def append(records: list[Any], key: str = "") -> Any:
+        body, headers = {"records": records}, {"Idempotency-Key": key}
+        return api.call("POST", "topics/spread/batches", body, headers=headers)
+
+    api.call("POST", "topics", {"name": "spread", "partition_count": 3})
+    records = [{"key": {"text": f"k{n % 7}"}, "value": {"text": str(n)}} for n in range(20)]
+    records.append({"value": {"text": "20"}})
+    too_large = {"key": {"text": "k1"}, "value": {"text": "x" * (2 << 20)}}
+    refused = api.refusal("POST", "topics/spread/batches", {"records": [*records, too_large]})
+    assert (refused, api.get("topics/spread")["record_count"]) == ((413, "RECORD_TOO_LARGE"), 0)
+
+    append(records)
+    first, single = append(records, "a"), append(records[:1] * 2, "b")
+    partitions = [partition_of_key(b"k%d" % (n % 7), 3) for n in (*range(20), 0)]
+    assert [each["partition"] for each in first["records"]] == partitions
+    for number, place in enumerate(first["records"]):
+        page = api.get("topics/spread/records", **place, limit=1)
+        assert texts(page["records"]) == [str(number)]
+    assert [int(each["offset"]) - int(single["offset"]) for each in single["records"]] == [0, 1]
+    for partition_count in (3, 4, 50):
+        api.call("PATCH", "topics/spread", {"partition_count": partition_count})
+        assert append(records, "a") == {**first, "duplicate": True}
+        assert append(records[:1] * 2, "b") == {**single, "duplicate": True}
+    assert api.get("topics/spread")["record_count"] == 44
+
+    api.call("DELETE", "topics/spread")
+    api.call("POST", "topics", {"name": "spread", "partition_count": 2})
+    assert not append(records, "a")["duplicate"]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+def test_byte_order_mark_is_removed_only_from_json(api: Api, encoding: str) -> None:
+    body = '\ufeff{"records": [{"value": {"text": "ä"}}]}'.encode(encoding)
+    as_json = {"Content-Type": "application/json"}
+    place = api.call("POST", "topics/default/batches", data=body, headers=as_json)
+    api.call("POST", "topics/default/records", data=body, headers=as_json)
+    parsed, raw = api.get("topics/default/records", offset=place["offset"])["records"]
+    assert (parsed["value"]["text"], raw["value"]["size"]) == ("ä", len(body))
 
 
 def test_search_sees_compressed_and_skips_aborted(api: Api, nodes: ProcessCluster) -> None:
@@ -215,6 +257,8 @@ def test_bad_requests_are_refused(api: Api) -> None:
     for query in (
         "records?offset=9223372036854775808",
         "records?limit=1&limit=2",
+        "records?before=end%0A",
+        "records?offset=1%0A",
         "search?q=%ff",
         "search?q=a&cursor=x",
     ):
@@ -245,6 +289,25 @@ def test_sampled_tail_skips_and_deletion_ends_it(api: Api) -> None:
     assert texts(next(tail)[2]) == ["d", "e"]
     api.call("DELETE", "topics/busy")
     assert [(name, data["reason"]) for name, _, data in tail] == [("failure", "TOPIC_NOT_FOUND")]
+
+
+def test_sample_skips_only_in_the_busy_partition(api: Api) -> None:
+    def tail(last_id: str, counts: list[int]) -> tuple[str, list[int]]:
+        for partition, count in enumerate(counts):
+            body = {"partition": partition, "records": [{"value": {"text": "x" * 40_000}}] * count}
+            for half in (body["records"][::2], body["records"][1::2]):
+                if half:
+                    api.call("POST", "topics/uneven/batches", {**body, "records": half})
+        events = list(api.events("topics/uneven/tail", last_id, sample=20, follow="false"))
+        found = [each["partition"] for _, _, records in events for each in records]
+        return events[-1][1], [found.count(each) for each in range(3)]
+
+    api.call("POST", "topics", {"name": "uneven", "partition_count": 3})
+    last_id, _ = tail("", [])
+    # Two seconds of the rate, and more bytes than one event takes.
+    last_id, counts = tail(last_id, [1, 37, 2])
+    assert counts == [1, 37, 2]
+    assert tail(last_id, [1, 38, 2])[1] == [1, 17, 2]
 
 
 def test_key_and_tail_survive_the_leader(

@@ -21,10 +21,12 @@ from starlette.types import Receive, Scope, Send
 
 from distlog import errors
 from distlog.api.status import CODES, shortened
+from distlog.base.texts import decode_text
 from distlog.errors import DistlogError, InvalidRequest
 from distlog.server.http.gateway import Caller
 from distlog.server.http.limits import ConsoleLimits, Quota
 from distlog.server.http.schemas import Error
+from distlog.server.http.validation import explain
 
 JSON = "application/json"
 EVENTS = "text/event-stream"
@@ -100,6 +102,7 @@ class Route:
             pairs = parse_qsl(query, keep_blank_values=True, errors="strict")
         except UnicodeDecodeError:
             raise InvalidRequest("url", "is not UTF-8") from None
+        pairs = _fill_placeholders(arguments, pairs)
         if "query" in self.types:
             arguments["query"] = _query_of(pairs, self.types["query"])
         elif pairs:
@@ -118,6 +121,22 @@ class Route:
         return json_response(result, self.status, call.response_headers)
 
 
+def _fill_placeholders(
+    arguments: dict[str, Any], pairs: list[tuple[str, str]]
+) -> list[tuple[str, str]]:
+    """Replace each `-` in the path by the parameter of the same name, and return the other parameters.
+
+    Browsers and proxies rewrite a path that has `..` or an encoded slash, but leave the query alone.
+    """
+    others = []
+    for name, value in pairs:
+        if arguments.get(name) == "-":
+            arguments[name] = value
+        else:
+            others.append((name, value))
+    return others
+
+
 def _query_of(pairs: list[tuple[str, str]], kind: Any) -> Any:
     values = dict(pairs)
     if len(values) < len(pairs):
@@ -125,7 +144,7 @@ def _query_of(pairs: list[tuple[str, str]], kind: Any) -> Any:
     try:
         return msgspec.convert(values, kind, strict=False)
     except msgspec.ValidationError as error:
-        raise InvalidRequest("query", str(error)) from None
+        raise InvalidRequest("query", explain(error, kind, is_query=True)) from None
 
 
 async def _body_of(call: Call, kind: Any, size_max: int, bodies: Quota) -> Any:
@@ -134,7 +153,9 @@ async def _body_of(call: Call, kind: Any, size_max: int, bodies: Quota) -> Any:
         kind is not bytes
         and headers.get("content-type", "").partition(";")[0].strip().lower() != JSON
     ):
-        raise HttpRefusal(415, "Content-Type", f"must be {JSON}")
+        raise HttpRefusal(
+            415, "Content-Type", f"must be {JSON}: with curl, add -H 'Content-Type: {JSON}'"
+        )
     if headers.get("content-encoding", "identity") != "identity":
         raise HttpRefusal(415, "Content-Encoding", "is not supported: send the body uncompressed")
     too_large = HttpRefusal(413, "body", f"must have at most {size_max} bytes")
@@ -151,15 +172,19 @@ async def _body_of(call: Call, kind: Any, size_max: int, bodies: Quota) -> Any:
     call.held.enter_context(bodies.hold(call.caller.subject, len(data)))
     if kind is bytes:
         return bytes(data)
+    try:
+        text = decode_text(bytes(data))
+    except ValueError as error:
+        raise InvalidRequest("body", str(error)) from None
     # Every object has a name in quotes, and quotes within a string are escaped.
-    if data.count(b'"') - data.count(b'\\"') > 2 * STRING_COUNT_MAX:
+    if text.count('"') - text.count('\\"') > 2 * STRING_COUNT_MAX:
         raise InvalidRequest(
             "body", f"has more than {STRING_COUNT_MAX} names and strings: send fewer at a time"
         )
     try:
-        return msgspec.json.decode(data, type=kind)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise InvalidRequest("body", str(error)) from None
+        return msgspec.json.decode(text, type=kind)
+    except (msgspec.DecodeError, RecursionError) as error:
+        raise InvalidRequest("body", explain(error, kind)) from None
 
 
 def json_response(value: Any, status: int = 200, headers: dict[str, str] | None = None) -> Response:
@@ -183,7 +208,7 @@ class EventStream(Response):
     """Server-Sent Events.  An error ends the stream with the event `failure`."""
 
     def __init__(self, run: Callable[[Write], Awaitable[None]]) -> None:
-        """run(write): writes events for ever."""
+        """run(write): writes events, and returns if the stream ends."""
         self._run = run
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -195,6 +220,7 @@ class EventStream(Response):
         await send({"type": "http.response.start", "status": 200, "headers": headers})
         try:
             await self._run(write)
+            await write(b"", more_body=False)
         except DistlogError as error:
             await write(event("failure", error_body(error)), more_body=False)
 

@@ -1,6 +1,7 @@
 """The requests and responses of the JSON API.  The node validates by these declarations, and generates its OpenAPI description from them.
 
 JavaScript rounds numbers above 2^53, so offsets, ids and numeric settings are decimal strings.  Docstrings appear in the description.
+Refusals show the `title` and the first of the `examples` of a field (`validation.py`).
 """
 
 from __future__ import annotations
@@ -10,14 +11,24 @@ from typing import Annotated, Literal
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from distlog.errors import InvalidRequest
+from distlog.security.policy import Action
 from distlog.server.common.findings import Finding
 
 INT64_MAX = (1 << 63) - 1
-Int64 = Annotated[str, Meta(pattern=r"^(0|[1-9][0-9]{0,18})$", description="A decimal number.")]
+Int64 = Annotated[
+    str, Meta(pattern=r"^(0|[1-9][0-9]{0,18})$", description="A decimal number.", examples=["17"])
+]
 Number = Annotated[int, Meta(ge=0, le=(1 << 31) - 1)]
 Time = Annotated[int, Meta(ge=0, le=(1 << 53) - 1, description="Milliseconds since 1970.")]
 Name = Annotated[str, Meta(max_length=255)]
-TopicName = Annotated[str, Meta(pattern=r"^[A-Za-z0-9._-]{1,249}$")]
+TopicName = Annotated[
+    str,
+    Meta(
+        pattern=r"^[A-Za-z0-9._-]{1,249}$",
+        title="a name of up to 249 letters, digits, dots, hyphens and underscores",
+        examples=["orders"],
+    ),
+]
 PartitionCount = Annotated[int, Meta(ge=1, le=(1 << 31) - 1)]
 Limit = Annotated[int, Meta(ge=1, le=1000, description="The most records in the response.")]
 SizeMax = Annotated[Number, Meta(description="Cut each key and value to this many bytes.")]
@@ -28,6 +39,9 @@ Encoding = Annotated[Literal["text", "hex"], Meta(description="How the query spe
 
 def int64(field: str, text: str) -> int:
     """Return the value of an `Int64`.  Raises InvalidRequest."""
+    # In Python, the `$` of a pattern also matches before a last newline.
+    if not text.isdigit():
+        raise InvalidRequest(field, "must not end with a line break")
     if int(text) > INT64_MAX:
         raise InvalidRequest(field, f"is at most {INT64_MAX}")
     return int(text)
@@ -62,6 +76,20 @@ class Session(Struct):
     must_log_in: bool
     node_id: str
     version: str
+
+
+class RightsQuery(Input):
+    topic: Name | UnsetType = UNSET
+    group: Text | UnsetType = UNSET
+
+
+class Rights(Struct):
+    """The actions that this node allows the caller: on the cluster, and on the topic and the group that the query names."""
+
+    cluster: list[Action]
+    topic: list[Action]
+    group: list[Action]
+    creates_topics: Annotated[bool, Meta(description="The caller may create at least one topic.")]
 
 
 class User(Struct):
@@ -170,7 +198,8 @@ class Settings(Input):
         Annotated[
             dict[str, str | None],
             Meta(
-                description="Further settings by Kafka's names, such as cleanup.policy. Null resets one."
+                description="Further settings by Kafka's names, such as cleanup.policy. Null resets one.",
+                examples=[{"cleanup.policy": "compact", "delete.retention.ms": "86400000"}],
             ),
         ]
         | UnsetType
@@ -191,9 +220,12 @@ class TopicSummary(Struct):
 
 
 class Partition(Struct):
+    """held_count is the number of offsets at the end that an open transaction holds back."""
+
     partition: int
     start_offset: Int64
     high_watermark: Int64
+    held_count: int
     size: int
     last_timestamp_ms: int
 
@@ -204,8 +236,11 @@ class Topic(TopicSummary):
 
 
 class Topics(Struct):
+    """The defaults are the retention that this node gives a new topic while it leads."""
+
     time_ms: int
     topics: list[TopicSummary]
+    defaults: Settings
 
 
 class NewTopic(Input):
@@ -261,22 +296,25 @@ class NewData(Input):
     base64: bytes | UnsetType = UNSET
 
 
+Bytes = Annotated[NewData, Meta(examples=[{"text": "hello"}, {"base64": "/wA="}])]
+
+
 class NewHeader(Input):
     name: str
-    value: NewData | None
+    value: Bytes | None
 
 
 class NewRecord(Input):
     """A null value makes a tombstone."""
 
-    value: NewData | None
-    key: NewData | None = None
+    value: Bytes | None
+    key: Bytes | None = None
     headers: list[NewHeader] = []
     timestamp_ms: Time | UnsetType = UNSET
 
 
 class NewBatch(Input):
-    """Records that are appended together to one partition. Without a partition, their keys choose it."""
+    """Records that are appended together. Without a partition, the key of each record chooses one."""
 
     records: Annotated[list[NewRecord], Meta(min_length=1, max_length=1000)]
     partition: Number | UnsetType = UNSET
@@ -287,12 +325,21 @@ class AppendQuery(Input):
     partition: Number | UnsetType = UNSET
 
 
+class Place(Struct):
+    partition: int
+    offset: Int64
+
+
 class Appended(Struct):
-    """The place of the first record. A duplicate was written by an earlier request with the same idempotency key."""
+    """The place of the first record, and of each record in the order of the request.
+
+    A duplicate was written by an earlier request with the same idempotency key.
+    """
 
     partition: int
     offset: Int64
     duplicate: bool
+    records: list[Place]
 
 
 class PageQuery(Input):
@@ -304,6 +351,7 @@ class PageQuery(Input):
             str,
             Meta(
                 pattern=r"^(end|0|[1-9][0-9]{0,18})$",
+                title="an offset, or end",
                 description="Read the records before this offset, or the last ones.",
             ),
         ]
@@ -337,6 +385,9 @@ class TailQuery(Input):
             description="Send about so many of the newest records a second, and skip the rest.",
         ),
     ] = 0
+    follow: Annotated[
+        bool, Meta(description="False: end after the records that wait now, or a part of them.")
+    ] = True
     size_max: SizeMax | UnsetType = UNSET
 
 
@@ -370,6 +421,13 @@ class SearchStep(Struct):
     scanned_count: int
     remaining_count: int
     cursor: str | None
+    partition_count: Annotated[int, Meta(description="Of the topic, when the search began.")]
+    held_count: Annotated[
+        int, Meta(description="Offsets that open transactions keep from the search.")
+    ] = 0
+    next_time_ms: Annotated[
+        int | None, Meta(description="With `partition`: the time of the next record to search.")
+    ] = None
 
 
 class LatestQuery(Input):

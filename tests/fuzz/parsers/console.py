@@ -10,16 +10,26 @@ import msgspec
 
 from distlog.cluster.replica import relay
 from distlog.errors import InvalidRequest, NotAuthenticated, PeerRefused
+from distlog.server.http import schemas
 from distlog.server.http.routes.reading import SearchCursor, parse_cursor
 from distlog.server.http.routes.tail import parse_event_id
 from distlog.server.http.sessions import parse_basic
-from tests.fuzz.parsers.parser import Parser, msgpack_field, text_field
+from distlog.server.http.validation import explain
+from tests.fuzz.parsers.parser import Parser, json_field, msgpack_field, text_field
 
 
 def cursor_field(text: str, source: Random) -> str:
     return base64.urlsafe_b64encode(
         msgpack_field(base64.urlsafe_b64decode(text + "=="), source)
     ).decode()
+
+
+def explain_body(data: bytes) -> None:
+    for kind in (schemas.NewBatch, schemas.NewTopic, schemas.Reset):
+        try:
+            msgspec.json.decode(data.decode(errors="replace"), type=kind)
+        except (msgspec.DecodeError, RecursionError) as error:
+            explain(error, kind)
 
 
 def console_parsers() -> list[Parser[Any]]:
@@ -34,6 +44,17 @@ def console_parsers() -> list[Parser[Any]]:
             parse_cursor,
             (InvalidRequest,),
             cursor_field,
+        ),
+        Parser(
+            "refusal of a body",
+            [
+                b'{"records": [{"key": {"text": "a"}, "value": {"base64": "/wA="}, "headers": [{"name": "h", "value": null}]}]}',
+                b'{"name": "a", "partition_count": 2, "settings": {"retention_size": "5", "configs": {"a": "b"}}}',
+                b'{"to": "time", "time_ms": 5, "partitions": [1], "dry_run": true, "a` - at `$.partitions[0]": 1}',
+            ],
+            explain_body,
+            (),
+            json_field,
         ),
         Parser("id of an event", ["4:0,17,3"], parse_event_id, (InvalidRequest,), text_field(":,")),
         Parser(

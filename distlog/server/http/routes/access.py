@@ -1,8 +1,14 @@
-"""The routes that list users and rules."""
+"""The routes that list users, rules, and the caller's rights."""
 
 from __future__ import annotations
 
+import asyncio
+
+from msgspec import UNSET
+
 from distlog.api.log.v1 import log_pb2
+from distlog.security.policy import ANY, CLUSTER, Action, group_resource, topic_resource
+from distlog.server.common.gate import DEFAULT_TOPIC
 from distlog.server.http import schemas
 from distlog.server.http.gateway import Gateway
 from distlog.server.http.routing import Call, Route
@@ -14,7 +20,36 @@ class AccessRoutes:
         self.routes = [
             Route("GET", "/v1/users", self.list_users),
             Route("GET", "/v1/rules", self.list_rules),
+            Route("GET", "/v1/rights", self.list_rights),
         ]
+
+    async def list_rights(self, call: Call, query: schemas.RightsQuery) -> schemas.Rights:
+        """List what the caller may do.
+
+        The question leaves no denial in the audit log, and reveals nothing about the topic or the group.
+        """
+        authorizer, subject = self._gateway.gate.authorizer, call.caller.subject
+
+        def actions(resource: str) -> list[Action]:
+            return [each for each in Action if authorizer.is_allowed(subject, each, resource)]
+
+        return schemas.Rights(
+            cluster=actions(ANY),
+            topic=[] if query.topic is UNSET else actions(topic_resource(query.topic)),
+            group=[] if query.group is UNSET else actions(group_resource(query.group)),
+            creates_topics=await self._creates_topics(subject),
+        )
+
+    async def _creates_topics(self, subject: str) -> bool:
+        """Decide as `Access.check_some` does, but record no denial."""
+        authorizer = self._gateway.gate.authorizer
+        for action in (Action.CREATE, Action.ADMINISTER):
+            for topic in (DEFAULT_TOPIC, *authorizer.topics(subject, action)):
+                is_topic = topic not in (ANY, CLUSTER)
+                if is_topic and authorizer.is_allowed(subject, Action.CREATE, topic):
+                    return True
+                await asyncio.sleep(0)
+        return False
 
     async def list_users(self, call: Call) -> schemas.Users:
         """List the users who log in with a password."""

@@ -120,7 +120,7 @@ class ReadRoutes:
             range(cursor.partition_count) if query.partition is UNSET else [query.partition]
         )
         step, budget = (
-            schemas.SearchStep([], [], 0, 0, None),
+            schemas.SearchStep([], [], 0, 0, None, cursor.partition_count),
             self._budget(query.limit, query.size_max),
         )
         while cursor.done_count < len(partitions):
@@ -139,6 +139,14 @@ class ReadRoutes:
             if budget.is_spent:
                 break
         step.remaining_count, step.cursor = self._outlook(topic, partitions, cursor)
+        extents = (self._log.extent(TopicPartition(topic, each)) for each in partitions)
+        step.held_count = sum(each.high_watermark - each.stable_offset for each in extents)
+        if query.partition is not UNSET and cursor.rest:
+            name, rest = TopicPartition(topic, query.partition), range(*cursor.rest)
+            ahead = await self._scanner.scan(
+                name, rest, EVERYTHING, self._budget(1, 0), is_backward=query.order == "newest"
+            )
+            step.next_time_ms = next((each.timestamp_ms for each in ahead.records), None)
         access.check_response()
         return step
 

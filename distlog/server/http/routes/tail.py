@@ -8,7 +8,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
+from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import TypeVar
 
 from msgspec import UNSET
 
@@ -27,8 +29,12 @@ EVENT_ID = re.compile(r"([0-9]{1,19}):([0-9]{1,19}(?:,[0-9]{1,19})*)")
 EVENT_RECORD_COUNT_MAX = 500
 # A tail that has caught up pauses, so that a busy topic costs few events.
 PAUSE_S, SAMPLE_PAUSE_S = 0.05, 1.0
+# A sampled tail saves up its allowance for this long, so that a burst or a late round skips nothing below its rate.
+ALLOWANCE_S_MAX = 2
 # An idle tail sends a comment at this interval, so that proxies keep it open.  It then also finds new partitions.
 IDLE_S = 10.0
+
+Key = TypeVar("Key")
 
 
 class TailRoutes:
@@ -101,44 +107,79 @@ class TailRoutes:
                 event("records", records, f"{topic_id}:{','.join(map(str, positions.values()))}")
             )
 
-        topic = next(iter(positions)).topic
+        topic, loop = next(iter(positions)).topic, asyncio.get_running_loop()
+        allowance = allowance_max = float(ALLOWANCE_S_MAX * query.sample)
         async with access.watched(), self._gateway.services.streams.open():
             await send([])
             while True:
                 check()
+                began_at_s = loop.time()
                 for name in self._partitions(topic, query):
                     positions.setdefault(name, 0)
-                behind = [
-                    name for name, offset in positions.items() if self._is_behind(name, offset)
-                ]
-                for name in behind:
-                    await send(await self._next_records(name, positions, query, len(behind)))
-                if query.sample or not any(map(self._is_behind, positions, positions.values())):
-                    await asyncio.sleep(SAMPLE_PAUSE_S if query.sample and behind else PAUSE_S)
+                backlogs = self._backlogs(positions)
+                if query.sample:
+                    allowance -= await self._send_sample(
+                        backlogs, allowance, positions, query, send
+                    )
+                else:
+                    for name in backlogs:
+                        await send(await self._read(name, EVENT_RECORD_COUNT_MAX, positions, query))
+                if not query.follow:
+                    return
+                if query.sample or not self._backlogs(positions):
+                    await asyncio.sleep(SAMPLE_PAUSE_S if query.sample and backlogs else PAUSE_S)
                     await self._wait(positions, write)
+                earned = query.sample * (loop.time() - began_at_s)
+                allowance = min(allowance_max, max(0, allowance) + earned)
 
-    def _is_behind(self, name: TopicPartition, offset: int) -> bool:
-        return offset < self._scanner.readable(name).stop
+    def _backlogs(self, positions: dict[TopicPartition, int]) -> dict[TopicPartition, range]:
+        """Return the offsets that wait, for each partition that has some."""
+        waiting = {
+            name: range(offset, self._scanner.readable(name).stop)
+            for name, offset in positions.items()
+        }
+        return {name: offsets for name, offsets in waiting.items() if offsets}
 
-    async def _next_records(
+    async def _send_sample(
         self,
-        name: TopicPartition,
+        backlogs: dict[TopicPartition, range],
+        allowance: float,
         positions: dict[TopicPartition, int],
         query: schemas.TailQuery,
-        share_count: int,
+        send: Callable[[list[schemas.Record]], Awaitable[None]],
+    ) -> int:
+        """Send all backlogs if the allowance pays for them, and otherwise their newest records.  Return the cost."""
+        counts = {name: len(offsets) for name, offsets in backlogs.items()}
+        if sum(counts.values()) > allowance:
+            counts = fair_shares(counts, query.sample)
+        for name, offsets in backlogs.items():
+            if counts[name] < len(offsets):
+                await send(await self._read(name, counts[name], positions, query, skips=True))
+            # The size or the time of an event may end it early.
+            while positions[name] < offsets.stop:
+                await send(await self._read(name, offsets.stop - positions[name], positions, query))
+        return sum(counts.values())
+
+    async def _read(
+        self,
+        name: TopicPartition,
+        count: int,
+        positions: dict[TopicPartition, int],
+        query: schemas.TailQuery,
+        *,
+        skips: bool = False,
     ) -> list[schemas.Record]:
-        """Read the next records of a partition, and advance its position.  share_count: the partitions that share a sample."""
+        """Read the next records of a partition, or the newest ones if it `skips`, and advance its position."""
         offset, readable = positions[name], self._scanner.readable(name)
         if offset < readable.start and not query.sample:
             raise OffsetOutOfRange(offset, readable.start, readable.stop)
-        count = -(-query.sample // share_count) or EVENT_RECORD_COUNT_MAX
-        budget, is_backward = budget_for(self._limits, count, query.size_max), query.sample > 0
+        budget = budget_for(self._limits, count, query.size_max)
         scan = await self._scanner.scan(
-            name, range(offset, INT64_MAX), EVERYTHING, budget, is_backward=is_backward
+            name, range(offset, INT64_MAX), EVERYTHING, budget, is_backward=skips
         )
         positions[name] = scan.covered.stop
         return shown_records(
-            name.partition, reversed(scan.records) if is_backward else scan.records, query.size_max
+            name.partition, reversed(scan.records) if skips else scan.records, query.size_max
         )
 
     async def _wait(self, positions: dict[TopicPartition, int], write: Write) -> None:
@@ -147,6 +188,15 @@ class TailRoutes:
                 await self._log.wait_for_any(positions)
                 return
         await write(b":\n\n")
+
+
+def fair_shares(wanted: dict[Key, int], total: int) -> dict[Key, int]:
+    """Divide `total` evenly, and give what one does not want to the others.  Each gets at least 1."""
+    shares: dict[Key, int] = {}
+    for key in sorted(wanted, key=wanted.__getitem__):
+        shares[key] = min(wanted[key], max(1, total // (len(wanted) - len(shares))))
+        total -= shares[key]
+    return shares
 
 
 def parse_event_id(text: str) -> tuple[int, list[int]]:

@@ -37,7 +37,9 @@ class TopicRoutes:
         """List the topics that the caller may describe."""
         await self._gateway.confirm()
         access = self._gateway.access(call.caller, call.method, Operation.FIND_TOPICS)
-        found = schemas.Topics(self._log.wall_ms(), [])
+        kept = self._log.topic_defaults.retention
+        defaults = schemas.Settings(str(kept.size), str(kept.age_ms))
+        found = schemas.Topics(self._log.wall_ms(), [], defaults)
         for page in self._log.topic_pages(
             TOPICS_PER_STEP if self._gateway.gate.is_open else QUESTIONS_PER_STEP
         ):
@@ -56,6 +58,7 @@ class TopicRoutes:
                 each.partition,
                 str(each.start_offset),
                 str(each.high_watermark),
+                each.unstable_count,
                 each.size,
                 each.last_timestamp_ms,
             )

@@ -2,18 +2,24 @@
 
 An idempotency key makes the request the only batch of a Kafka producer, whose id is a hash of the caller, the key and the records.  The
 replicated table of those producers then recognises a repeat, also after a restart or at another leader.
+
+A batch for several partitions is one atomic command.  Its producer's epoch is the topic's number of partitions, so that a repeat finds the
+same partitions even if the topic has gained some.
 """
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
+from collections.abc import Sequence
 from itertools import count
+from typing import NamedTuple
 
 import msgspec
 from msgspec import UNSET, UnsetType
 
 from distlog.api.log.v1 import log_pb2
+from distlog.cluster.replica.replicated_log import ATOMIC_APPEND_COUNT_MAX, NewAppend
 from distlog.errors import DistlogError, InvalidRequest, Overloaded
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition, partition_of_key
@@ -44,6 +50,25 @@ class AppendCall(msgspec.Struct, array_like=True):
     idempotency_key: str
 
 
+class AppendReply(msgspec.Struct):
+    """The leader's reply."""
+
+    partition: int
+    offset: str
+    duplicate: bool
+    # Empty if all records are in one partition.
+    records: list[schemas.Place] = []
+
+
+class Placement(NamedTuple):
+    """Where the records of a request go."""
+
+    # One for each record.
+    partitions: list[int]
+    # None: the request has no idempotency key.
+    stamp: ProducerStamp | None = None
+
+
 class WriteRoutes:
     def __init__(self, gateway: Gateway, limits: ConsoleLimits) -> None:
         self._gateway = gateway
@@ -71,7 +96,7 @@ class WriteRoutes:
     async def append_batch(
         self, call: Call, topic: str, body: schemas.NewBatch
     ) -> schemas.Appended:
-        """Append records to one partition: all of them, or none."""
+        """Append records: all of them, or none."""
         if sum(len(each.headers) for each in body.records) > FIELD_COUNT_MAX // 2:
             raise InvalidRequest("headers", f"a request may have at most {FIELD_COUNT_MAX // 2}")
         return await self._append(call, topic, list(map(_message_of, body.records)), body.partition)
@@ -88,7 +113,12 @@ class WriteRoutes:
         response = await self._gateway.at_leader(
             call.caller, APPEND, msgspec.msgpack.encode(request)
         )
-        return msgspec.msgpack.decode(response, type=schemas.Appended)
+        found = msgspec.msgpack.decode(response, type=AppendReply)
+        places = found.records or [
+            schemas.Place(found.partition, str(int(found.offset) + number))
+            for number in range(len(records))
+        ]
+        return schemas.Appended(found.partition, found.offset, found.duplicate, places)
 
     async def _append_as_leader(self, caller: Caller, data: bytes) -> bytes:
         call, limits = msgspec.msgpack.decode(data, type=AppendCall), self._gateway.services.limits
@@ -98,60 +128,122 @@ class WriteRoutes:
             await confirm(self._log, limits.read_timeout_s)
         self._gateway.access(caller, call.method, Operation.WRITE_RECORDS).check(request.topic)
         try:
-            name = TopicPartition(request.topic, self._partition(call, request))
-            proposed = self._log.propose_append(
-                name, self._block(request), self._stamp(caller, call)
-            )
+            partitions, stamp = self._place(caller, call, request)
+            appends = self._appends(request, partitions, stamp)
+            if stamp is not None:
+                self._count_keys(len(appends))
+            proposed = self._log.propose_append(*appends[0]) if len(appends) == 1 else None
         except DistlogError as error:
             raise await confirmed_refusal(self._log, error, limits.read_timeout_s) from None
         async with write_deadline(limits.write_timeout_s):
-            result = await proposed
-        return msgspec.msgpack.encode(
-            schemas.Appended(name.partition, str(result.base_offset), result.duplicate)
-        )
+            if proposed is not None:
+                result = await proposed
+                reply = AppendReply(partitions[0], str(result.base_offset), result.duplicate)
+            else:
+                reply = await self._append_atomically(appends, partitions)
+        return msgspec.msgpack.encode(reply)
 
-    def _partition(self, call: AppendCall, request: log_pb2.ProduceBatchRequest) -> int:
+    async def _append_atomically(
+        self, appends: list[NewAppend], partitions: list[int]
+    ) -> AppendReply:
+        result = await self._log.append_atomically(appends, lambda command: command)
+        offsets = {
+            append.partition.partition: count(base_offset)
+            for append, base_offset in zip(appends, result.base_offsets, strict=True)
+        }
+        places = [schemas.Place(each, str(next(offsets[each]))) for each in partitions]
+        return AppendReply(places[0].partition, places[0].offset, result.duplicate, places)
+
+    def _place(
+        self, caller: Caller, call: AppendCall, request: log_pb2.ProduceBatchRequest
+    ) -> Placement:
+        """Choose the partitions.  A repeat gets those of its first attempt."""
+        topic, records = request.topic, request.records
+        partition_count = self._log.partition_count(topic)
+        if not call.idempotency_key:
+            return Placement(self._partitions(call, records, partition_count))
+        identity = (caller.subject, call.idempotency_key, call.records)
+        stamp = ProducerStamp(_producer_id(identity), 0, 0, is_kafka=True)
         if call.partition is not None:
-            return call.partition
-        partition_count = self._log.partition_count(request.topic)
-        if partition_count == 1:
-            return 0
-        keys = {each.key for each in request.records if each.HasField("key")}
-        if not keys and call.idempotency_key:
-            # A repeat must reach the same partition.
-            keys = {call.idempotency_key.encode()}
-        # Without the cache, which would keep large keys alive.
-        found = {partition_of_key.__wrapped__(key, partition_count) for key in keys}
-        if len(found) > 1:
-            raise InvalidRequest(
-                "records", "their keys belong to several partitions: send them separately"
-            )
-        return found.pop() if found else next(self._turns) % partition_count
+            return Placement([call.partition] * len(records), stamp)
+        if window := self._log.kafka_window(topic, stamp.producer_id):
+            return Placement([window[0]] * len(records), stamp)
+        partitions = self._partitions(call, records, partition_count)
+        if len(records) == 1:
+            return Placement(partitions, stamp)
+        # With the topic's id, because the epoch of a deleted topic would fence a new one with fewer partitions.
+        spread_id = _producer_id((stamp.producer_id, self._log.topic_id(topic)))
+        if window := self._log.kafka_window(topic, spread_id):
+            partition_count = window[1]
+            partitions = self._partitions(call, records, partition_count)
+        if len(set(partitions)) > 1:
+            stamp = ProducerStamp(spread_id, partition_count, 0, is_kafka=True)
+        return Placement(partitions, stamp)
 
-    def _block(self, request: log_pb2.ProduceBatchRequest) -> Block:
-        produce, first = self._gateway.services.produce, request.records[0]
-        size_max = produce.record_size_max(request.topic)
-        if len(request.records) == 1 and not first.is_null and not first.HasField("timestamp_ms"):
+    def _partitions(
+        self, call: AppendCall, records: Sequence[log_pb2.NewRecord], partition_count: int
+    ) -> list[int]:
+        """Return the partition of each record.  Those without a key go with the first one that has a key."""
+        if call.partition is not None or partition_count == 1:
+            return [call.partition or 0] * len(records)
+        # Without the cache, which would keep large keys alive.
+        choose = partition_of_key.__wrapped__
+        keys = [each.key if each.HasField("key") else None for each in records]
+        found = {
+            key: choose(key, partition_count) for key in dict.fromkeys(keys) if key is not None
+        }
+        if found:
+            first = next(iter(found.values()))
+        elif call.idempotency_key:
+            # A repeat must reach the same partition, even while the first attempt is in flight.
+            first = choose(call.idempotency_key.encode(), partition_count)
+        else:
+            first = next(self._turns) % partition_count
+        return [first if key is None else found[key] for key in keys]
+
+    def _appends(
+        self,
+        request: log_pb2.ProduceBatchRequest,
+        partitions: list[int],
+        stamp: ProducerStamp | None,
+    ) -> list[NewAppend]:
+        shares: dict[int, list[log_pb2.NewRecord]] = {}
+        for partition, record in zip(partitions, request.records, strict=True):
+            shares.setdefault(partition, []).append(record)
+        if len(shares) > ATOMIC_APPEND_COUNT_MAX:
+            problem = f"their keys belong to {len(shares)} partitions, and the limit is {ATOMIC_APPEND_COUNT_MAX}: send fewer at a time"
+            raise InvalidRequest("records", problem)
+        topic = request.topic
+        return [
+            NewAppend(TopicPartition(topic, partition), self._block(topic, records), stamp)
+            for partition, records in shares.items()
+        ]
+
+    def _block(self, topic: str, records: list[log_pb2.NewRecord]) -> Block:
+        produce, first = self._gateway.services.produce, records[0]
+        size_max = produce.record_size_max(topic)
+        if len(records) == 1 and not first.is_null and not first.HasField("timestamp_ms"):
             key = first.key if first.HasField("key") else None
             single = log_pb2.ProduceRequest(record=first.value, key=key, headers=first.headers)
-            return block_of(single, size_max, lambda: produce.time(request.topic))
+            return block_of(single, size_max, lambda: produce.time(topic))
         return block_of_records(
-            request.records, size_max, produce.limits.batch_size_max, produce.time(request.topic)
+            records, size_max, produce.limits.batch_size_max, produce.time(topic)
         )
 
-    def _stamp(self, caller: Caller, call: AppendCall) -> ProducerStamp | None:
-        if not call.idempotency_key:
-            return None
+    def _count_keys(self, key_count: int) -> None:
+        """A key counts once for each partition, because it takes a window there.  Raises Overloaded."""
         now_s, limits = asyncio.get_running_loop().time(), self._limits
         if now_s >= self._period_ends_at_s:
             self._key_count, self._period_ends_at_s = 0, now_s + limits.idempotency_period_s
-        if self._key_count >= limits.idempotency_key_count_max:
+        if self._key_count + key_count > limits.idempotency_key_count_max:
             name = f"the number of idempotency keys in {limits.idempotency_period_s:g} s"
             raise Overloaded(name, limits.idempotency_key_count_max)
-        self._key_count += 1
-        identity = msgspec.msgpack.encode((caller.subject, call.idempotency_key, call.records))
-        number = int.from_bytes(hashlib.sha256(identity).digest()) % (1 << ID_BITS - 1)
-        return ProducerStamp(1 << ID_BITS - 1 | number, 0, 0, is_kafka=True)
+        self._key_count += key_count
+
+
+def _producer_id(identity: tuple[object, ...]) -> int:
+    digest = hashlib.sha256(msgspec.msgpack.encode(identity)).digest()
+    return 1 << ID_BITS - 1 | int.from_bytes(digest) % (1 << ID_BITS - 1)
 
 
 def _message_of(record: schemas.NewRecord) -> log_pb2.NewRecord:
@@ -174,4 +266,5 @@ def _bytes_of(data: schemas.NewData | None) -> bytes | None:
         return data.text.encode()
     if data.base64 is not UNSET and data.text is UNSET:
         return data.base64
-    raise InvalidRequest("records", "a key or a value has either text or base64")
+    problem = 'each key and value must be either {"text": "hello"} or {"base64": "/wA="}'
+    raise InvalidRequest("records", problem)
