@@ -137,7 +137,8 @@ def test_search_groups_and_transactions_on_a_phone(make_cluster):
         await page.get_by_label("Topic").fill("words")
         await page.get_by_label("Find").fill(HTML)
         await page.keyboard.press("Enter")
-        await shows(page, "100 matches in")
+        await shows(page, "The table shows the matches 1 to 100, the newest first.")
+        await expect(page.locator(".opens")).to_have_count(100)
         await press(page, "Continue")
         await shows(page, "150 matches in 3,000 of 3,000 offsets")
         await shows(page, "partition 0: 0 to 999; partition 1: 0 to 999; partition 2: 0 to 999.")
@@ -233,9 +234,19 @@ def test_login_by_keyboard_gives_the_rights_of_the_user(make_cluster):
         await expect(page.locator("td a")).to_have_text(["default"])
         assert await page.evaluate("document.cookie") == ""
         await follow(page, "default")
-        await fill_in(page, "Write a record", "Write", value="no")
-        await expect(page.get_by_role("dialog").get_by_role("alert")).to_contain_text("produce")
-        await page.keyboard.press("Escape")
+        await shows(page, "No records here")
+        await expect(page.get_by_role("button", name="Write a record")).to_have_count(0)
+        await follow(page, "Settings")
+        await expect(page.locator("[name=partitions]")).to_be_disabled()
+        await expect(page.locator("#view button")).to_have_count(0)
+
+        await page.goto("/")
+        await expect(page.locator("td a")).to_have_text(["default"])
+        sections = ["Topics", "Search", "Groups", "Transactions"]
+        await expect(page.locator("#sidebar nav a")).to_have_text(sections)
+        await expect(page.locator("#view button, [role=alert]")).to_have_count(0)
+        await page.goto("/cluster")
+        await shows(page, "It needs the right describe on the cluster")
         await press(page, "Log out")
         await expect(page.locator("#sidebar")).not_to_contain_text("alice")
 

@@ -18,7 +18,7 @@ from typing import Any
 from starlette.datastructures import Headers
 from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect, Request
-from starlette.responses import Response
+from starlette.responses import HTMLResponse, Response
 from starlette.routing import compile_path
 from starlette.staticfiles import StaticFiles
 from starlette.types import Message, Receive, Scope, Send
@@ -83,6 +83,7 @@ class ConsoleApp:
         ]
         self._patterns = [(compile_path(route.path)[0], route) for route in self.routes]
         self._description = cache(lambda: describe_api(self.routes))
+        self._index = cache((files(__package__) / "page" / "index.html").read_text)
         self._files = StaticFiles(directory=str(files(__package__) / "page"), check_dir=False)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -114,13 +115,20 @@ class ConsoleApp:
         path: str = request.scope["path"]
         try:
             if VIEWS.fullmatch(request.scope["raw_path"].decode()):
-                return await self._files.get_response("index.html", request.scope)
+                return self._view(request)
             if re.fullmatch(r"/page(/\w[\w.-]{0,99})+", path, re.ASCII):
                 return await self._files.get_response(path.removeprefix("/page/"), request.scope)
         except HTTPException as error:
             if error.status_code == 405:
                 return _wrong_method(["GET", "HEAD"])
         raise HttpRefusal(404, "path", "there is no such page; the API begins with /v1/")
+
+    def _view(self, request: Request) -> Response:
+        """Return the page with relative links to its files, so that it works under any prefix of a proxy."""
+        if request.method not in ("GET", "HEAD"):
+            return _wrong_method(["GET", "HEAD"])
+        up = "../" * (request.scope["raw_path"].count(b"/") - 1)
+        return HTMLResponse(self._index().replace('="page/', f'="{up}page/'))
 
     async def _api(self, request: Request, held: ExitStack) -> Response:
         _check_origin(request.headers)

@@ -152,9 +152,10 @@ class Sessions:
         )
 
     def _cookie_name(self, request: Request) -> str:
-        """Return a name for each port, because browsers keep cookies by host.  The prefix keeps other hosts from setting it."""
+        """Return a name for each port and path, because browsers keep cookies by host.  The prefix keeps other hosts from setting it."""
         prefix = "" if request.state.tls is None else "__Host-"
-        return f"{prefix}distlog-{_key_of(request.headers.get('host', '')).hex()[:8]}"
+        place = request.headers.get("host", "") + request.headers.get("x-forwarded-prefix", "")
+        return f"{prefix}distlog-{_key_of(place).hex()[:8]}"
 
     def _set_cookie(self, call: Call, token: str) -> None:
         """Set the cookie, or delete it if there is no token."""

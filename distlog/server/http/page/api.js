@@ -11,6 +11,8 @@
 
 const TIMEOUT_MS = 30_000;
 export const REFRESH_MS = 2000;
+/** The path below which a proxy serves the console, or "". */
+export const PREFIX = new URL("..", import.meta.url).pathname.slice(0, -1);
 
 /** A refusal of the node, or no response. */
 export class Failure extends Error {
@@ -22,15 +24,19 @@ export class Failure extends Error {
 }
 
 /**
- * Return the URL of a route.  Values fill its {placeholders}; the others become the query, unless they are empty.
+ * Return the URL of a route or a view.  Values fill its {placeholders}; the others become the query, unless they are empty.
+ * Browsers and proxies rewrite a path with `..` or an encoded slash, so an unusual name goes into the query, and leaves a `-` in the path.
  * @param {string} route @param {Query} values
  */
 export function url(route, values = {}) {
   const query = new URLSearchParams();
-  let path = route;
+  let path = PREFIX + route;
   for (const [name, value] of Object.entries(values)) {
-    if (route.includes(`{${name}}`)) path = path.replace(`{${name}}`, () => encodeURIComponent(String(value)));
-    else if (value != null && value !== "" && value !== false) query.set(name, String(value));
+    if (route.includes(`{${name}}`)) {
+      const isPlain = /^(?!\.\.?$)[\w.-]+$/.test(String(value));
+      path = path.replace(`{${name}}`, isPlain ? String(value) : "-");
+      if (!isPlain) query.set(name, String(value));
+    } else if (value != null && value !== "" && value !== false) query.set(name, String(value));
   }
   return query.size ? `${path}?${query}` : path;
 }
@@ -41,13 +47,14 @@ async function exchange(target, request, signal) {
   let response, body;
   try {
     response = await fetch(target, { ...request, signal: signal ? AbortSignal.any([signal, timeout]) : timeout });
-    body = response.status === 204 ? null : await response.json();
+    const isEvents = response.headers.get("Content-Type") === "text/event-stream";
+    body = response.status === 204 ? null : await (isEvents ? response.text() : response.json());
   } catch {
     signal?.throwIfAborted();
     const outcome = request.method ? " The change may have been made." : "";
     throw new Failure("UNREACHABLE", `The node at ${location.host} does not answer.${outcome}`);
   }
-  if (response.status === 401 && target !== "/v1/session") dispatchEvent(new Event("loggedout"));
+  if (response.status === 401 && target !== url("/v1/session")) dispatchEvent(new Event("loggedout"));
   if (!response.ok) throw new Failure(body.reason, body.message);
   return body;
 }
@@ -55,6 +62,26 @@ async function exchange(target, request, signal) {
 /** @template {keyof Paths} R @param {R} route @param {Query} [values] @param {AbortSignal} [signal] @returns {Promise<Got<R>>} */
 export function get(route, values, signal) {
   return exchange(url(route, values), {}, signal);
+}
+
+/**
+ * Return the records that a tail has now, and the `after` that continues it.
+ * The page keeps no stream open, because all tabs of a browser share six connections to a node.
+ * @param {Query} values @param {AbortSignal} signal
+ */
+export async function readTail(values, signal) {
+  /** @type {string} */
+  const events = await exchange(url("/v1/topics/{topic}/tail", { ...values, follow: "false" }), {}, signal);
+  /** @type {import("./format.js").LogRecord[]} */
+  const records = [];
+  let after = "";
+  for (const [, id, name, text] of events.matchAll(/(?:id: ([^\n]*)\n)?event: (\w+)\ndata: ([^\n]*)\n\n/g)) {
+    const data = JSON.parse(text);
+    if (name === "failure") throw new Failure(data.reason, data.message);
+    records.push(...data);
+    after = id;
+  }
+  return { records, after };
 }
 
 /**

@@ -6,48 +6,74 @@
 //     api, dom, format                               requests, elements, text
 
 import { accessView, loginView } from "./access.js";
-import { Failure, get, poll, send } from "./api.js";
+import { Failure, get, PREFIX, poll, send, url } from "./api.js";
 import { clusterView, sampleCluster } from "./cluster.js";
 import { h, patch, svg } from "./dom.js";
 import { groupsView, groupView } from "./groups.js";
-import { button, empty, go, heading, muted, problem } from "./parts.js";
+import { button, empty, go, heading, muted, needs, problem } from "./parts.js";
 import { searchView } from "./search.js";
 import { topicView } from "./topic.js";
 import { topicsView } from "./topics.js";
 import { transactionsView } from "./transactions.js";
 
 /** @typedef {(place: import("./parts.js").Place) => void} View */
-/** @type {{path: string, label: string, icon: string, list: View, one?: View}[]} */
+/** @typedef {import("./parts.js").Rights} Rights */
+/** @typedef {Rights["cluster"][number]} Action */
+/** @type {{path: string, label: string, icon: string, list: View, one?: View, right?: Action}[]} right: on the cluster */
 const SECTIONS = [
-  { path: "cluster", label: "Cluster", icon: "M3 3h14v5H3zM3 12h14v5H3zM6 5.500h.01M6 14.500h.01", list: clusterView },
+  { path: "cluster", label: "Cluster", icon: "M3 3h14v5H3zM3 12h14v5H3zM6 5.500h.01M6 14.500h.01", list: clusterView, right: "describe" },
   { path: "topics", label: "Topics", icon: "M3 5h14M3 10h14M3 15h8", list: topicsView, one: topicView },
   { path: "search", label: "Search", icon: "M14 9A5 5 0 1 1 4 9a5 5 0 0 1 10 0M13 13l4 4", list: searchView },
   { path: "groups", label: "Groups", icon: "M3 10h5M8 10l4-5h5M8 10l4 5h5M8 10h9", list: groupsView, one: groupView },
   { path: "transactions", label: "Transactions", icon: "M4 7h12l-3-3M16 13H4l3 3", list: transactionsView },
-  { path: "access", label: "Access", icon: "M4 9h12v8H4zM7 9V6a3 3 0 0 1 6 0v3", list: accessView },
+  { path: "access", label: "Access", icon: "M4 9h12v8H4zM7 9V6a3 3 0 0 1 6 0v3", list: accessView, right: "administer" },
 ];
+const RIGHTS_TIMEOUT_MS = 3000;
+/** @type {Action[]} */
+const ACTIONS = ["describe", "consume", "produce", "create", "administer"];
+/** If the node cannot name the rights, the page offers everything, and shows the refusals. @type {Rights} */
+const ALL_RIGHTS = { cluster: ACTIONS, topic: ACTIONS, group: ACTIONS, creates_topics: true };
 const root = /** @type {HTMLElement} */ (document.getElementById("view"));
 const sidebar = /** @type {HTMLElement} */ (document.getElementById("sidebar"));
 
 /** @type {import("./api.js").Got<"/v1/session">} */
 let session;
+/** The user's rights on the cluster. @type {Action[]} */
+let clusterRights = [];
 let health = { tone: "", text: "" };
 let shownPath = location.pathname;
-// They end the requests of the current view, and those of the current login.
+// They end the requests of the current view, and the checks of the cluster's health.
 let viewing = new AbortController();
-let watching = new AbortController();
+/** @type {AbortController | null} */
+let watching = null;
+
+/** @param {(typeof SECTIONS)[number]} section */
+const isAllowed = ({ right }) => !right || clusterRights.includes(right);
 
 function currentPlace() {
-  const [path, name = "", tab = ""] = location.pathname.split("/").slice(1);
-  return { section: SECTIONS.find((each) => each.path === (path || "cluster")), name, tab };
+  const [path, part = "", tab = ""] = location.pathname.slice(PREFIX.length).split("/").slice(1);
+  const query = new URLSearchParams(location.search);
+  const section = SECTIONS.find((each) => (path ? each.path === path : isAllowed(each)));
+  // The name of the parameter that holds an unusual name, as in `url`.
+  const kind = path === "groups" ? "group" : "topic";
+  return { section, kind, name: part ? ((part === "-" ? query.get(kind) : null) ?? decoded(part)) : null, tab, query };
+}
+
+/** @param {string} part of a path */
+function decoded(part) {
+  try {
+    return decodeURIComponent(part);
+  } catch {
+    return part;
+  }
 }
 
 function drawSidebar() {
   const current = currentPlace().section;
-  const links = SECTIONS.map((each) =>
+  const links = SECTIONS.filter(isAllowed).map((each) =>
     h(
       "a",
-      { href: `/${each.path}`, "aria-current": each === current && "page" },
+      { href: url(`/${each.path}`), "aria-current": each === current && "page" },
       svg("svg", { viewBox: "0 0 20 20", "aria-hidden": "true" }, svg("path", { d: each.icon })),
       each.label,
     ),
@@ -55,12 +81,12 @@ function drawSidebar() {
   const logOut = () => send("delete", "/v1/session").finally(() => location.reload());
   patch(
     sidebar,
-    h("a", { class: "brand", href: "/" }, h("img", { src: "/page/icon.svg", alt: "" }), "distlog"),
+    h("a", { class: "brand", href: url("/") }, h("img", { src: url("/page/icon.svg"), alt: "" }), "distlog"),
     h("nav", { "aria-label": "Sections", hidden: session.must_log_in }, links),
     h(
       "div",
       { class: "about" },
-      h("a", { class: `health ${health.tone}`, href: "/cluster", hidden: !health.text }, health.text),
+      h("a", { class: `health ${health.tone}`, href: url("/cluster"), hidden: !health.text }, health.text),
       muted([session.subject && `${session.subject} · `, `${session.node_id} · ${session.version}`]),
       h(
         "div",
@@ -93,32 +119,56 @@ async function checkHealth() {
   } catch (error) {
     // Each further request would add a denial to the audit log.
     const isDenied = error instanceof Failure && error.reason === "NOT_AUTHORIZED";
-    if (isDenied) watching.abort();
+    if (isDenied) watchHealth(false);
     health = { tone: "error", text: isDenied ? "" : "No answer" };
   }
   drawSidebar();
 }
 
-function show(wantsLogin = false) {
+/** @param {boolean} isWanted */
+function watchHealth(isWanted) {
+  if (isWanted && !watching) {
+    watching = new AbortController();
+    poll(checkHealth, watching.signal);
+  } else if (!isWanted) {
+    watching?.abort();
+    [watching, health] = [null, { tone: "", text: "" }];
+  }
+}
+
+async function show(wantsLogin = false) {
   viewing.abort();
   viewing = new AbortController();
+  const { signal } = viewing;
   root.replaceChildren();
   drawSidebar();
   if (wantsLogin || session.must_log_in) return loginView(root, session, start);
-  const { section, name, tab } = currentPlace();
-  const view = name ? section?.one : section?.list;
-  if (view) view({ root, name: decodeURIComponent(name), tab, query: new URLSearchParams(location.search), signal: viewing.signal });
-  else root.append(heading("Not found", ""), empty("The console has no such page", "Choose a section in the menu."));
+  const { kind, name } = currentPlace();
+  const waiting = AbortSignal.any([signal, AbortSignal.timeout(RIGHTS_TIMEOUT_MS)]);
+  const rights = await get("/v1/rights", { [kind]: name }, waiting).catch(() => ALL_RIGHTS);
+  if (signal.aborted) return;
+  clusterRights = rights.cluster;
+  watchHealth(clusterRights.includes("describe"));
+  drawSidebar();
+  // The first view depends on the rights.
+  const { section, tab, query } = currentPlace();
+  const view = name === null ? section?.list : section?.one;
+  if (!section || !view) root.append(heading("Not found", ""), empty("The console has no such page", "Choose a section in the menu."));
+  else if (section.right && !isAllowed(section)) root.append(heading(section.label, ""), needs(section.right, "the cluster"));
+  else view({ root, name: name ?? "", tab, query, rights, signal });
 }
 
 async function start() {
-  watching.abort();
-  watching = new AbortController();
+  watchHealth(false);
   session = await get("/v1/session");
-  if (!session.must_log_in) poll(checkHealth, watching.signal);
   show();
 }
 
+// Following the link would add an entry to the history.
+document.querySelector(".skip")?.addEventListener("click", (event) => {
+  event.preventDefault();
+  root.focus();
+});
 addEventListener("click", (event) => {
   const link = event.target instanceof Element && event.target.closest("a[href^='/']");
   if (!link || event.defaultPrevented || event.ctrlKey || event.metaKey || event.shiftKey || event.altKey) return;
@@ -126,8 +176,6 @@ addEventListener("click", (event) => {
   go(link.getAttribute("href") ?? "/");
 });
 addEventListener("popstate", () => {
-  // A jump to the content changes only the hash.
-  if (location.hash) return;
   document.querySelector("dialog")?.close();
   show();
   root.focus({ preventScroll: true });
@@ -137,7 +185,7 @@ addEventListener("popstate", () => {
 addEventListener("loggedout", () => {
   if (session.must_log_in) return;
   session.must_log_in = true;
-  watching.abort();
+  watchHealth(false);
   show();
 });
 applyTheme();

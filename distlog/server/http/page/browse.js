@@ -1,10 +1,10 @@
 // The records of a topic: pages, a live tail, and the latest value of a key.
 
-import { get, url } from "./api.js";
+import { Failure, get, poll, readTail, url } from "./api.js";
 import { h, patch } from "./dom.js";
 import { count, plural } from "./format.js";
-import { ask, badge, button, empty, field, go, muted, pager, problem, select, withQuery } from "./parts.js";
-import { complete, PREVIEW_SIZE, RecordTable, recordDetail } from "./records.js";
+import { ask, badge, button, empty, field, go, muted, needs, pager, problem, select, withQuery } from "./parts.js";
+import { complete, PREVIEW_SIZE, RecordTable, recordDetail, visible } from "./records.js";
 
 /** @typedef {import("./api.js").Got<"/v1/topics/{topic}">} Topic */
 /** @typedef {import("./format.js").LogRecord} LogRecord */
@@ -12,16 +12,20 @@ import { complete, PREVIEW_SIZE, RecordTable, recordDetail } from "./records.js"
 
 const PAGE_SIZE = 25;
 const TAIL_SIZE = 100;
-const TAIL_DRAW_MS = 250;
-// A page of all partitions reads from so many.
-const MERGED_MAX = 8;
+const TAIL_PAUSE_MS = 500;
+// A live tail outlasts these failures.
+const PASSING = ["UNREACHABLE", "NO_LEADER", "SHUTTING_DOWN", "OVERLOADED"];
+// A page of all partitions reads from so many at a time, and from so many at most.
+const MERGED_AT_ONCE = 4;
+const MERGED_MAX = 64;
 const NOWHERE = { offset: null, before: null, time_ms: null, live: null, key: null };
 
 /** @param {Topic} topic @returns {[string, string][]} */
 export const partitionChoices = (topic) => topic.partitions.map(({ partition }) => [String(partition), `Partition ${partition}`]);
 
 /** @param {Topic} topic @param {import("./parts.js").Place} place */
-export function browse(topic, { query, signal }) {
+export function browse(topic, { query, rights, signal }) {
+  if (!rights.topic.includes("consume")) return [needs("consume", "this topic")];
   const table = new RecordTable(topic.name);
   const browsing = { topic, query, signal, table, status: h("div", { class: "stack" }), footer: h("div") };
   const isLive = query.has("live");
@@ -48,13 +52,12 @@ export function browse(topic, { query, signal }) {
   return [toolbar, browsing.status, table.element, browsing.footer];
 }
 
-/** @param {Topic} topic */
-function noRecords(topic) {
-  return empty(
-    "No records here",
-    "Write one with the button above, or from a terminal.",
-    `curl -d hello ${location.origin}/v1/topics/${topic.name}/records`,
-  );
+/** @param {Topic} topic @param {string} partition "": all */
+function noRecords(topic, partition) {
+  if (topic.partitions.some((each) => each.held_count && ["", String(each.partition)].includes(partition)))
+    return empty("No records to read yet", "They wait behind an open transaction. Load the page again when it has ended.");
+  const command = `curl -d hello ${location.origin}${url("/v1/topics/{topic}/records", { topic: topic.name })}`;
+  return empty("No records here", "A producer can write one, for example from a terminal.", command);
 }
 
 /** @param {Browsing} browsing @param {string} partition */
@@ -64,13 +67,13 @@ async function showPage({ topic, query, signal, table, status, footer }, partiti
   const values = { topic: topic.name, partition, offset, time_ms, before, limit: PAGE_SIZE, size_max: PREVIEW_SIZE };
   const page = await get("/v1/topics/{topic}/records", values, signal);
   table.show(before ? page.records.toReversed() : page.records);
-  if (page.start_offset === page.end_offset) return patch(status, noRecords(topic));
+  if (page.start_offset === page.end_offset) return patch(status, noRecords(topic, partition));
   patch(status, !page.records.length && empty("No records at this place", "Go to an older or a newer page."));
   const [hasOlder, hasNewer] = [page.from_offset !== page.start_offset, page.to_offset !== page.end_offset];
   const kept = `offsets ${count(page.start_offset)} to ${count(BigInt(page.end_offset) - 1n)}`;
   patch(
     footer,
-    pager(`${plural(page.records.length, "record")}, ${before ? "newest" : "oldest"} first. The partition has the ${kept}.`, {
+    pager(`${plural(page.records.length, "record")}, ${before ? "newest" : "oldest"} first. You can read the ${kept}.`, {
       Oldest: hasOlder && withQuery({ ...NOWHERE, offset: page.start_offset }),
       Older: hasOlder && withQuery({ ...NOWHERE, before: page.from_offset }),
       Newer: hasNewer && withQuery({ ...NOWHERE, offset: page.to_offset }),
@@ -79,56 +82,59 @@ async function showPage({ topic, query, signal, table, status, footer }, partiti
   );
 }
 
-/** @param {Browsing} browsing */
+/** @param {LogRecord} a @param {LogRecord} b */
+const newestFirst = (a, b) => b.timestamp_ms - a.timestamp_ms;
+
+/** Read the partitions that were written last, until no other can have a newer record. @param {Browsing} browsing */
 async function showNewest({ topic, signal, table, status, footer }) {
   const used = topic.partitions.filter((each) => each.start_offset !== each.high_watermark);
-  const read = used.toSorted((a, b) => b.last_timestamp_ms - a.last_timestamp_ms).slice(0, MERGED_MAX);
+  let unread = used.sort((a, b) => b.last_timestamp_ms - a.last_timestamp_ms);
   const values = { topic: topic.name, before: "end", limit: PAGE_SIZE, size_max: PREVIEW_SIZE };
-  const pages = await Promise.all(read.map(({ partition }) => get("/v1/topics/{topic}/records", { ...values, partition }, signal)));
-  const records = pages.flatMap((page) => page.records.toReversed()).sort((a, b) => b.timestamp_ms - a.timestamp_ms);
-  table.show(records.slice(0, PAGE_SIZE));
-  if (!used.length) return patch(status, noRecords(topic));
-  const source = used.length > read.length ? `the ${read.length} partitions that were written last` : "all partitions";
+  /** @type {LogRecord[]} */
+  let records = [];
+  for (let readCount = 0; unread.length && readCount < MERGED_MAX; readCount += MERGED_AT_ONCE) {
+    const reads = unread
+      .splice(0, MERGED_AT_ONCE)
+      .map(({ partition }) => get("/v1/topics/{topic}/records", { ...values, partition }, signal));
+    const found = (await Promise.all(reads)).flatMap((page) => page.records.toReversed());
+    records = [...records, ...found].sort(newestFirst).slice(0, PAGE_SIZE);
+    unread = unread.filter((each) => each.last_timestamp_ms > (records[PAGE_SIZE - 1]?.timestamp_ms ?? -1));
+  }
+  table.show(records);
+  if (!records.length && !unread.length) return patch(status, noRecords(topic, ""));
+  const source = unread.length ? `the ${MERGED_MAX} partitions that were written last` : "all partitions";
   patch(footer, muted(`The newest records of ${source}. Choose a partition to page through it.`));
 }
 
 /** @param {Browsing} browsing @param {string} partition */
 async function showTail({ topic, signal, table, status }, partition) {
+  const values = { topic: topic.name, partition, size_max: PREVIEW_SIZE, last: partition ? 10 : 1, sample: TAIL_SIZE, after: "" };
+  const failed = new AbortController();
   /** @type {LogRecord[]} */
   let records = [];
-  let state = badge("connecting");
-  const values = { topic: topic.name, partition, size_max: PREVIEW_SIZE, last: partition ? 10 : 1, sample: TAIL_SIZE };
-  // After a lost connection, the browser continues with Last-Event-ID.
-  const source = new EventSource(url("/v1/topics/{topic}/tail", values));
-  /** @param {unknown} error */
-  const fail = (error) => {
-    source.close();
-    state = problem(error);
-  };
-  source.addEventListener("records", (event) => {
-    /** @type {LogRecord[]} */
-    const news = JSON.parse(event.data);
-    state = badge("live", "good");
-    records = [...news.reverse(), ...records].slice(0, TAIL_SIZE);
-  });
-  source.addEventListener("failure", (event) => {
-    const { reason, message } = JSON.parse(event.data);
-    if (!["NO_LEADER", "SHUTTING_DOWN"].includes(reason)) fail(message);
-  });
-  source.onerror = () => {
-    if (source.readyState === source.CLOSED) fail("The node refused the live tail. Choose one partition, or try again later.");
-    else state = badge("reconnecting", "warning");
-  };
-  const timer = setInterval(() => {
+  /** @param {Node} state */
+  const draw = (state) => {
     const isHeld = table.opened.size > 0;
-    const note = isHeld ? "The list stands still while a record is open." : `Above ${TAIL_SIZE} records a second, the tail skips some.`;
-    patch(status, h("div", { class: "row" }, state.cloneNode(true), muted(note)));
+    const note = isHeld
+      ? "The list stands still while a record is open."
+      : `Above ${TAIL_SIZE} records a second, and while this tab is hidden, the tail skips some.`;
+    patch(status, h("div", { class: "row" }, state, !failed.signal.aborted && muted(note)));
     if (!isHeld && table.records !== records) table.show(records);
-  }, TAIL_DRAW_MS);
-  signal.addEventListener("abort", () => {
-    source.close();
-    clearInterval(timer);
-  });
+  };
+  const step = async () => {
+    try {
+      const news = await readTail(values, signal);
+      values.after = news.after;
+      if (news.records.length) records = [...news.records.reverse().sort(newestFirst), ...records].slice(0, TAIL_SIZE);
+      draw(badge("live", "good"));
+    } catch (error) {
+      const isPassing = error instanceof Failure && PASSING.includes(error.reason);
+      if (!isPassing) failed.abort();
+      draw(isPassing ? badge("reconnecting", "warning") : problem(error));
+    }
+  };
+  draw(badge("connecting"));
+  poll(step, AbortSignal.any([signal, failed.signal]), TAIL_PAUSE_MS);
 }
 
 /** @param {Browsing} browsing */
@@ -143,10 +149,15 @@ async function showLatest({ topic, query, signal, table, status }) {
   const draw = () =>
     patch(
       status,
-      h("div", { class: "row" }, h("h2", {}, `Latest value of ${values.key}`), h("a", { href: withQuery(NOWHERE) }, "Back to all records")),
+      h(
+        "div",
+        { class: "row" },
+        h("h2", {}, "Latest value of ", visible(values.key ?? "")),
+        h("a", { href: withQuery(NOWHERE) }, "Back to all records"),
+      ),
       record
         ? h("div", { class: "card padded" }, recordDetail(topic.name, record))
-        : empty("No record has this key", "All partitions were searched."),
+        : empty("No record has this key", "The committed records of all partitions were searched."),
     );
   table.formats.addEventListener("click", draw);
   draw();

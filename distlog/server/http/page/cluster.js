@@ -1,6 +1,6 @@
 // The view of the cluster: what is wrong, the traffic, and the nodes.
 
-import { get, send } from "./api.js";
+import { get, send, url } from "./api.js";
 import { chart, note } from "./chart.js";
 import { h } from "./dom.js";
 import { count, duration, plural, short, size } from "./format.js";
@@ -20,26 +20,29 @@ let latest;
 
 /** Load the cluster's state, and extend the charts.  The sidebar calls this in every view. */
 export function sampleCluster() {
-  latest = get("/v1/cluster").then((cluster) => {
-    const now = cluster.traffic;
-    if (now && before && now.time_ms > before.time_ms) noteTraffic(before, now);
-    before = now ?? before;
-    return cluster;
-  });
+  latest = get("/v1/cluster");
+  latest.then(
+    ({ traffic }) => noteTraffic(traffic),
+    () => noteTraffic(null),
+  );
   return latest;
 }
 
-/** @param {Traffic} old @param {Traffic} now */
-function noteTraffic(old, now) {
+/** The points have the browser's time, because without a leader there is no other. @param {Traffic | null} now null: unknown */
+function noteTraffic(now) {
+  const [old, timeMs] = [before, Date.now()];
+  before = now;
+  if (!now) for (const series of Object.values(history)) note(series, timeMs, null);
+  if (!now || !old || now.time_ms <= old.time_ms) return;
   // Another leader, or a node that has restarted, has other counters.
   const isSame = old.node_id === now.node_id;
   for (const name of COUNTERS) {
     const rate = (1000 * (now[name] - old[name])) / (now.time_ms - old.time_ms);
-    note(history[name], now.time_ms, isSame && rate >= 0 ? rate : null);
+    note(history[name], timeMs, isSame && rate >= 0 ? rate : null);
   }
   const counts = now.write_latency.counts.map((each, bucket) => (isSame ? each - old.write_latency.counts[bucket] : 0));
-  note(history.median, now.time_ms, quantileMs(now.write_latency.bounds_s, counts, 0.5));
-  note(history.tail, now.time_ms, quantileMs(now.write_latency.bounds_s, counts, 0.99));
+  note(history.median, timeMs, quantileMs(now.write_latency.bounds_s, counts, 0.5));
+  note(history.tail, timeMs, quantileMs(now.write_latency.bounds_s, counts, 0.99));
 }
 
 /** Interpolate within a bucket, as Prometheus does. @param {number[]} bounds @param {number[]} counts @param {number} share */
@@ -59,12 +62,12 @@ export function firstSteps() {
   return empty(
     "No records yet",
     "Write one from a terminal. Kafka clients and `distlog produce FILE` work, too.",
-    `curl -d hello ${location.origin}/v1/topics/default/records`,
+    `curl -d hello ${location.origin}${url("/v1/topics/default/records")}`,
   );
 }
 
 /** @param {import("./parts.js").Place} place */
-export function clusterView({ root, signal }) {
+export function clusterView({ root, rights, signal }) {
   const findings = live(signal, () => get("/v1/cluster/findings", {}, signal), drawFindings, FINDINGS_PAUSE_MS);
   const unused = live(
     signal,
@@ -74,7 +77,7 @@ export function clusterView({ root, signal }) {
   );
   const state = live(signal, () => latest, drawCluster, 500);
   root.append(
-    heading("Cluster", "Health and traffic of all nodes", button("Transfer leadership", transfer)),
+    heading("Cluster", "Health and traffic of all nodes", rights.cluster.includes("administer") && button("Transfer leadership", transfer)),
     findings.element,
     unused.element,
     state.element,

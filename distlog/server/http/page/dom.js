@@ -1,17 +1,32 @@
-// Builds and updates elements.  Strings always become text nodes, so no record or name can become markup.
+// Builds and updates elements.  Strings always become text nodes, so no record or name can become markup,
+// or reverse the text around it.
 
 /** @typedef {Node | string | number | false | null | undefined} Leaf */
 /** @typedef {Leaf | Leaf[] | (Leaf | Leaf[])[]} Child */
 /** @typedef {Record<string, string | number | boolean | null | undefined | ((event: any) => unknown)>} Attributes */
 
 const HANDLERS = ["onclick", "onchange", "onsubmit", "onpointermove", "onpointerleave"];
+// Control characters but tab and newline, and the marks that change the direction of the text after them.
+const MISLEADING = /(?![\t\n])[\p{Cc}\p{Bidi_Control}]/gu;
+/** @type {Record<string, string>} */
+const ESCAPES = { "\t": "\\t", "\n": "\\n", "\r": "\\r" };
+
+/** Return a character as in a string of Python. @param {string} character */
+export function escaped(character) {
+  const code = character.codePointAt(0) ?? 0;
+  const [letter, width] = code < 0x100 ? ["x", 2] : code < 0x10000 ? ["u", 4] : ["U", 8];
+  return ESCAPES[character] ?? `\\${letter}${code.toString(16).padStart(width, "0")}`;
+}
+
+/** @param {string} text */
+export const harmless = (text) => text.replace(MISLEADING, escaped);
 
 /** @param {Child[]} children */
 function nodes(children) {
   return children
     .flat(2)
     .filter((each) => each !== false && each != null)
-    .map((each) => (each instanceof Node ? each : document.createTextNode(String(each))));
+    .map((each) => (each instanceof Node ? each : document.createTextNode(harmless(String(each)))));
 }
 
 /** @template {Element} E @param {E} element @param {Attributes} attributes @param {Child[]} children */

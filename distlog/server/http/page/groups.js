@@ -50,7 +50,7 @@ export function groupsView({ root, signal }) {
 }
 
 /** @param {import("./parts.js").Place} place */
-export function groupView({ root, name, signal }) {
+export function groupView({ root, name, rights, signal }) {
   /** @type {Group | undefined} */
   let group;
   const load = async () => {
@@ -62,8 +62,8 @@ export function groupView({ root, name, signal }) {
   root.append(
     heading(
       name,
-      h("a", { href: "/groups" }, "All groups"),
-      button("Reset offsets", () => group && reset(group, state.refresh)),
+      h("a", { href: url("/groups") }, "All groups"),
+      rights.group.includes("administer") && button("Reset offsets", () => group && reset(group, state.refresh)),
     ),
     state.element,
   );

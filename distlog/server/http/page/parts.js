@@ -1,11 +1,12 @@
 // The parts that views are made of.
 
 import { Failure, poll } from "./api.js";
-import { h, patch } from "./dom.js";
+import { h, harmless, patch } from "./dom.js";
 import { count } from "./format.js";
 
 /** @typedef {import("./dom.js").Child} Child */
-/** @typedef {{root: HTMLElement, name: string, tab: string, query: URLSearchParams, signal: AbortSignal}} Place */
+/** @typedef {import("./api.js").Got<"/v1/rights">} Rights */
+/** @typedef {{root: HTMLElement, name: string, tab: string, query: URLSearchParams, rights: Rights, signal: AbortSignal}} Place */
 
 const PAGE_SIZE = 50;
 let toastTimer = 0;
@@ -25,7 +26,7 @@ export function withQuery(changes) {
 
 /** @param {string} title @param {Child} subtitle @param {Child[]} actions */
 export function heading(title, subtitle, ...actions) {
-  document.title = `${title} · distlog`;
+  document.title = `${harmless(title)} · distlog`;
   return h("div", { class: "heading" }, h("div", {}, h("h1", {}, title), h("p", {}, subtitle)), h("div", { class: "row" }, ...actions));
 }
 
@@ -64,6 +65,10 @@ export function empty(title, advice, command = "") {
     !!command && h("pre", { tabindex: 0 }, command),
   );
 }
+
+/** Stands in for what the user may not see. @param {string} action @param {string} resource */
+export const needs = (action, resource) =>
+  empty("You may not see this", `It needs the right \`${action}\` on ${resource}. An administrator of the cluster can give it to you.`);
 
 /** @param {unknown} error */
 export function problem(error) {

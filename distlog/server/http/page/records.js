@@ -1,7 +1,7 @@
 // Shows records in a table, whose rows open to the whole record.
 
 import { get, url } from "./api.js";
-import { h, patch } from "./dom.js";
+import { escaped, h, patch } from "./dom.js";
 import { bytesOf, count, hex, hexDump, indentedJson, size, time } from "./format.js";
 import { badge, frame, muted, problem, tabs, withQuery } from "./parts.js";
 
@@ -16,23 +16,43 @@ const FORMATS = [
   ["json", "JSON"],
   ["hex", "Hex"],
 ];
+// Bytes of a binary key or value that a row shows.
+const HEX_PREVIEW_SIZE = 64;
+// Characters that have no shape, or that of a blank.  Emoji keep those that join them.
+const HIDDEN = String.raw`(?! |(?<=\p{Extended_Pictographic}[\ufe0f\p{Emoji_Modifier}]?)[\u200d\ufe0f])[\p{Cc}\p{Cf}\p{Z}\p{Default_Ignorable_Code_Point}]`;
+// A line also marks the blanks at its ends.  A block shows its tabs and line breaks as they are.
+const HIDDEN_IN_LINE = new RegExp(`((?:^ |${HIDDEN}| $)+)`, "u");
+const HIDDEN_IN_BLOCK = new RegExp(`((?:(?![\\t\\n])${HIDDEN})+)`, "u");
 
 const chosenFormat = () => new URLSearchParams(location.search).get("format") ?? "json";
 
+/** Show hidden characters as marked escapes, so that different texts never look the same. @param {string} text */
+export function visible(text, hidden = HIDDEN_IN_LINE) {
+  const mark = (/** @type {string} */ part) => h("span", { class: "escape" }, Array.from(part, escaped).join(""));
+  return text.split(hidden).map((part, position) => (position % 2 ? mark(part) : part));
+}
+
+/** Return the text, or null for binary data.  Small numbers happen to be UTF-8, but text has no zero bytes. @param {Data} data */
+const textOf = ({ text }) => (text == null || text.includes("\0") ? null : text);
+
 /** @param {Data | null | undefined} data @param {string} missing */
-function preview(data, missing) {
+function preview(data, missing, hexSize = HEX_PREVIEW_SIZE) {
   if (!data) return muted(missing);
   if (!data.size) return muted("empty");
-  return data.text != null && chosenFormat() !== "hex"
-    ? data.text
-    : [data.text == null && badge("binary"), hex(bytesOf(data).subarray(0, 64))];
+  const text = textOf(data);
+  if (text != null && chosenFormat() !== "hex") return [...visible(text), !!data.truncated && muted("…")];
+  const bytes = bytesOf(data).subarray(0, hexSize);
+  return [text == null && badge("binary"), hex(bytes), bytes.length < data.size && muted(" …")];
 }
 
 /** @param {string} title @param {Data | null | undefined} data @param {string} missing */
 function whole(title, data, missing) {
   if (!data) return h("div", {}, h("h2", {}, title), muted(missing));
-  const format = chosenFormat();
-  const text = data.text == null || format === "hex" ? hexDump(bytesOf(data)) : (format === "json" && indentedJson(data.text)) || data.text;
+  const [format, plain] = [chosenFormat(), textOf(data)];
+  const text =
+    plain == null || format === "hex"
+      ? hexDump(bytesOf(data))
+      : visible((format === "json" && indentedJson(plain)) || plain, HIDDEN_IN_BLOCK);
   const cut = data.truncated ? `; only the first ${size(bytesOf(data).length)} are shown` : "";
   return h("div", {}, h("h2", {}, title, muted(` ${size(data.size)}${cut}`)), h("pre", { tabindex: 0 }, text));
 }
@@ -54,7 +74,7 @@ export function recordDetail(topic, { key, value, headers, partition, offset, ti
         h(
           "dl",
           {},
-          headers.map((each) => [h("dt", {}, each.name), h("dd", {}, preview(each.value, "null"))]),
+          headers.map((each) => [h("dt", {}, visible(each.name)), h("dd", {}, preview(each.value, "null", DETAIL_SIZE))]),
         ),
       ),
   );

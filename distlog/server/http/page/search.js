@@ -1,4 +1,5 @@
-// Searches a topic in steps.  The node covers a range in each step, and the view always shows all that is covered.
+// Searches a topic in steps.  The node covers a range of one partition in each step, and the view merges the matches by their time.
+// The search goes on in each partition whose next record could still come before the last match that the table shows.
 
 import { get, url } from "./api.js";
 import { h, patch } from "./dom.js";
@@ -7,10 +8,16 @@ import { badge, button, field, form, go, heading, meter, muted, problem, select 
 import { PREVIEW_SIZE, RecordTable } from "./records.js";
 
 /** @typedef {import("./api.js").Got<"/v1/topics/{topic}/search">} Step */
+/** @typedef {import("./format.js").LogRecord} LogRecord */
+/**
+ * The search in one partition.  The cursor is null at its end.  A null time is unknown.
+ * @typedef {{partition: number, cursor: string | null, nextTimeMs: number | null, remaining: number, held: number}} Lane
+ */
 
 // The search pauses after so many matches.  Beyond the second limit, the view drops the earliest ones and says so.
 const PAUSE_COUNT = 100;
 const SHOWN_MAX = 1000;
+const STEPS_AT_ONCE = 3;
 const PARAMETERS = ["topic", "q", "in", "order", "exact", "ignore_case", "encoding"];
 
 /** @param {import("./parts.js").Place} place */
@@ -74,15 +81,19 @@ export function searchView({ root, query, signal }) {
   search.run();
 }
 
+/** @param {number} partition @returns {Lane} */
+const newLane = (partition) => ({ partition, cursor: "", nextTimeMs: null, remaining: 0, held: 0 });
+
 class Search {
   status = h("div", { class: "card padded stack" });
   /** @type {Map<number, {from: bigint, to: bigint}>} */
   covered = new Map();
-  matchCount = 0;
+  /** All that were found, in the order of the table. @type {LogRecord[]} */
+  matches = [];
+  /** The table ends with this match. */
+  wantedCount = PAUSE_COUNT;
   scanned = 0;
-  remaining = 0;
-  /** Where the next step begins; null at the end. @type {string | null} */
-  cursor = "";
+  lanes = [newLane(0)];
   /** @type {AbortController | null} */
   running = null;
   /** @type {unknown} */
@@ -91,45 +102,72 @@ class Search {
   /** @param {Record<string, string | null>} values @param {AbortSignal} signal */
   constructor(values, signal) {
     this.values = values;
+    this.direction = values.order === "newest" ? -1 : 1;
     this.table = new RecordTable(values.topic ?? "");
     signal.addEventListener("abort", () => this.running?.abort());
   }
 
   async run() {
     const running = new AbortController();
-    const pauseAt = this.matchCount + PAUSE_COUNT;
     [this.running, this.error] = [running, null];
     try {
-      while (this.cursor !== null && this.matchCount < pauseAt) {
+      for (let lanes = this.openLanes(); lanes.length; lanes = this.openLanes()) {
         this.draw();
-        const values = { ...this.values, cursor: this.cursor, limit: pauseAt - this.matchCount, size_max: PREVIEW_SIZE };
-        this.take(await get("/v1/topics/{topic}/search", values, running.signal));
+        await Promise.all(lanes.slice(0, STEPS_AT_ONCE).map((lane) => this.step(lane, running.signal)));
       }
     } catch (error) {
       if (!running.signal.aborted) this.error = error;
+      running.abort();
     }
     this.running = null;
     this.draw();
   }
 
-  /** @param {Step} step */
-  take({ records, covered, scanned_count, remaining_count, cursor }) {
-    for (const each of covered) {
+  resume() {
+    if (!this.openLanes().length) this.wantedCount += PAUSE_COUNT;
+    this.run();
+  }
+
+  /** Return the lanes that may still change the table, the most promising first. */
+  openLanes() {
+    const last = this.matches[this.wantedCount - 1];
+    const rank = (/** @type {Lane} */ { nextTimeMs }) => (nextTimeMs === null ? -Number.MAX_VALUE : this.direction * nextTimeMs);
+    return this.lanes
+      .filter((lane) => lane.cursor !== null && (!last || rank(lane) < this.direction * last.timestamp_ms))
+      .sort((a, b) => rank(a) - rank(b));
+  }
+
+  /** @param {Lane} lane @param {AbortSignal} signal */
+  async step(lane, signal) {
+    // Many partitions share the table, so their first steps take only a few matches.
+    const limit = lane.cursor ? PAUSE_COUNT : Math.ceil(PAUSE_COUNT / this.lanes.length);
+    const values = { ...this.values, partition: lane.partition, cursor: lane.cursor, limit, size_max: PREVIEW_SIZE };
+    /** @type {Step} */
+    const step = await get("/v1/topics/{topic}/search", values, signal);
+    while (this.lanes.length < step.partition_count) this.lanes.push(newLane(this.lanes.length));
+    for (const each of step.covered) {
       const [from, to] = [BigInt(each.from_offset), BigInt(each.to_offset)];
       const old = this.covered.get(each.partition) ?? { from, to };
       if (from < to) this.covered.set(each.partition, { from: from < old.from ? from : old.from, to: to > old.to ? to : old.to });
     }
-    [this.cursor, this.remaining] = [cursor ?? null, Number(remaining_count)];
-    this.scanned += Number(scanned_count);
-    this.matchCount += records.length;
-    if (records.length) this.table.show([...this.table.records, ...records].slice(-SHOWN_MAX));
+    [lane.cursor, lane.nextTimeMs] = [step.cursor ?? null, step.next_time_ms ?? null];
+    [lane.remaining, lane.held] = [step.remaining_count, step.held_count ?? 0];
+    this.scanned += step.scanned_count;
+    this.matches = [...this.matches, ...step.records].sort((a, b) => this.direction * (a.timestamp_ms - b.timestamp_ms));
   }
 
   draw() {
-    const isDone = this.cursor === null;
-    const total = this.scanned + this.remaining;
+    const { lanes, matches, wantedCount } = this;
+    const shown = matches.slice(Math.max(0, wantedCount - SHOWN_MAX), wantedCount);
+    if (shown.some((each, position) => each !== this.table.records[position])) this.table.show(shown);
+    const isCovered = lanes.every((lane) => lane.cursor === null);
+    const isDone = isCovered && matches.length <= wantedCount;
+    const total = lanes.reduce((sum, lane) => sum + lane.remaining, this.scanned);
+    const held = lanes.reduce((sum, lane) => sum + lane.held, 0);
     const state = isDone ? badge("complete", "good") : this.running ? badge("searching", "accent") : badge("stopped", "warning");
-    const found = `${count(this.matchCount)} ${this.matchCount === 1 ? "match" : "matches"} in ${count(this.scanned)} of ${plural(total, "offset")}`;
+    const found = `${count(matches.length)} ${matches.length === 1 ? "match" : "matches"} in ${count(this.scanned)} of ${plural(total, "offset")}`;
+    const order = this.direction < 0 ? "newest" : "oldest";
+    const first = Math.max(0, wantedCount - SHOWN_MAX) + 1;
     const ranges = [...this.covered]
       .sort(([a], [b]) => a - b)
       .map(([partition, { from, to }]) => `partition ${partition}: ${count(from)} to ${count(to - 1n)}`);
@@ -139,16 +177,19 @@ class Search {
         "div",
         { class: "spread" },
         h("div", { class: "row" }, state, h("strong", {}, found)),
-        !isDone && (this.running ? button("Stop", () => this.running?.abort()) : button("Continue", () => this.run(), "primary")),
+        !isDone && (this.running ? button("Stop", () => this.running?.abort()) : button("Continue", () => this.resume(), "primary")),
       ),
-      meter(isDone ? 1 : this.scanned / (total || 1), "Progress of the search"),
+      meter(isCovered ? 1 : this.scanned / (total || 1), "Progress of the search"),
       h(
         "p",
         { class: "muted covered", tabindex: 0 },
         `Covered: ${ranges.join("; ") || "nothing yet"}.`,
-        isDone && " Later offsets did not exist yet.",
+        isCovered && !held && " Later offsets did not exist yet.",
       ),
-      this.matchCount > SHOWN_MAX && muted(`The table shows the last ${count(SHOWN_MAX)} matches that were found.`),
+      held > 0 && h("div", { class: "notice warning" }, `An open transaction keeps ${plural(held, "record")} from the search.`),
+      shown.length < matches.length &&
+        muted(`The table shows the matches ${count(first)} to ${count(first + shown.length - 1)}, the ${order} first.`),
+      !this.running && this.openLanes().length > 0 && muted(`The ${order} matches may still be missing.`),
       this.error ? problem(this.error) : null,
     );
   }

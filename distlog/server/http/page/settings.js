@@ -6,12 +6,12 @@ import { field, select } from "./parts.js";
 
 /** @typedef {import("./api.js").Got<"/v1/topics/{topic}">["settings"]} Settings */
 
-/** The name in the API, the label, the units, and the meaning of an empty field. */
+/** The name in the API, the label, the units, the meaning of an empty field or 0, and Kafka's name. */
 const AMOUNTS = /** @type {const} */ ([
-  ["retention_age_ms", "Keep records for", DURATIONS, "for ever"],
-  ["retention_size", "Keep in each partition", SIZES, "everything"],
-  ["segment_size_max", "Segment size", SIZES, "the default"],
-  ["record_size_max", "Largest record", SIZES, "the nodes' limit"],
+  ["retention_age_ms", "Keep records for", DURATIONS, "for ever", "retention.ms"],
+  ["retention_size", "Keep in each partition", SIZES, "everything", "retention.bytes"],
+  ["segment_size_max", "Segment size", SIZES, "the default", "segment.bytes"],
+  ["record_size_max", "Largest record", SIZES, "the nodes' limit", "max.message.bytes"],
 ]);
 /** @type {[string, string][]} */
 const POLICIES = [
@@ -73,17 +73,24 @@ export function settingsFields(settings) {
     others.map((each) => each.join("=")).join("\n"),
   );
   return [
-    field("Cleanup", select("cleanup_policy", policies, policy)),
+    field("Cleanup", select("cleanup_policy", policies, policy), "Compaction alone ignores the two limits on what to keep."),
     h("div", { class: "columns" }, amounts),
     field("Further settings", lines, "By Kafka's names, one in each line."),
   ];
 }
 
-/** Return only what the user has changed in the form. @param {Record<string, string>} values @param {Partial<Settings>} old */
+/**
+ * Return only what the user has changed in the form, and the amounts that `old` lacks.
+ * @param {Record<string, string>} values @param {Partial<Settings>} old
+ */
 export function changedSettings(values, old) {
-  const amounts = AMOUNTS.map(([name]) => [name, String(BigInt(values[name]) * BigInt(values[`${name}_unit`])), old[name] ?? "0"]);
+  const amounts = AMOUNTS.map(([name]) => [name, String(BigInt(values[name]) * BigInt(values[`${name}_unit`])), old[name]]);
   const changes = Object.fromEntries(amounts.filter(([, value, before]) => value !== before));
-  const wanted = new Map([...pairs(values.configs, "="), ["cleanup.policy", values.cleanup_policy]]);
+  const wanted = new Map(pairs(values.configs, "="));
+  // Otherwise the field would show something else than the topic gets.
+  for (const [label, name] of [["Cleanup", "cleanup.policy"], ...AMOUNTS.map((each) => [each[1], each[4]])])
+    if (wanted.has(name)) throw new Error(`Set ${name} in the field “${label}”.`);
+  wanted.set("cleanup.policy", values.cleanup_policy);
   const before = new Map(Object.entries({ ...old.configs, "cleanup.policy": policyOf(old) }));
   const configs = [...new Set([...wanted.keys(), ...before.keys()])].filter((name) => wanted.get(name) !== before.get(name));
   if (configs.length) changes.configs = Object.fromEntries(configs.map((name) => [name, wanted.get(name) ?? null]));

@@ -4,6 +4,7 @@ import { get, send, url } from "./api.js";
 import { browse, partitionChoices } from "./browse.js";
 import { h } from "./dom.js";
 import { ago, count, pairs, plural, size } from "./format.js";
+import { some } from "./groups.js";
 import { ask, button, field, form, go, heading, live, muted, select, stats, table, tabs } from "./parts.js";
 import { changedSettings, retentionText, settingsFields } from "./settings.js";
 import { Rates } from "./topics.js";
@@ -19,10 +20,10 @@ const rates = new Rates();
 
 /** @param {import("./parts.js").Place} place */
 export function topicView(place) {
-  const { root, name, tab, signal } = place;
+  const { root, name, tab, rights, signal } = place;
   const links = tabs(
     "Topic",
-    TABS.map(([each, label]) => [label, url("/topics/{topic}", { topic: name }) + (each && `/${each}`), each === tab]),
+    TABS.map(([each, label]) => [label, url(`/topics/{topic}${each && `/${each}`}`, { topic: name }), each === tab]),
   );
   const content = h("div", { class: "stack" });
   /** @type {Topic | undefined} */
@@ -31,7 +32,8 @@ export function topicView(place) {
     const isFirst = !topic;
     topic = await get("/v1/topics/{topic}", { topic: name }, signal);
     rates.note([topic], topic.time_ms);
-    if (isFirst && tab !== "partitions") content.append(...(tab === "settings" ? settings(topic) : browse(topic, place)));
+    if (isFirst && tab !== "partitions")
+      content.append(...(tab === "settings" ? settings(topic, rights.topic.includes("administer")) : browse(topic, place)));
     return topic;
   };
   const figures = live(signal, load, (each) => [
@@ -42,18 +44,37 @@ export function topicView(place) {
       Rate: rates.text(each.topic_id),
       Keeps: retentionText(each.settings),
     }),
+    heldNotice(each),
     links.cloneNode(true),
     ...(tab === "partitions" ? partitions(each) : []),
   ]);
-  const back = h("a", { href: "/topics" }, "All topics");
+  const back = h("a", { href: url("/topics") }, "All topics");
   root.append(
-    heading(
-      name,
-      back,
-      button("Write a record", () => topic && write(topic), "primary"),
-    ),
+    heading(name, back, rights.topic.includes("produce") && button("Write a record", () => topic && write(topic), "primary")),
     figures.element,
     content,
+  );
+}
+
+/** @param {Topic} topic */
+function heldNotice({ partitions }) {
+  const held = partitions.filter((each) => each.held_count);
+  const heldCount = held.reduce((sum, each) => sum + each.held_count, 0);
+  const place = `partition${held.length === 1 ? "" : "s"} ${some(held.map((each) => String(each.partition)))}`;
+  // The element is always there, so that the tabs behind it keep their focus.
+  return h(
+    "div",
+    { class: "notice warning", hidden: !heldCount },
+    heldCount > 0 && [
+      h("strong", {}, `An open transaction holds back the last ${plural(heldCount, "record")} of ${place}.`),
+      h(
+        "p",
+        {},
+        "This page, and consumers of committed records, wait until it ends. ",
+        h("a", { href: url("/transactions") }, "See the open transactions"),
+        ".",
+      ),
+    ],
   );
 }
 
@@ -68,8 +89,8 @@ function partitions({ name, partitions, time_ms }) {
   });
 }
 
-/** @param {Topic} topic */
-function settings(topic) {
+/** @param {Topic} topic @param {boolean} mayChange */
+function settings(topic, mayChange) {
   const partitionCount = h("input", {
     name: "partitions",
     type: "number",
@@ -78,6 +99,7 @@ function settings(topic) {
     value: topic.partition_count,
   });
   const fields = [field("Partitions", partitionCount, "Partitions can only be added."), ...settingsFields(topic.settings)];
+  if (!mayChange) return [h("fieldset", { class: "card padded narrow stack", disabled: true, "aria-label": "Settings" }, fields)];
   return [
     h(
       "div",
@@ -134,7 +156,7 @@ function remove({ name, topic_id, size: bytes }) {
     async (values) => {
       if (values.name !== name) throw new Error(`The name is ${name}.`);
       await send("delete", "/v1/topics/{topic}", { topic: name, topic_id });
-      go("/topics");
+      go(url("/topics"));
       return `Deleted ${name}.`;
     },
     "danger",

@@ -2,7 +2,7 @@
 
 import { get, send, url } from "./api.js";
 import { firstSteps } from "./cluster.js";
-import { h } from "./dom.js";
+import { h, patch } from "./dom.js";
 import { ago, count, short, size } from "./format.js";
 import { ask, button, empty, field, filterBox, filtered, go, heading, live, muted, table } from "./parts.js";
 import { changedSettings, retentionText, settingsFields } from "./settings.js";
@@ -31,11 +31,14 @@ export class Rates {
 }
 
 /** @param {import("./parts.js").Place} place */
-export function topicsView({ root, signal }) {
+export function topicsView({ root, rights, signal }) {
   const rates = new Rates();
+  const creation = h("div");
   const load = async () => {
     const result = await get("/v1/topics", {}, signal);
     rates.note(result.topics, result.time_ms);
+    // The dialog needs the defaults.
+    patch(creation, rights.creates_topics && button("Create topic", () => create(result.defaults), "primary"));
     result.topics.sort((a, b) => (a.name < b.name ? -1 : 1));
     return result;
   };
@@ -44,7 +47,7 @@ export function topicsView({ root, signal }) {
     if (!shown.length)
       return topics.length
         ? empty("No topic has such a name", "Change the filter.")
-        : empty("No topics", "Create one, or ask for the permission to describe one.");
+        : empty("No topics", `${rights.creates_topics ? "Create one, or ask" : "Ask"} for the permission to describe one.`);
     return [
       ...table(shown, {
         Name: (each) => h("a", { href: url("/topics/{topic}", { topic: each.name }) }, each.name),
@@ -58,14 +61,11 @@ export function topicsView({ root, signal }) {
       topics.length === 1 && topics[0].name === "default" && !topics[0].last_timestamp_ms && firstSteps(),
     ];
   });
-  root.append(
-    heading("Topics", "Named logs of records", button("Create topic", create, "primary")),
-    filterBox("Filter topics", list.redraw),
-    list.element,
-  );
+  root.append(heading("Topics", "Named logs of records", creation), filterBox("Filter topics", list.redraw), list.element);
 }
 
-function create() {
+/** The request names both limits of retention, so the topic keeps what the dialog shows. @param {import("./settings.js").Settings} defaults */
+function create(defaults) {
   const content = [
     field(
       "Name",
@@ -76,7 +76,7 @@ function create() {
       h("input", { name: "partitions", type: "number", min: 1, placeholder: "the default" }),
       "Records keep their order within a partition.",
     ),
-    ...settingsFields({}),
+    ...settingsFields(defaults),
   ];
   ask("Create a topic", content, "Create", async (values) => {
     const body = { name: values.name, partition_count: Number(values.partitions) || undefined, settings: changedSettings(values, {}) };

@@ -2,7 +2,7 @@
 
 import { get } from "./api.js";
 import { h } from "./dom.js";
-import { duration } from "./format.js";
+import { count, duration } from "./format.js";
 import { some } from "./groups.js";
 import { empty, heading, live, muted, table, withCode } from "./parts.js";
 
@@ -20,7 +20,9 @@ export function transactionsView({ root, signal }) {
             "Transactional id": (each) => h("strong", {}, each.transactional_id),
             "#Open for": (each) => duration(Math.max(0, time_ms - each.started_ms)),
             "#Timeout": (each) => duration(each.timeout_ms),
-            Partitions: (each) => some(each.partitions.map(({ topic, partition }) => `${topic}:${partition}`)) || muted("none yet"),
+            Partitions: (each) =>
+              some(each.partitions.map(({ topic, partition }) => `${topic}:${partition}`)) ||
+              muted(each.partition_count ? count(each.partition_count) : "none yet"),
             Producer: (each) => h("code", {}, each.producer_id),
           },
         ),
