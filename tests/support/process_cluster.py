@@ -136,7 +136,7 @@ class NodeProcess:
         # The output of all its processes, in order.
         self.output = output
         self.arguments: list[str] = []
-        # A wrapper command such as prlimit(1), which forces a new interpreter; and extra environment variables.
+        # A wrapper command such as prlimit(1), which forces a new interpreter; and extra environment variables, where "" unsets one.
         self.prefix: tuple[str, ...] = ()
         self.variables: dict[str, str] = {}
         self._process: subprocess.Popen[bytes] | PreparedNode | None = None
@@ -191,9 +191,12 @@ class NodeProcess:
     def start(self) -> None:
         """Start it on its directory, whatever that contains."""
         assert self._process is None, f"{self.node_id} runs already"
-        variables = environment() | self.variables
+        variables = {
+            name: value for name, value in (environment() | self.variables).items() if value
+        }
         with self.output.open("ab") as output:
-            if not self.prefix:
+            # A prepared process has imported today's code, whatever PYTHONPATH says.
+            if not self.prefix and "PYTHONPATH" not in self.variables:
                 arguments = ["serve", *self.arguments]
                 self._process = start_prepared(self.node_id, arguments, output.fileno(), variables)
                 return

@@ -35,6 +35,9 @@ def test_rolling_upgrade_loses_nothing(
     source = released.RELEASES[version].unpack(tmp_path / "release")
     for node in cluster:
         node.variables = released.variables(source)
+        if version == "0.1.0":
+            # It would refuse these as misspelled settings.
+            node.variables["DISTLOG_CONSOLE_LISTEN"] = node.variables["DISTLOG_KAFKA_LISTEN"] = ""
 
     async def scenario() -> None:
         cluster.start()
@@ -50,6 +53,7 @@ def test_rolling_upgrade_loses_nothing(
                 await cluster.leader()
             await load.finish()
             history = load.history
+        assert all(f"version={version}" in node.says() for node in cluster)
 
         async def known() -> bool:
             return set((await levels(cluster)).values()) == {(1, HIGHEST_LEVEL)}
