@@ -5,7 +5,7 @@
                                          +-> `changed`: open streams check their rights again
 
 Before a node knows its policy, it denies everything that needs a right.  A node that has just started does not know the rules of the
-cluster yet.
+cluster yet.  Nor does one that lags far behind its leader.
 """
 
 from __future__ import annotations
@@ -44,10 +44,12 @@ class Authorizer:
         self._decider = decider
         self.administrators = frozenset(administrators)
         self.file = file
-        # The node has not caught up since its start, so the cluster may have rules or users that it lacks.  It decides nothing.
+        # The node has not caught up since its start, or is stale.  It may lack rules or users, so it decides nothing.
         self.is_behind = False
-        # It is behind only because it has not joined its cluster yet, and nothing suggests that the cluster has rules or users.
+        # It is behind, but nothing suggests that the cluster has rules or users.  So it shows its status, without topics.
         self.is_joining = False
+        # Why the node is stale: it hears a leader, but lags too far.  It then refuses logins and administrators, too.  "": it is not.
+        self.staleness = ""
         # Without rules, anonymous clients may do nothing.
         self._needs_login = False
         self._answers: dict[Question, bool] = {}
@@ -92,6 +94,11 @@ class Authorizer:
             self._needs_login = is_required
             self.replace(None)
 
+    def check_fresh(self) -> None:
+        """Raise NoLeader if the node is stale."""
+        if self.staleness:
+            raise NoLeader(problem=self.staleness, retry_delay_s=UNKNOWN_RETRY_DELAY_S)
+
     def is_allowed(self, subject: str, action: Action, topic: str) -> bool:
         """Tell whether `subject` may do `action` to `topic`, which is ANY for the cluster, or another resource of `security/policy.py`.
 
@@ -115,6 +122,7 @@ class Authorizer:
 
     def _decide(self, question: Question) -> bool:
         subject, action, topic = question
+        self.check_fresh()
         if subject in self.administrators:
             return True
         if self._decider is None or self.is_behind:

@@ -108,6 +108,10 @@ class Logins:
         """Tell whether a user who has logged in still exists, with the same password."""
         return self._known(user.name) == user
 
+    def is_local(self, name: str) -> bool:
+        """Tell whether a user is from the settings of this node, so that other nodes do not know the password."""
+        return name in self._local_users
+
     async def begin_scram(
         self, mechanism: Mechanism, message: bytes
     ) -> tuple[str, StoredUser | None, ServerExchange]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from dataclasses import dataclass
 
 from distlog.security.passwords import Credential, Mechanism, problem_of_credential
@@ -18,6 +19,11 @@ class StoredUser:
 
     name: str
     credentials: tuple[Credential, ...]
+
+    @property
+    def fingerprint(self) -> bytes:
+        """A hash that changes with any password of the user.  Nodes compare it, so it is part of their protocol."""
+        return hashlib.sha256(b"".join(each.stored_key for each in self.credentials)).digest()
 
     def credential(self, mechanism: Mechanism) -> Credential | None:
         """Return the credential for a mechanism; None: the user cannot log in with it."""

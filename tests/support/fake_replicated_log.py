@@ -158,6 +158,7 @@ class FakePolicy:
         self.unknown: DistlogError | None = None
         self.has_caught_up = False
         self.began_as_member = True
+        self.is_stale = False
         # Entries that this node lacks: the next `learn` applies them.
         self.lacking: list[Callable[[], object]] = []
 

@@ -94,10 +94,11 @@ def test_full_node_skips_writes_until_space_returns(
             await load.allow(2 * STEP)
             await until_full(cluster, [victim])
             noticed = time.monotonic() - begun
-            await load.acknowledged(3 * STEP)
+            # Now, because the node refuses reads once it has lagged for a while.
             before = await cluster.high_watermark(victim)
             assert before is not None
             assert len(await cluster.read_log(victim, before)) == before
+            await load.acknowledged(3 * STEP)
             if role == "leader":
                 assert await cluster.leader() != victim
             found[victim].empty()

@@ -126,6 +126,8 @@ class Raft:
         # The commit index when this node first heard a leader or became one (0 until then), and whether it has applied that far.
         self.catch_up_target = 0
         self.has_caught_up = False
+        # The commit index in the last message of a leader.  `commit_index` stays below it while this node lacks entries.
+        self.leader_commit_index = 0
         # Whether an event since the last tick may give the next tick work to do.
         self._stirred = False
         # The proposals that the next tick appends.
@@ -543,6 +545,7 @@ class Raft:
         """Append the leader's entries, and reply."""
         if self.is_leader and message.sender_term == self.term:
             raise ConsensusViolated(f"{sender} leads term {self.term}, and so does this node")
+        self.leader_commit_index = message.commit_index
         if not self.catch_up_target:
             self.catch_up_target = message.commit_index
         if message.traces and self._traces.is_on:

@@ -22,6 +22,7 @@
         group_progress  their offsets and lag
         group_lifetime  expires idle groups, and logs their deletion
       access            the replicated access policy and users
+      staleness         notices that this follower is too far behind to decide by them
       status            the status and readiness of a node
     formation           forms or joins a cluster, and decides which peers belong to it
 

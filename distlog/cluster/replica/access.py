@@ -39,7 +39,9 @@ class ReplicatedPolicy:
         self.has_caught_up = False
         # The first state of this process had this node as a member, so it has all rules and users from before the node joined.
         self.began_as_member = False
-        # Called on the event loop whenever this node's policy may have changed, and when it has first caught up.
+        # This node hears a leader, but lags too far (staleness.py).
+        self.is_stale = False
+        # Called on the event loop whenever this node's policy or `is_stale` may have changed, and when it has first caught up.
         self.changed: list[Callable[[], None]] = []
 
     @property
@@ -53,6 +55,10 @@ class ReplicatedPolicy:
         if not self.has_caught_up:
             self.has_caught_up = True
             self._tell()
+
+    def set_stale(self, is_stale: bool) -> None:
+        self.is_stale = is_stale
+        self._tell()
 
     def attach(self, state: StateMachine, *, has_joined: bool) -> None:
         """Use `state` from now on.  Call it when the cluster has formed, or this node has replaced its state machine.
@@ -108,6 +114,8 @@ class ReplicatedUsers:
         self._settled = settled
         self.learn = learn
         self._state: StateMachine | None = None
+        # No entry after this one has changed the users.
+        self.changed_index = 0
         # Called on the event loop whenever this node's users may have changed.
         self.changed: list[Callable[[], None]] = []
 
@@ -143,5 +151,7 @@ class ReplicatedUsers:
         await self._settled(lambda: RemoveUser(name, mechanisms))
 
     def _tell(self) -> None:
+        assert self._state is not None, "only a state has users"
+        self.changed_index = self._state.last_applied_index
         for callback in self.changed:
             callback()

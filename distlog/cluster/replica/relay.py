@@ -39,12 +39,15 @@ Text = Annotated[str, msgspec.Meta(max_length=1000)]
 
 
 class RelayedCall(msgspec.Struct, array_like=True, frozen=True):
-    """A request, with the subject and the address of its caller."""
+    """A request, with the subject, the address and the login of its caller."""
 
     method: Text
     subject: Text
     address: Text
     request: bytes
+    # The `fingerprint` of the user whose password the caller has shown; b"": no user of the cluster.
+    # Nodes of 0.3.0 send none, and ignore it.
+    login: Annotated[bytes, msgspec.Meta(max_length=64)] | None = None
 
 
 class Ask(msgspec.Struct, array_like=True, tag=1):

@@ -36,6 +36,7 @@ from distlog.cluster.replica.retention import Trimmer
 from distlog.cluster.replica.searches import Searches
 from distlog.cluster.replica.served_reads import ServedReads
 from distlog.cluster.replica.spills import Spills
+from distlog.cluster.replica.staleness import Staleness
 from distlog.cluster.replica.status import (
     ClusterNodes,
     Consistency,
@@ -159,6 +160,7 @@ class ReplicatedLog:
         # Read counters since the node started.
         self.served = ServedReads()
         self.read_replicas = ReadReplicas()
+        self._staleness = Staleness()
         self._role_callbacks: list[Callable[[], None]] = []
         self._closing = False
         # Dials a node at its peer address.  Raises InvalidRequest if the address is invalid.
@@ -538,6 +540,10 @@ class ReplicatedLog:
         """Run the periodic work of retention and consumer groups."""
         self._trimmer.tick()
         self.read_replicas.tick(self._replica.raft)
+        if self._staleness.tick(self._replica.raft, self.clock.monotonic()):
+            self.policy.set_stale(self._staleness.is_stale)
+            for callback in self._role_callbacks:
+                callback()
         self.archiver.tick(self._replica, is_leader=self.is_leader)
         if self.is_leader:
             self.compactor.tick(self._state)
@@ -854,6 +860,10 @@ class ReplicatedLog:
         replica = self._attached
         return replica is not None and replica.raft.is_ready_leader and not self._closing
 
+    def level_of(self, node_id: str) -> int:
+        """Return the highest cluster level that another member supports; 0 unless it is connected."""
+        return self._replica.raft.replicas.levels.get(node_id, 0)
+
     @property
     def cluster_id(self) -> str:
         """The id of the cluster.  Raises NoLeader while this node has no state."""
@@ -908,6 +918,7 @@ class ReplicatedLog:
         return readiness_of(
             self._attached,
             is_stopping=self._closing,
+            is_stale=self._staleness.is_stale,
             opening=self.opening,
             detached_because=self._detached_because,
             waiting_for=self._waiting_for(),

@@ -11,6 +11,7 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from distlog.cluster.replica.replica import Replica
+from distlog.cluster.replica.staleness import LAG_MAX_S
 from distlog.cluster.replica.stalls import NO_STALLS, StallReport
 from distlog.errors import DescriptorsExhausted
 from distlog.state.commands import FIRST_LEVEL, HIGHEST_LEVEL
@@ -400,11 +401,11 @@ def _member(
 #     starting     not ready: it is opening its files
 #     forming      not ready: its cluster has not formed, or has not added it yet
 #     copying      not ready: it is copying the state of another node
-#     recovering   not ready: it has not yet applied the entries that were committed when it came back or became leader
+#     recovering   not ready: it has not yet applied the entries that were committed when it came back or became leader, or is stale
 #     leaderless   not ready: it hears from no leader, or it leads and hears from no majority
 #     removed      not ready: it is no longer a member
 #     stopping     not ready: it has been told to stop
-#     leading, following   ready, even with a full disk, because it still serves reads
+#     leading, following   ready, even with a full disk, as long as it serves reads
 #
 # A node is ready if it can confirm a read, and accept or redirect a write.
 
@@ -416,6 +417,7 @@ def readiness_of(
     replica: Replica | None,
     *,
     is_stopping: bool,
+    is_stale: bool,
     opening: str,
     detached_because: str,
     waiting_for: Sequence[str],
@@ -444,6 +446,8 @@ def readiness_of(
         return _not_ready("recovering", _applied(raft.last_applied, raft.commit_index))
     if not raft.is_led:
         return _not_ready("leaderless", _leaderless(replica))
+    if is_stale:
+        return _not_ready("recovering", _stale(replica))
     if not raft.has_caught_up:
         return _not_ready("recovering", _applied(raft.last_applied, raft.catch_up_target))
     return Readiness("leading" if raft.is_leader else "following", True, _no_writes(replica))
@@ -459,6 +463,13 @@ def _no_writes(replica: Replica) -> str:
     lacks_files = isinstance(replica.space.refusal(), DescriptorsExhausted)
     why = "no file can be opened, raise its limit" if lacks_files else "its disk is full"
     return f"it takes no writes: {why}"
+
+
+def _stale(replica: Replica) -> str:
+    raft = replica.raft
+    lag = f"it is more than {LAG_MAX_S:g} s behind its leader, and refuses logins and reads"
+    parts = lag, _applied(raft.last_applied, raft.leader_commit_index), _no_writes(replica)
+    return "; ".join(filter(None, parts))
 
 
 def _applied(done: int, target: int) -> str:

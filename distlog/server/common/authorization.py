@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from distlog.cluster.replica.access import ReplicatedPolicy
+from distlog.cluster.replica.staleness import STALE
 from distlog.errors import ConfigurationInvalid, DistlogError
 from distlog.security.audit import CLOSE_TIMEOUT_S, AuditLog
 from distlog.security.authorizer import Authorizer
@@ -175,14 +176,17 @@ async def follow_policy(
     """Put the replicated policy into force on this node, and every change of it.  Returns once the node has caught up.
 
     A node that starts has old rules and users, or none, so it decides nothing until it has caught up.  The exception keeps local reads
-    available in an open cluster: the node began as a member, knows no rule and no user, and is not `is_strict`.
+    available in an open cluster: the node began as a member, knows no rule and no user, and is not `is_strict`.  A stale
+    node decides nothing either, without an exception.
     """
 
     def use() -> None:
         seems_open = not (is_strict or policy.current.rules or (users is not None and len(users)))
         # The rules of a file are never behind.
         is_member = bool(authorizer.file) or policy.began_as_member
-        authorizer.is_behind = not (policy.has_caught_up or (seems_open and is_member))
+        has_begun = policy.has_caught_up or (seems_open and is_member)
+        authorizer.is_behind = policy.is_stale or not has_begun
+        authorizer.staleness = STALE if policy.is_stale else ""
         authorizer.is_joining = authorizer.is_behind and seems_open
         authorizer.replace(None if authorizer.file else PolicyEnforcer(policy.current))
 

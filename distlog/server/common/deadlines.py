@@ -111,6 +111,13 @@ async def confirm_leadership(log: ReplicatedLog, timeout_s: float) -> None:
     await confirm(log, timeout_s)
 
 
+def redirect(log: ReplicatedLog) -> None:
+    """Raise NotLeader if this node knows the address of another leader."""
+    status = log.status(with_topics=False)
+    if status.leader_address and status.leader_id != status.node_id:
+        raise NotLeader(leader_id=status.leader_id, leader_address=status.leader_address)
+
+
 async def confirm_if_possible(log: ReplicatedLog, timeout_s: float) -> None:
     """As `confirm`, but without a leader go on with what this node knows.
 

@@ -27,6 +27,7 @@ GROUP_STALL_MAX_MS = 300_000
 TRANSACTION_AGE_MAX_MS = 60_000
 # Findings about groups beyond this number become one.
 GROUP_COUNT_MAX = 20
+FREE_SPACE = "Free space, enlarge the disk, or keep less with `distlog topic configure`."
 
 
 class Finding(msgspec.Struct, frozen=True):
@@ -139,6 +140,9 @@ def _members(survey: Survey) -> Iterator[Finding]:
             problem = f"{name} {state} has no connection to {survey.status.node_id}."
             remedy = f"Start it, and check its peer address {member.peer_address}. If it is gone for good: `distlog cluster remove {name}`."
             yield Finding("node", "warning" if member.learner else "error", name, problem, remedy)
+        elif member.storage_full and name not in survey.answers:
+            # A node that lags refuses to show its status.
+            yield _full_disk(name)
         elif member.lag > LAG_MAX:
             problem = f"{name} is {member.lag:,} entries behind the leader."
             yield Finding(
@@ -206,22 +210,24 @@ def _clocks(survey: Survey) -> Iterator[Finding]:
 
 def _disk(status: log_pb2.StatusResponse) -> Iterator[Finding]:
     name, free = status.node_id, status.disk_free
-    remedy = "Free space, enlarge the disk, or keep less with `distlog topic configure`."
     is_low = free < DISK_FREE_MIN or free < min(
         DISK_SHARE_MIN * status.vitals.disk_size, DISK_FREE_AMPLE
     )
     if status.storage_full:
-        yield Finding(
-            "disk",
-            "error",
-            name,
-            f"The disk of {name} is full, so the node takes no writes.",
-            remedy,
-        )
+        yield _full_disk(name)
     elif status.HasField("disk_free") and is_low:
         yield Finding(
-            "disk", "warning", name, f"The disk of {name} has only {free >> 20:,} MiB free.", remedy
+            "disk",
+            "warning",
+            name,
+            f"The disk of {name} has only {free >> 20:,} MiB free.",
+            FREE_SPACE,
         )
+
+
+def _full_disk(name: str) -> Finding:
+    problem = f"The disk of {name} is full, so the node takes no writes."
+    return Finding("disk", "error", name, problem, FREE_SPACE)
 
 
 def _object_store(status: log_pb2.StatusResponse) -> Iterator[Finding]:

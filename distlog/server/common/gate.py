@@ -324,6 +324,8 @@ class Access:
         if self.unconfirmed is not None:
             raise self.unconfirmed
         gate = self._gate
+        if self.user is not None and gate.logins and not gate.logins.is_current(self.user):
+            raise NotAuthenticated(LOGGED_OUT)
         # A stream asks for each request: the response holds until the policy changes.
         is_known = resource in self._topics and self._changes_seen == gate.change_count
         if not is_known and not gate.authorizer.is_allowed(self.subject, action, resource):

@@ -100,12 +100,15 @@ class Calls:
         gate: Gate,
         catch_up: Callable[[], Awaitable[None]],
         tracer: Tracer = NO_TRACER,
+        redirect: Callable[[], None] = lambda: None,
     ) -> None:
         """now(): a clock in seconds that never goes back.  gate: checks each call before its handler runs.
 
         catch_up(): returns when this node has the present rules and users; raises NoLeader.
+        redirect(): raises NotLeader if another node leads.
         """
         self._catch_up = catch_up
+        self._redirect = redirect
         self._random_bytes = random_bytes
         self._now = now
         self._gate = gate
@@ -257,8 +260,13 @@ class Calls:
                         raise
                 await asyncio.sleep(RETRY_DELAY_S)
         elif method == STATUS and self._gate.authorizer.is_joining:
-            # Operators must see why a node does not join.  The response has no topics yet.
+            # Operators must see why a node does not join, or is stale.  The response has no topics.
             return None
+        elif operation.needs_permission and self._gate.authorizer.staleness:
+            if operation not in READS:
+                # Only the leader runs this call, and a client may know no other address.
+                self._redirect()
+            self._gate.authorizer.check_fresh()
         elif operation.needs_permission and self._gate.authorizer.is_behind:
             with contextlib.suppress(DistlogError, TimeoutError):
                 async with asyncio.timeout(FIRST_CATCH_UP_S):

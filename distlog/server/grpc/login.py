@@ -34,6 +34,7 @@ async def log_in(gate: Gate, login: tuple[str, str], method: str, context: Any) 
     assert logins is not None, "without users there are no logins"
     if not (logins.takes_open_passwords or is_encrypted(context.auth_context())):
         raise NotAuthenticated(TOO_OPEN)
+    gate.authorizer.check_fresh()
     name, password = login
     # Every call carries the password, and checking it is slow.
     if user := logins.remembered(name, password):

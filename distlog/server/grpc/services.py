@@ -18,7 +18,7 @@ from distlog.base.version import __version__
 from distlog.cluster.discovery.view import NOTHING_SEEN, DiscoveredNode, DiscoverySnapshot
 from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.security.authorizer import Authorizer
-from distlog.server.common.deadlines import catch_up
+from distlog.server.common.deadlines import catch_up, redirect
 from distlog.server.common.gate import Gate, NoAudit
 from distlog.server.common.limits import ServerLimits
 from distlog.server.common.write_budget import WriteBudget
@@ -64,7 +64,12 @@ class Services:
         self.streams = OpenStreams(self.limits.tail_count_max)
         gate = gate or Gate(Authorizer.open_to_all(), NoAudit(), random_bytes)
         self.calls = Calls(
-            random_bytes, now, gate, lambda: catch_up(log, self.limits.read_timeout_s), tracer
+            random_bytes,
+            now,
+            gate,
+            lambda: catch_up(log, self.limits.read_timeout_s),
+            tracer,
+            lambda: redirect(log),
         )
         self._health = Health(log, self.streams)
         self._log_service = LogService(

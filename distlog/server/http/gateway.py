@@ -1,7 +1,7 @@
 """Makes calls for the callers of the JSON API: at this node, or through the relay at another one.
 
 The node that a caller reaches finds out who it is.  The node that runs the call checks the caller's permissions and writes its audit log,
-as if the caller had come by gRPC.
+as if the caller had come by gRPC.  It also checks that the caller's password still holds, because the first node may lag.
 """
 
 from __future__ import annotations
@@ -29,12 +29,13 @@ from distlog.server.common.deadlines import (
     confirm_if_possible,
 )
 from distlog.server.common.gate import LOGGED_OUT, Access, Gate
-from distlog.server.grpc.rpc_operations import OPERATIONS
 from distlog.server.grpc.services import Services
 
 # How long a call waits for an election, and for the leader's reply: longer than the leader's own time limits.
 LEADER_WAIT_S = 3.0
 REPLY_TIMEOUT_S = 25.0
+# Versions that do not know this cluster level neither send nor check the login of a relayed call.
+LOGIN_LEVEL = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,13 +95,15 @@ class Gateway:
     def access(self, caller: Caller, method: str, operation: Operation) -> Access:
         """Return what checks the permissions of a request that is no gRPC call."""
         caller.check_current()
+        self.gate.authorizer.check_fresh()
         access = self.gate.enter(method, operation, caller, is_stream=True, user=caller.user)
         assert access is not None, "streams are always checked"
         return access
 
     async def confirm(self) -> None:
         """Catch up with the leader if there is one, so that callers see their own changes at any node."""
-        await confirm_if_possible(self.log, FIRST_CATCH_UP_S)
+        if not self.gate.authorizer.staleness:
+            await confirm_if_possible(self.log, FIRST_CATCH_UP_S)
 
     async def call(self, caller: Caller, request: Message, *, is_local: bool = False) -> Any:
         """Make the unary gRPC call that takes this request, at the leader unless `is_local`.  Return its response, or raise its error."""
@@ -109,9 +112,8 @@ class Gateway:
         (method,) = (
             each.methods_by_name[name] for each in services if name in each.methods_by_name
         )
-        if caller.user is not None and OPERATIONS[method.full_name].is_administrative:
-            # The user may be gone.
-            await catch_up(self.log, LEADER_WAIT_S)
+        if is_local and caller.user is not None:
+            await self._confirm_login(caller)
         run = self._run if is_local else self.at_leader
         response = await run(caller, method.full_name, request.SerializeToString())
         return GetMessageClass(method.output_type).FromString(response)
@@ -125,12 +127,17 @@ class Gateway:
             try:
                 leader_id = self.log.nodes().leader_id
                 if leader_id == self.node_id:
+                    if caller.user is not None and not self.log.is_leader:
+                        await self._confirm_login(caller)
                     return await self._run(caller, method, request)
                 if not leader_id:
                     raise NoLeader(
                         "an election is under way, or too few nodes are up", RETRY_DELAY_S
                     )
-                call = RelayedCall(method, caller.subject, caller.address, request)
+                if caller.user is not None and self.log.level_of(leader_id) < LOGIN_LEVEL:
+                    await self._confirm_login(caller)
+                login = self._login_of(caller)
+                call = RelayedCall(method, caller.subject, caller.address, request, login)
                 return await self.relay.ask(leader_id, call, REPLY_TIMEOUT_S)
             except (NotLeader, NoLeader) as error:
                 if loop.time() >= gives_up_at_s:
@@ -138,10 +145,42 @@ class Gateway:
                     raise NoLeader(problem, RETRY_DELAY_S) from None
             await asyncio.sleep(RETRY_DELAY_S)
 
+    async def _confirm_login(self, caller: Caller) -> None:
+        """Check a login by the present users.  Raises NotAuthenticated and NoLeader."""
+        await catch_up(self.log, LEADER_WAIT_S)
+        caller.check_current()
+
+    def _login_of(self, caller: Caller) -> bytes:
+        logins = self.gate.logins
+        if caller.user is None or logins is None or logins.is_local(caller.user.name):
+            return b""
+        return caller.user.fingerprint
+
     async def _serve(self, sender: str, call: RelayedCall) -> bytes:
-        return await self._run(
-            Caller(call.subject, f"{call.address} via {sender}"), call.method, call.request
-        )
+        def is_current() -> bool:
+            if not call.login:
+                return True
+            user = self.log.users.find(call.subject)
+            return user is not None and user.fingerprint == call.login
+
+        caller = Caller(call.subject, f"{call.address} via {sender}", is_current=is_current)
+        if call.login is None and call.subject:
+            self._check_old_sender(sender)
+        elif call.login and not (self.log.is_leader and is_current()):
+            # A new leader may not have applied the newest users yet.
+            try:
+                await self._confirm_login(caller)
+            except NotAuthenticated:
+                self.gate.login_refused(caller.subject, caller.address, call.method)
+                raise
+        return await self._run(caller, call.method, call.request)
+
+    def _check_old_sender(self, sender: str) -> None:
+        """Raise NoLeader if a node of 0.3.0 lacks the last change of the users.  It does not say whether its caller has used a password."""
+        members = self.log.status(with_topics=False).members
+        matched = next((each.match_index for each in members if each.node_id == sender), None)
+        if not self.log.is_leader or (matched or 0) < self.log.users.changed_index:
+            raise NoLeader(f"{sender} may lack a change of the users", RETRY_DELAY_S)
 
     async def _run(self, caller: Caller, method: str, request: bytes) -> bytes:
         if handler := self.handlers.get(method):

@@ -74,6 +74,8 @@ class Sessions:
         if token := request.cookies.get(self._cookie_name(request)):
             key = _key_of(token)
             if session := self._find(key):
+                if not is_public:
+                    self._gate.authorizer.check_fresh()
                 return self._as_user(caller, session.user, lambda: self._find(key) is not None)
             if not is_public and not certificate:
                 raise NotAuthenticated("the session has ended: log in again")

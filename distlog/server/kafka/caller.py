@@ -66,7 +66,12 @@ class Caller:
     @property
     def is_node_behind(self) -> bool:
         """Tell whether the node cannot check permissions yet, because it has never caught up."""
-        return self._gate.authorizer.is_behind
+        return self._gate.authorizer.is_behind and not self.is_node_stale
+
+    @property
+    def is_node_stale(self) -> bool:
+        """Tell whether the node refuses logins and reads, because it lags too far behind its leader."""
+        return bool(self._gate.authorizer.staleness)
 
     async def catch_up(self, catching_up: Awaitable[None]) -> None:
         """Wait until the node has the present rules and users.  Raises NoLeader, and NotAuthenticated if they end the client's login."""

@@ -23,6 +23,7 @@ from typing import Any, cast
 import numpy as np
 
 from distlog.security.network import take_received
+from distlog.server.common.gate import LOGGED_OUT
 from distlog.server.common.write_budget import SMALL_SIZE_MAX, WriteBudget
 from distlog.server.kafka.apis.sasl import with_header
 from distlog.server.kafka.caller import Caller
@@ -40,6 +41,8 @@ JOINED_SIZE_MAX = 1 << 16
 TURN_SIZE = SMALL_SIZE_MAX
 # The buffer for the rest of a request has at least this size, so that one read gets more than the size field.
 REST_SIZE_MIN = 1 << 10
+# A stale node keeps a connection this long, so that its client learns the other nodes.
+STALE_LIFETIME_S = 1.0
 # The first bytes of other protocols, and the errors for their clients.
 TLS = b"\x16\x03"
 SPEAKS_TLS = "the client speaks TLS and this port does not: set security.protocol=PLAINTEXT there, or start the node with --tls-cert"
@@ -117,8 +120,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._ends_at_s = float("inf")
         # No more requests begin.
         self._is_closed = False
-        # When the last request began, and since when the next one arrives.
-        self._active_at_s = self._loop.time()
+        # When the connection and its last request began, and since when the next one arrives.
+        self._opened_at_s = self._active_at_s = self._loop.time()
         self._arriving_since_s: float | None = self._active_at_s
 
     # --- What the event loop calls ---------------------------------------------------------------
@@ -267,6 +270,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if not api.has_records and size > self._limits.plain_request_size_max:
             limit = self._limits.plain_request_size_max
             raise MalformedRequest(f"a {api.name} of {size} bytes, and {limit} is the limit")
+        if self._caller.is_logged_out:
+            self._refuse("logged_out", LOGGED_OUT)
+            return False
         login = self._caller.login
         if login is not None and (login.is_refused or not api.is_for_login):
             raise MalformedRequest(f"a {api.name} without the login that was begun")
@@ -523,7 +529,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             if request.expires_at_s <= now_s:
                 request.expire()
         if caller is not None and caller.is_logged_out:
-            self._refuse("logged_out", "its user is gone, or has another password")
+            self._refuse("logged_out", LOGGED_OUT)
         elif caller is not None and caller.login and caller.login.expires_at_s <= now_s:
             if caller.login.is_refused:
                 self._close()
@@ -543,4 +549,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._refuse("late", f"no complete request came within {timeout_s:g} s")
         elif self.is_idle and now_s - self._active_at_s >= limits.idle_timeout_s:
             # Clients expect this, and connect again later.
+            self.end()
+        elif caller and caller.is_node_stale and now_s - self._opened_at_s >= STALE_LIFETIME_S:
+            # Clients ask the same node for metadata as long as their connection lasts, and would never find their topics.
             self.end()

@@ -59,7 +59,7 @@ def _begin(context: KafkaContext, request: Request, body: Message) -> Rest:
 async def _handle(context: KafkaContext, request: Request, body: Message) -> None:
     api = request.api
     assert api.handle is not None, "a pipelined request has begun already"
-    if context.gate.authorizer.is_behind and api.operation.needs_permission:
+    if request.caller.is_node_behind and api.operation.needs_permission:
         with suppress(DistlogError):
             await catch_up(context.log, FIRST_CATCH_UP_S)
     if context.tracer.is_on:

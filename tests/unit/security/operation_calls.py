@@ -15,6 +15,7 @@ from distlog.errors import NoLeader, NotAuthorized
 from distlog.security.operations import On, Operation
 from distlog.security.policy import Permission, Policy
 from distlog.server.grpc.rpc_operations import OPERATIONS
+from distlog.server.http.gateway import Gateway
 from distlog.server.kafka.acl_view import AclOperation
 from distlog.server.kafka.table import APIS
 from distlog.state.groups.stored import CommittedOffset, GroupTable
@@ -132,9 +133,15 @@ class Node:
     """Both ports of a node, over one fake log.  The caller is anonymous, and gets its rights from rules for `*`."""
 
     def __init__(
-        self, fake: FakeReplicatedLog, channel: grpc.aio.Channel, kafka: kafka_serving.Client
+        self,
+        fake: FakeReplicatedLog,
+        channel: grpc.aio.Channel,
+        kafka: kafka_serving.Client,
+        gateway: Gateway | None = None,
     ) -> None:
         self.fake = fake
+        # Takes the calls that other nodes relay.
+        self.gateway = gateway
         self._channel = channel
         self._kafka = kafka
 

@@ -1,15 +1,26 @@
-"""Tries every row of the table of operations by both protocols: with exactly its rights, with each right missing, and with stale rules."""
+"""Tries every row of the table of operations by both protocols: with exactly its rights, one right missing, and stale rules or logins."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
 from typing import Any
 
 import pytest
 
 from distlog.api.log.v1 import log_pb2
-from distlog.errors import InvalidRequest, NoLeader, NotAuthorized, OutcomeUnknown
+from distlog.cluster.replica.relay import Relay, RelayedCall
+from distlog.errors import (
+    GroupMemberUnknown,
+    InvalidRequest,
+    NoLeader,
+    NotAuthenticated,
+    NotAuthorized,
+    OffsetOutOfRange,
+    OutcomeUnknown,
+    TopicExists,
+)
 from distlog.security.authorizer import Authorizer
 from distlog.security.operations import On, Operation
 from distlog.security.policy import Action, Permission, Policy
@@ -17,11 +28,14 @@ from distlog.server.common.authorization import follow_policy
 from distlog.server.common.gate import Gate, NoAudit
 from distlog.server.grpc import calls
 from distlog.server.grpc.rpc_operations import OPERATIONS
+from distlog.server.http.gateway import Gateway
+from distlog.server.kafka import connection
 from distlog.server.kafka.error_codes import Code
 from distlog.server.kafka.table import APIS
 from tests.support import grpc_server as grpc_serving
 from tests.support import kafka_server as kafka_serving
 from tests.support.fake_replicated_log import FakeReplicatedLog
+from tests.support.fake_users import user_with
 from tests.support.kafka_protocol import Key
 from tests.support.paths import ROOT
 from tests.unit.security.operation_calls import (
@@ -36,6 +50,7 @@ from tests.unit.security.operation_calls import (
     is_denied,
     text_of,
 )
+from tests.unit.server.grpc.matrix import REQUESTS
 from tests.unit.server.kafka.samples import codes_in
 
 RESOURCES = {
@@ -66,7 +81,9 @@ def serve(body: Callable[[Node], Awaitable[None]]) -> None:
             grpc_serving.serving(fake, gate=gate) as grpc_port,
             kafka_serving.serving(fake, gate=gate, creates_topics=False) as kafka_port,
         ):
-            await body(Node(fake, grpc_port.channel, await kafka_port.connect()))
+            relay = Relay(lambda _node_id, _payload: True, lambda _node_id: True)
+            gateway = Gateway("n1", fake, gate, grpc_port.listener.services, relay)
+            await body(Node(fake, grpc_port.channel, await kafka_port.connect(), gateway))
 
     asyncio.run(run())
 
@@ -278,6 +295,71 @@ def test_node_that_never_caught_up_answers_only_discovery(monkeypatch: pytest.Mo
             response = await node.send(call)
             assert policy.has_caught_up, call
             assert not isinstance(response, NoLeader), call
+
+    serve(body)
+
+
+@pytest.mark.parametrize("is_open", [False, True], ids=["old rules", "no rules yet"])
+def test_stale_follower_answers_only_discovery(
+    is_open: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(calls, "LEAVE_WAIT_S", 0)
+    monkeypatch.setattr(connection, "STALE_LIFETIME_S", 3600)
+
+    async def body(node: Node) -> None:
+        policy = node.fake.policy
+        policy.is_stale, policy.unknown = True, NoLeader("the disk is full", 0.1)
+        # Last, because the node closes the connection.
+        for call in sorted(CALLS, key=lambda each: each is ALL_TOPICS):
+            await node.reset(EVERYTHING)
+            if is_open:
+                policy.put(Policy())
+            before = node.state()
+            if call is ALL_TOPICS:
+                with pytest.raises(asyncio.IncompleteReadError):
+                    await node.send(call)
+                continue
+            response = await node.send(call)
+            is_refused = isinstance(response, NoLeader) or any(codes_in(response))
+            assert is_refused or (call.lists and NAME not in text_of(response)), call
+            assert not is_denied(response), f"{call}: clients do not retry after a denial"
+            assert node.state() == before, call
+        response = await node.send(Call(Operation.DISCOVER, "GetServers"))
+        assert isinstance(response, log_pb2.GetServersResponse)
+
+    serve(body)
+
+
+@pytest.mark.parametrize("change", ["removed", "new password", "new leader"])
+def test_relayed_call_by_an_outdated_login_changes_nothing(change: str) -> None:
+    async def body(node: Node) -> None:
+        users, gateway = node.fake.users, node.gateway
+        login = user_with("alice", "a password").fingerprint
+        guarded = gateway.services.calls.unary
+        for method in (each for each in guarded if OPERATIONS[each].needs_permission):
+            name = method.rpartition(".")[2]
+            request = (NAMING.get(name) or REQUESTS[name](NAME)).SerializeToString()
+            call = RelayedCall(method, "alice", "", request, login)
+            users.add("alice", "a password")
+            await node.reset(EVERYTHING)
+            # The present login passes, whatever the call then makes of this request.
+            with suppress(InvalidRequest, TopicExists, GroupMemberUnknown, OffsetOutOfRange):
+                await gateway.relay.serve("n2", call)
+            await node.reset(EVERYTHING)
+            users.add("alice", "another password")
+            before = node.state()
+            if change == "removed":
+                await users.remove("alice")
+                before = node.state()
+            elif change == "new leader":
+                # It has not applied the change yet.
+                users.add("alice", "a password")
+                node.fake.policy.lacking.append(lambda: users.add("alice", "another password"))
+                node.fake.policy.lacking.append(lambda: setattr(node.fake, "is_leader", True))
+                node.fake.is_leader = False
+            with pytest.raises(NotAuthenticated):
+                await gateway.relay.serve("n2", call)
+            assert node.state() == before, method
 
     serve(body)
 

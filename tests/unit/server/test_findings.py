@@ -98,6 +98,14 @@ def test_old_node_that_cannot_answer_is_a_mixed_version() -> None:
     assert found(answers) == ["warning version"]
 
 
+def test_leader_reports_the_full_disk_of_a_node_that_refuses() -> None:
+    answers = healthy()
+    answers["n1"].status.members[2].storage_full = answers["n3"].status.storage_full = True
+    assert found(answers) == ["error disk n3"]
+    del answers["n3"]
+    assert found(answers) == ["error disk n3"]
+
+
 def test_stuck_groups_are_named_up_to_a_limit() -> None:
     slow, stuck = (
         log_pb2.GroupSummary(group="slow", stalled_ms=9000),

@@ -22,7 +22,7 @@ from distlog.server.kafka.messages.metadata import (
     MetadataResponsePartition,
     MetadataResponseTopic,
 )
-from distlog.server.kafka.request import Api, Request
+from distlog.server.kafka.request import Api, Parts, Request
 from distlog.server.kafka.schema import ZERO_UUID
 
 # In every version, the number of a partition follows its error code.
@@ -32,10 +32,14 @@ TOPIC_ID_VERSION = 12
 
 async def metadata(
     context: KafkaContext, request: Request, body: MetadataRequest
-) -> MetadataResponse:
+) -> MetadataResponse | Parts:
     await _meet_peers(context)
     # Version 0 has no null: an empty list means all topics.
     if body.topics is None or (request.version == 0 and not body.topics):
+        if request.caller.is_node_stale:
+            # Any list would be wrong.  After a closed connection, clients ask another node.
+            request.closes_connection = True
+            return ()
         if request.caller.is_node_behind:
             # The response cannot say "try again", and clients would take an empty list for the truth.
             with suppress(DistlogError):

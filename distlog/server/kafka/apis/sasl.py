@@ -73,6 +73,7 @@ async def authenticate(
     if login is None or logins is None:
         return _refusal(request, Code.ILLEGAL_SASL_STATE, "a SaslHandshake comes first")
     try:
+        context.gate.authorizer.check_fresh()
         if login.mechanism == PLAIN:
             reply = await _check_plain(request.caller, login, logins, body.auth_bytes)
         else:

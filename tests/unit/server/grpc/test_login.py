@@ -26,7 +26,7 @@ from distlog.server.common.authorization import follow_policy
 from distlog.server.common.gate import Gate
 from distlog.server.grpc.listen import Listener
 from tests.support.fake_replicated_log import FakeReplicatedLog
-from tests.support.grpc_server import INCIDENT_BYTES, drain_calls
+from tests.support.grpc_server import INCIDENT_BYTES, drain_calls, refusal
 from tests.support.sample import full_only
 from tests.support.secured_server import AUTHORITY, END, NOW, RecordedAudit, Secured
 from tests.unit.server.grpc.matrix import ROWS, fill_anew, outcome
@@ -152,6 +152,22 @@ def test_password_change_ends_stream() -> None:
             server.fake.users.add("alice", "another")
             with pytest.raises(NotAuthenticated):
                 await waiting
+
+    run(body)
+
+
+def test_open_stream_writes_nothing_after_a_password_change() -> None:
+    async def body(server: Guarded) -> None:
+        server.fake.policy.put(Policy([Permission("alice", "*", "*")]))
+        async with grpc.aio.secure_channel(server.address, server.credentials) as channel:
+            stub = log_pb2_grpc.LogStub(channel)
+            stream = stub.ProduceStream(metadata=login_metadata("alice", PASSWORD))
+            await stream.write(log_pb2.ProduceRequest(record=b"allowed"))
+            await stream.read()
+            server.fake.users.add("alice", "another")
+            await stream.write(log_pb2.ProduceRequest(record=b"late"))
+            assert isinstance((await refusal(stream.read())).error, NotAuthenticated)
+        assert server.fake.topics["default"].high_watermark == 1
 
     run(body)
 

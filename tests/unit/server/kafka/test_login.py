@@ -259,6 +259,33 @@ def test_node_unable_to_verify_disconnects() -> None:
     run(body, None, takes_open_passwords=True)
 
 
+def test_stale_node_refuses_logins_and_closes_connections() -> None:
+    async def body(server: Guarded) -> None:
+        message, policy = f"\0alice\0{PASSWORD}".encode(), server.fake.policy
+        before, _ = await shaken(server, "PLAIN")
+        assert (await said(before, message)).error_code == Code.NONE
+        policy.is_stale = True
+        policy.put(policy.current)
+        client, _ = await shaken(server, "PLAIN")
+        client.send(Key.SASL_AUTHENTICATE, 2, {"auth_bytes": message})
+        assert await client.is_closed()
+        assert (server.logins.counts[ACCEPTED], server.logins.counts[UNANSWERED]) == (1, 1)
+        assert await before.is_closed()
+
+    run(body, None, takes_open_passwords=True)
+
+
+def test_open_connection_gets_no_answer_after_a_password_change() -> None:
+    async def body(server: Guarded) -> None:
+        client, _ = await shaken(server, "PLAIN")
+        assert (await said(client, f"\0alice\0{PASSWORD}".encode())).error_code == Code.NONE
+        server.fake.users.add("alice", "another")
+        with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
+            await client.call(Key.API_VERSIONS, 0, {})
+
+    run(body, None, takes_open_passwords=True)
+
+
 def test_other_requests_are_refused_during_login() -> None:
     async def body(server: Guarded) -> None:
         client, _ = await shaken(server, "SCRAM-SHA-256")

@@ -1,0 +1,126 @@
+"""A follower whose disk is full: it passes on no outdated login, also beside 0.3.0, and real clients leave it for other nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from pathlib import Path
+
+import pytest
+
+from distlog.client import Client, SyncClient
+from tests.support import released
+from tests.support.console import Api
+from tests.support.kafka_clients import CLIENTS
+from tests.support.process_cluster import NODE_IDS, ProcessCluster, until
+from tests.support.sample import full_only
+from tests.system.commands import run
+from tests.system.conftest import MakeCluster
+from tests.system.file_systems import MIB, FileSystem, FileSystems
+
+PASSWORD = "correct horse"
+RESERVE_MIB = 40
+RECORDS = "topics/default/records"
+
+
+def cluster_of(disks: FileSystems, make_cluster: MakeCluster) -> tuple[ProcessCluster, FileSystem]:
+    """Return a cluster, and the small disk of n3."""
+    cluster = make_cluster(
+        NODE_IDS, "--disk-reserve-size", f"{RESERVE_MIB}MiB", "--insecure-passwords"
+    )
+    cluster.serve_console()
+    disk = disks.tmpfs(128 * MIB)
+    cluster["n3"].place(disk.place / "data")
+    return cluster, disk
+
+
+async def start(cluster: ProcessCluster) -> None:
+    """Start the nodes, with n1 as the leader."""
+    cluster.start()
+    await cluster.leader()
+    async with Client(cluster.addresses) as client:
+        await client.transfer_leadership("n1")
+    assert await cluster.leader() == "n1"
+
+
+async def stall(cluster: ProcessCluster, disk: FileSystem) -> None:
+    """Fill the disk of n3, and return when that node takes no more entries."""
+    disk.fill()
+    async with Client(cluster["n1"].address) as client:
+        await client.create_topic("filler")
+        # More than its reserve can pay for.
+        for _ in range(RESERVE_MIB + 1):
+            await client.produce(bytes(MIB), topic="filler")
+
+
+@pytest.mark.parametrize("old", ["n3", full_only("n1"), full_only("")])
+def test_relay_passes_only_present_logins(
+    disks: FileSystems, make_cluster: MakeCluster, tmp_path: Path, old: str
+) -> None:
+    cluster, disk = cluster_of(disks, make_cluster)
+    if old:
+        source = released.RELEASES["0.3.0"].unpack(tmp_path / "release")
+        cluster[old].variables = released.variables(source)
+    asyncio.run(start(cluster))
+    assert [each.node_id for each in cluster if "version=0.3.0" in each.says()] == old.split()
+    url = cluster["n3"].console_url
+    script, browser = Api(url, auth=("alice", PASSWORD)), Api(url)
+    with SyncClient(cluster["n1"].address) as admin:
+        admin.set_user("alice", PASSWORD)
+        # A read makes the follower catch up, so that it knows the first user.
+        browser.get("topics")
+        browser.call("POST", "session", {"user": "alice", "password": PASSWORD})
+        for number, caller in enumerate((script, browser, Api(url))):
+            assert caller.call("POST", RECORDS, data=b"allowed")["offset"] == str(number)
+            caller.call("POST", "topics", {"name": f"new-{number}"})
+        asyncio.run(stall(cluster, disk))
+        admin.set_user("alice", "another password")
+        for caller in (script, browser):
+            assert caller.refusal("POST", RECORDS, data=b"late")[0] == (503 if old else 401)
+        assert admin.describe_topic("default").high_watermark == 3
+
+
+@pytest.mark.full_only
+def test_clients_leave_a_stale_follower(disks: FileSystems, make_cluster: MakeCluster) -> None:
+    cluster, disk = cluster_of(disks, make_cluster)
+    cluster.serve_kafka()
+    follower = cluster["n3"]
+
+    async def is_ready() -> bool:
+        status = await cluster.status("n3")
+        return status is not None and status.ready
+
+    async def scenario() -> None:
+        await start(cluster)
+        async with Client(follower.address) as client, client.consume("default") as tail:
+            await client.produce(b"first")
+            assert (await anext(tail)).value == b"first"
+            await stall(cluster, disk)
+            await client.produce(b"second")
+            assert (await anext(tail)).value == b"second"
+
+            async def is_stale() -> bool:
+                return not await is_ready()
+
+            await until(is_stale, "n3 is stale", describe=cluster.describe)
+        async with Client(follower.address) as client:
+            assert await client.produce(b"third") == 2
+            assert (await client.read(2)).value == b"third"
+            for kafka in CLIENTS[:3]:
+                topic = f"by-{kafka.name}"
+                await client.create_topic(topic)
+                await asyncio.to_thread(kafka.write, follower.kafka_address, topic, [b"x"], "none")
+                assert await asyncio.to_thread(kafka.read, follower.kafka_address, topic, 1) == [
+                    b"x"
+                ]
+        assert Api(follower.console_url).refusal("GET", RECORDS) == (503, "NO_LEADER")
+        found = await run("doctor", "--json", "--server", follower.address)
+        findings = {
+            (each["check"], each["subject"]) for each in json.loads(found.output)["findings"]
+        }
+        assert {("disk", "n3"), ("node", "n3")} <= findings
+        disk.empty()
+        await until(is_ready, "n3 has caught up", describe=cluster.describe)
+        assert len(Api(follower.console_url).get(RECORDS)["records"]) == 3
+
+    asyncio.run(scenario())
