@@ -20,7 +20,6 @@ import pytest
 from distlog import __version__
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.client.client import Client
-from distlog.state.commands import HIGHEST_LEVEL
 from tests.support.process_cluster import (
     DISTLOG,
     NODE_IDS,
@@ -277,7 +276,7 @@ def test_status_shows_roles_terms_offsets_and_lag(
             "COPY",
         ]
         assert [row[0] for row in rows[1:]] == list(NODE_IDS)
-        assert {row[7] for row in rows[1:]} == {f"1 of {HIGHEST_LEVEL}"}
+        assert {row[7] for row in rows[1:]} == {"1"}
         assert [row[0] for row in rows if row[1] == "leader"] == [leader]
         for line in health.splitlines()[1:]:
             node_id, is_ready, state, *_ = re.split(r"  +", line)

@@ -412,13 +412,15 @@ DISK_WORDS = {True: "full", False: "ok", None: UNKNOWN}
 def unusual_keys(nodes: Sequence[dict[str, Any]]) -> list[str]:
     """Return the keys that get a column only because some node differs from the default."""
     defaults = {"durability": "fsync", "rack": None}
-    return [
+    keys = [
         key for key in defaults if any(node[key] not in (defaults[key], None) for node in nodes)
     ]
+    # The highest level that a version knows matters only during an upgrade.
+    return keys + ["level_max"] * (len({node["level_max"] for node in nodes} - {None}) > 1)
 
 
 def node_columns(nodes: Sequence[dict[str, Any]]) -> list[str]:
-    return [*NODE_COLUMNS, *(key.upper() for key in unusual_keys(nodes))]
+    return [*NODE_COLUMNS, *(key.upper().replace("_", " ") for key in unusual_keys(nodes))]
 
 
 def node_cells(node: dict[str, Any], nodes: Sequence[dict[str, Any]]) -> list[str]:
@@ -431,11 +433,11 @@ def node_cells(node: dict[str, Any], nodes: Sequence[dict[str, Any]]) -> list[st
         cell(node["applied_index"]),
         cell(node["lag"]),
         "yes" if node["connected"] else "no",
-        UNKNOWN if node["level"] is None else f"{node['level']} of {node['level_max']}",
+        cell(node["level"]),
         "damaged" if node["damaged"] else DISK_WORDS[node["storage_full"]],
         copy_cell(node["copy"]),
     ]
-    return [*cells, *(node[key] or UNKNOWN for key in unusual_keys(nodes))]
+    return [*cells, *(str(node[key] or UNKNOWN) for key in unusual_keys(nodes))]
 
 
 def copy_cell(copy: dict[str, Any] | None) -> str:

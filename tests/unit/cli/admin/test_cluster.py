@@ -415,6 +415,14 @@ def node_of(node_id: str, role: str, number: int | None, topics: dict[str, Any])
     }
 
 
+def test_highest_level_is_shown_only_while_versions_differ() -> None:
+    new, down = node_of("n1", "leader", 1, {}), node_of("n2", "follower", None, {})
+    for nodes, level_max in (([new, down], None), ([new, {**new, "level_max": 1}], "2")):
+        titles, cells = cluster_module.node_columns(nodes), cluster_module.node_cells(new, nodes)
+        shown = dict(zip(titles, cells, strict=True))
+        assert (shown["LEVEL"], shown.get("LEVEL MAX")) == ("1", level_max)
+
+
 def test_exit_code_tells_if_leader_exists() -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
