@@ -212,7 +212,7 @@ def test_oversized_record_fails_after_earlier_ones(
         given = b"\n".join([b"before", largest, largest + b"x", b"after"]) + b"\n"
         finished = await run("produce", "--server", cluster.addresses, given=given)
         line = complaint(finished, EXIT_FAILED)
-        assert "line 3 was the first not acknowledged" in line
+        assert "line 3 was not acknowledged" in line
         assert (
             f"the record has {RECORD_SIZE_MAX + 1} bytes and the limit is {RECORD_SIZE_MAX}" in line
         )

@@ -216,7 +216,7 @@ def test_failed_produce_names_first_unacked_line(
             cluster.kill(*(await cluster.followers()))
             finished = await command.finish(b"\n".join(after) + b"\n")
         assert finished.status == 1
-        assert "line 501 was the first not acknowledged" in finished.complaint
+        assert "line 501 was not acknowledged" in finished.complaint
         summary = json.loads(finished.output)
         assert summary["records"] == len(before)
         assert summary["first_line_not_acknowledged"] == len(before) + 1

@@ -11,6 +11,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from distlog.cli.records.csv_headings import Verdict, judge
 from distlog.cli.records.csv_rows import NO_SEPARATOR, RowSplitter
 from distlog.errors import InvalidRequest
 
@@ -40,6 +41,8 @@ class Layout(NamedTuple):
     is_spaced: bool = False
     # Whether each row begins with a name that has no heading, as R writes it.
     has_row_names: bool = False
+    # Whether the line of the headings might have data instead.
+    is_in_doubt: bool = False
 
 
 class Cells(NamedTuple):
@@ -108,10 +111,12 @@ def find_layout(
     has_row_names = header_line != 0 and _has_row_names(table, lines, is_line_given=is_line_given)
     if separator is None:
         _check_separator(table)
-    if not is_line_given:
-        _check_headings(table, has_row_names=has_row_names)
-    line = table.headings.line if header_line is None else header_line
-    return Layout(table.separator, line, table.headings.is_spaced, has_row_names)
+    if header_line is not None:
+        return Layout(table.separator, header_line, table.headings.is_spaced, has_row_names)
+    _check_headings(table, has_row_names=has_row_names)
+    is_in_doubt = _doubt_headings(table.headings, table.rows, has_row_names=has_row_names)
+    line, is_spaced = table.headings.line, table.headings.is_spaced
+    return Layout(table.separator, line, is_spaced, has_row_names, is_in_doubt)
 
 
 def _table(lines: Lines, separator: str, *, is_line_given: bool) -> Table | None:
@@ -202,8 +207,8 @@ def _one_column(lines: Lines, separator: str | None, header_line: int | None) ->
     if second is not first:
         raise _unclear_headings(first.line, second.line)
     if first.is_numbers:
-        raise _no_headings(first.line)
-    return Layout(separator, first.line)
+        raise _no_headings(first.line, "has only numbers")
+    return Layout(separator, first.line, is_in_doubt=_doubt_headings(first, rows[1:]))
 
 
 def _has_row_names(table: Table, lines: Lines, *, is_line_given: bool) -> bool:
@@ -241,7 +246,7 @@ def _check_headings(table: Table, *, has_row_names: bool) -> None:
     """Raise InvalidRequest if another line could have the headings as well."""
     headings, rows = table.headings, table.rows
     if headings.is_numbers:
-        raise _no_headings(headings.line)
+        raise _no_headings(headings.line, "has only numbers")
     longer = next((row for row in rows if row.width > headings.width + has_row_names), None)
     if longer is not None:
         problem = (
@@ -259,6 +264,21 @@ def _check_headings(table: Table, *, has_row_names: bool) -> None:
             raise _unclear_headings(headings.line, below.line)
 
 
+def _doubt_headings(headings: Cells, rows: list[Cells], *, has_row_names: bool = False) -> bool:
+    """Tell whether the headings might be data.  Raises InvalidRequest if they probably are, or if a later row has better ones."""
+    values = [row.values for row in rows]
+    verdict = judge([""] * has_row_names + headings.values, values)
+    if verdict is Verdict.HEADINGS:
+        return False
+    for place, row in enumerate(rows[:-1]):
+        begins_table = row.is_set_off and not rows[place + 1].is_set_off
+        if begins_table and judge(row.values, values[place + 1 :]) is Verdict.HEADINGS:
+            raise _unclear_headings(headings.line, row.line)
+    if verdict is Verdict.DATA:
+        raise _no_headings(headings.line, "has a number or a time, like the rows below it")
+    return True
+
+
 def _unclear_headings(first: int, second: int) -> InvalidRequest:
     problem = (
         f"may be a title or the headings: give --header-line {second} or --header-line {first}"
@@ -266,8 +286,8 @@ def _unclear_headings(first: int, second: int) -> InvalidRequest:
     return InvalidRequest(f"line {first}", problem)
 
 
-def _no_headings(line: int) -> InvalidRequest:
-    problem = f"has only numbers: give --header-line 0 if the file has no headings, or --header-line {line} if these are its headings"
+def _no_headings(line: int, cause: str) -> InvalidRequest:
+    problem = f"{cause}: give --header-line 0 if the file has no headings, or --header-line {line} if these are its headings"
     return InvalidRequest(f"line {line}", problem)
 
 

@@ -6,8 +6,10 @@ import json
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
+from textwrap import shorten
 
 from distlog.base.texts import REMEDY
+from distlog.cli.records.csv_headings import is_repeat, is_row_count, is_ruler
 from distlog.cli.records.csv_layout import Layout, find_layout
 from distlog.cli.records.csv_rows import Row, RowSplitter
 from distlog.cli.records.input_records import Headers, InputRecord
@@ -17,6 +19,8 @@ from distlog.errors import InvalidRequest
 SAMPLE_COUNT, SAMPLE_SIZE = 100, 8 << 20
 # Spreadsheets of Excel and LibreOffice are ZIP files.
 WORKBOOK = b"PK\x03\x04"
+SHOWN_LENGTH_MAX = 100
+EMPTY_ROWS = "leaving out rows without values"
 
 
 class CsvReader:
@@ -41,7 +45,12 @@ class CsvReader:
         self._layout = Layout("", 0)
         # Empty until the headings are read.
         self._names: list[str] = []
-        self._has_told_empty = False
+        # The headings as the file has them, and the line in which they end.
+        self._heading_values: list[str] = []
+        self._headings_end = 0
+        # The first blank line after the headings of a single column; 0: there is none.
+        self._blank_line = 0
+        self._told: set[str] = set()
 
     def records(self, lines: list[bytes]) -> list[InputRecord]:
         found = []
@@ -114,7 +123,9 @@ class CsvReader:
         self._sample = []
         above = sum(bool(text.strip()) for number, text in lines if number < layout.header_line)
         if above:
-            self._tell(f"leaving out {above} line{'s' * (above > 1)} above the headings")
+            self._tell(
+                f"leaving out {above} line{'s' * (above > 1)} above the headings in line {layout.header_line}"
+            )
         return [
             record
             for number, text in lines
@@ -130,15 +141,21 @@ class CsvReader:
             return []
         values = self._splitter.values(row)
         if not any(map(str.strip, values)):
-            if row.text.strip() and not self._has_told_empty:
-                self._has_told_empty = True
-                self._tell(f"leaving out rows without values, first in line {row.line}")
+            if row.text.strip():
+                self._tell_once(EMPTY_ROWS, row.line)
+            elif len(self._names) == 1:
+                self._blank_line = self._blank_line or row.line
             return []
         if not self._names and self._layout.header_line:
             self._names = self._headings(row, values)
+            self._heading_values, self._headings_end = values, number
             return []
         if not self._names:
             self._names = [_column_name(place) for place in range(len(values))]
+        if self._leaves_out(row, values):
+            return []
+        if self._blank_line:
+            self._tell_once(EMPTY_ROWS, self._blank_line)
         if any(map(str.strip, values[len(self._names) :])):
             problem = f"has {len(values)} values, but there are {len(self._names)} headings"
             raise InvalidRequest(f"line {row.line}", problem)
@@ -148,6 +165,28 @@ class CsvReader:
         return [
             InputRecord(json.dumps(fields, ensure_ascii=False).encode(), self._key, self._headers)
         ]
+
+    def _leaves_out(self, row: Row, values: list[str]) -> bool:
+        """Tell whether a row has no data, and remark on one that may have none."""
+        if self._heading_values and is_repeat(values, self._heading_values):
+            kind = "rows that repeat the headings"
+        elif is_row_count(values):
+            kind = "lines that count the rows"
+        elif self._headings_end == row.line - 1 > 0 and is_ruler(values):
+            kind = "lines of dashes below the headings"
+        else:
+            if len(values) == 1 < len(self._names):
+                self._tell_once("writing rows that have only one value", row.line)
+            return False
+        # In a single column, each of these may be a value.
+        is_left_out = len(self._names) > 1
+        self._tell_once(f"{'leaving out' if is_left_out else 'writing'} {kind}", row.line)
+        return is_left_out
+
+    def _tell_once(self, words: str, line: int) -> None:
+        if words not in self._told:
+            self._told.add(words)
+            self._tell(f"{words}, first in line {line}")
 
     def _headings(self, row: Row, values: list[str]) -> list[str]:
         names = [""] * self._layout.has_row_names + [name.strip() for name in values]
@@ -160,8 +199,16 @@ class CsvReader:
             names = [name or _column_name(place) for place, name in enumerate(names)]
         for name, count in Counter(names).items():
             if count > 1:
-                problem = f"has the heading {name!r} {count} times: give each column its own name"
+                problem = (
+                    f"has the heading {name!r} {count} times: give each column its own name, "
+                    "or give --header-line 0 if the file has no headings"
+                )
                 raise InvalidRequest(f"line {row.line}", problem)
+        if self._layout.is_in_doubt:
+            shown = repr(shorten(", ".join(names), SHOWN_LENGTH_MAX, placeholder=" ..."))
+            self._tell(
+                f"taking line {row.line} as the headings, {shown}; give --header-line 0 if the file has none"
+            )
         return names
 
 

@@ -1,7 +1,7 @@
 """Converts lines to records: plain values, keys with values, or the JSON of `distlog consume`.  `csv_records` reads CSV files.
 
 A reader takes whole lines in order, and returns the records that are complete.  For an invalid line it raises InvalidRequest, which names
-the line.
+the line.  Its field and its problem make a sentence.
 """
 
 from __future__ import annotations
@@ -188,12 +188,14 @@ def _bytes_in(fields: dict[str, Any], name: str, place: str) -> bytes | None:
         try:
             return base64.b64decode(encoded, validate=True)
         except ValueError as error:
-            raise InvalidRequest(place, f"{name}_base64 is not base64 ({error})") from None
+            raise InvalidRequest(place, f"has no valid base64 in {name}_base64 ({error})") from None
     if encoded is not None:
-        raise InvalidRequest(place, f"{name}_base64 is not a text: quote it")
+        raise InvalidRequest(place, f"has no text in {name}_base64: quote it")
     if text is not None and not isinstance(text, str):
-        raise InvalidRequest(place, f"{name} is not a text: quote it")
+        raise InvalidRequest(place, f"has a {name} that is not a text: quote it")
     try:
         return None if text is None else text.encode()
     except UnicodeEncodeError:
-        raise InvalidRequest(place, f"{name} has half of a character (a lone surrogate)") from None
+        raise InvalidRequest(
+            place, f"has half of a character (a lone surrogate) in its {name}"
+        ) from None

@@ -131,7 +131,7 @@ class TextConversion:
         try:
             return self._decoder.decode(chunk, is_last).encode()
         except UnicodeError as error:
-            problem = f"its byte-order mark says UTF-16, but the text is not ({error}); {KEEP_ALL}"
+            problem = f"has the byte-order mark of UTF-16, but is not UTF-16 ({error}); {KEEP_ALL}"
             raise InvalidRequest("the input", problem) from None
 
     def lines(self, lines: list[bytes]) -> list[bytes]:

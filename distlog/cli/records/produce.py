@@ -12,6 +12,7 @@ you give --keep times,partitions.
 
 The format csv converts each row to a JSON object, with the headings as names. Quoted values may contain newlines. The command finds the
 separator and the headings in the first 100 lines. If they are ambiguous, it writes nothing, and asks for --separator or --header-line.
+If the headings might be data, it says which line it takes.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ import contextlib
 import errno
 import json
 import os
+import re
 import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing, asynccontextmanager
@@ -73,6 +75,10 @@ INTERRUPTED_FLUSH_S = 2.0
 # How long the command asks the cluster whether the name of a missing file is a topic.
 LOOKUP_TIMEOUT_S = 2.0
 STANDARD_INPUT = 0
+# What becomes a record in each format.  Only in the first one is that every line.
+UNITS = {"lines": "line", "json": "object", "csv": "data row"}
+# The fields of the errors that name a place in the input.
+INPUT_PLACE = re.compile(r"line \d+|the input")
 # Flags that only one format has.
 FORMAT_FLAGS = {
     "--key-separator": "lines",
@@ -105,7 +111,7 @@ class ProduceSummary:
 class Interrupted(DistlogError):
     """Ctrl-C or SIGTERM ended the command."""
 
-    text = "interrupted"
+    text = "the command was interrupted"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -255,7 +261,9 @@ def run(namespace: argparse.Namespace) -> int:
     # Check the arguments before calling the cluster.
     reader_of(namespace)
     # True until the producer has stopped.
-    summary = ProduceSummary(first_line_not_acknowledged=1, error=advice(Interrupted(), 0, 0))
+    summary = ProduceSummary(
+        first_line_not_acknowledged=1, error=advice(Interrupted(), namespace.format, 0, 0)
+    )
     is_interrupted = False
     try:
         asyncio.run(produce(namespace, summary))
@@ -264,10 +272,7 @@ def run(namespace: argparse.Namespace) -> int:
     if namespace.json:
         print(json.dumps(asdict(summary)))
     if summary.error is not None:
-        unit = "row" if namespace.format == "csv" else "line"
-        print_error(
-            f"{unit} {summary.first_line_not_acknowledged} was the first not acknowledged: {summary.error}"
-        )
+        print_error(summary.error)
         return EXIT_INTERRUPTED if is_interrupted else 1
     print_note(
         f"{summary.records:,} records acknowledged in {summary.duration_s:.1f} s"
@@ -314,7 +319,7 @@ async def produce(namespace: argparse.Namespace, summary: ProduceSummary) -> Non
             raise
         finally:
             await producer.abort()
-            complete(summary, producer, problem)
+            complete(summary, producer, problem, namespace.format)
             summary.duration_s = round(loop.time() - started, 3)
 
 
@@ -346,14 +351,16 @@ async def produce_in_place(
     except DistlogError as error:
         problem = error
     except OSError as error:
-        problem = InvalidRequest("the input", error.strerror or str(error))
+        problem = InvalidRequest("the input", f"cannot be read: {error.strerror or error}")
     finally:
         count = summary.records
         summary.duration_s = round(loop.time() - started, 3)
         summary.first_offset = namespace.expected_offset if count else None
         summary.first_line_not_acknowledged = None if problem is None else count + 1
         is_in_doubt = isinstance(problem, OutcomeUnknown | Interrupted)
-        summary.error = None if problem is None else advice(problem, count, int(is_in_doubt))
+        summary.error = (
+            None if problem is None else advice(problem, namespace.format, count, int(is_in_doubt))
+        )
 
 
 async def each_record(
@@ -370,7 +377,9 @@ async def each_record(
         yield record
 
 
-def complete(summary: ProduceSummary, producer: Producer, problem: DistlogError | None) -> None:
+def complete(
+    summary: ProduceSummary, producer: Producer, problem: DistlogError | None, input_format: str
+) -> None:
     """Record the result of a producer that has stopped.  problem: what ended it early."""
     summary.records = producer.acknowledged_count
     if not producer.is_spread:
@@ -384,7 +393,9 @@ def complete(summary: ProduceSummary, producer: Producer, problem: DistlogError 
     summary.first_line_not_acknowledged = count + 1
     # If the topic has several partitions, lines behind a refused one may be in the log, in other partitions.
     later = producer.acknowledged_count - count
-    summary.error = advice(problem, count, producer.in_doubt_count + later, producer.is_spread)
+    summary.error = advice(
+        problem, input_format, count, producer.in_doubt_count + later, producer.is_spread
+    )
 
 
 async def feed(
@@ -412,7 +423,7 @@ async def feed(
     except DistlogError as error:
         problem = error
     except OSError as error:
-        problem = InvalidRequest("the input", error.strerror or str(error))
+        problem = InvalidRequest("the input", f"cannot be read: {error.strerror or error}")
     try:
         await producer.flush()
     except DistlogError as error:
@@ -447,30 +458,36 @@ def given_value(value: bytes | None) -> bytes:
     return NULL
 
 
-def advice(problem: DistlogError, count: int, doubtful: int, is_spread: bool = False) -> str:
+def advice(
+    problem: DistlogError, input_format: str, count: int, doubtful: int, is_spread: bool = False
+) -> str:
     """Return why the command stopped, and how to continue.
 
-    count: the acknowledged lines.  doubtful: the lines behind them that may be in the log; is_spread: in several partitions.
+    count: the acknowledged records.  doubtful: the records behind them that may be in the log; is_spread: in several partitions.
     """
-    parts = [f"{problem}."]
+    unit = UNITS[input_format]
+    following = f"{unit} {count + 1}"
+    if isinstance(problem, InvalidRequest) and INPUT_PLACE.fullmatch(problem.field):
+        parts = [f"{problem.field} {problem.problem}"]
+    elif isinstance(problem, Interrupted):
+        parts = [str(problem)]
+    else:
+        parts = [f"{following} was not acknowledged: {problem}"]
     if count:
-        parts.append(
-            f"The {count:,} lines before it are in the log."
-            if count > 1
-            else "The line before it is in the log."
-        )
+        first = f"{count:,} {unit}s are" if count > 1 else f"{unit} is"
+        parts.append(f"The first {first} in the log")
     if doubtful and is_spread:
         parts.append(
-            f"Of the following lines, {doubtful:,} may be in the log: read the end of each partition to see which"
+            f"From {following} on, {doubtful:,} may be in the log: read the end of each partition to see which"
         )
     elif doubtful:
-        which = "It" if doubtful == 1 else f"Lines {count + 1} to {count + doubtful}"
+        which = following if doubtful == 1 else f"{unit}s {count + 1} to {count + doubtful}"
         parts.append(
-            f"{which} may be in the log: read the end of the topic to see where to continue"
+            f"{which.capitalize()} may be in the log: read the end of the topic to see where to continue"
         )
     else:
-        parts.append("It is not in the log: continue with it")
-    return " ".join(parts)
+        parts.append(f"Continue with {following}" if count else "Nothing was written")
+    return " ".join(f"{each.removesuffix('.')}." for each in parts)
 
 
 @asynccontextmanager

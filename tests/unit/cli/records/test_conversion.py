@@ -56,7 +56,5 @@ def test_input_without_bom_is_unchanged(chunks: list[bytes]) -> None:
 
 
 def test_wrong_bom_is_refused() -> None:
-    with pytest.raises(
-        InvalidRequest, match="its byte-order mark says UTF-16, but the text is not"
-    ):
+    with pytest.raises(InvalidRequest, match="has the byte-order mark of UTF-16, but is not"):
         converted([b"\xff\xfe\0\xdc"])

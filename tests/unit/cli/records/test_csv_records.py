@@ -45,7 +45,7 @@ def test_spreadsheet_extras_are_ignored() -> None:
     told.clear()
     found = table("Customers of May", "", " name ; town;;", "Ann;Ulm;;", "Bob")
     assert found == [{"name": "Ann", "town": "Ulm"}, {"name": "Bob", "town": ""}]
-    assert told == ["leaving out 1 line above the headings"]
+    assert told[0] == "leaving out 1 line above the headings in line 3"
     assert table("sep=;", "a;b", "1;2,5") == [{"a": "1", "b": "2,5"}]
     assert table("name", "Ann", "Bob") == [{"name": "Ann"}, {"name": "Bob"}]
     assert table('"May","",', ",,", '"a","b",', "1,2,", " ,,") == [{"a": "1", "b": "2"}]
@@ -129,6 +129,12 @@ def test_ordinary_file_is_read(name: str) -> None:
         ("a,b\nx,1,2\ny,3,4", "--header-line", {"header_line": 1}, ["column_1", "a", "b"]),
         ("# by Ann\nname\nBob", "--header-line 2", {"header_line": 2}, ["name"]),
         ("1,2\n3,4", "--header-line 0", {"header_line": 0}, ["column_1", "column_2"]),
+        (
+            "By,Ann\nOn,2026-01-31\n\na,b\nx,1\ny,2",
+            "--header-line 4",
+            {"header_line": 4},
+            ["a", "b"],
+        ),
     ],
 )
 def test_ambiguous_file_is_refused_with_flag_hint(
@@ -140,6 +146,56 @@ def test_ambiguous_file_is_refused_with_flag_hint(
         reader.end()
     assert flag in str(refused.value)
     assert cells(text, **flags)[0] == headings
+
+
+@pytest.mark.parametrize(
+    "figure",
+    [
+        *("7", "-1.5e-3", "1.234,5", "12 %", "$5", "5 €", "1985", "10.0.0.1", "9:30 PM"),
+        *("2026-01-31", "31.01.2026 10:00", "2026-01-31T10:00:00.123Z", "2026-01-31 10:00:00+01"),
+        *(
+            "31-Jan-26",
+            "Jan 31, 2026",
+            "Sat, 31 Jan 2026 10:00:00 GMT",
+            "31/Jan/2026:10:00:00 +0100",
+        ),
+    ],
+)
+def test_first_row_of_data_is_not_taken_as_headings(figure: str) -> None:
+    for form in ("{0}\n{0}", "{0};Ann\n{0};Bob", "Ann;NA;{0}\nBob;5;{0}"):
+        with pytest.raises(InvalidRequest, match=r"line 1: .* give --header-line 0 if"):
+            cells(form.format(figure), separator=";")
+
+
+@pytest.mark.parametrize(
+    ("text", "count", "remark"),
+    [
+        ("id,town\n1,Ulm\n2,Rome", 2, ""),
+        ("n\n1\n2\n\n", 2, ""),
+        ("Ann,Ulm\nBob,Rome", 1, "taking line 1 as the headings, 'Ann, Ulm'; give --header-line 0"),
+        ("Ann,NULL\nBob,5", 1, "taking line 1"),
+        ("Ann,unknown\nAnn,5", 1, "taking line 1"),
+        ("Ann,5", 0, "taking line 1"),
+        ("Land,2025,2026\nPeru,1.5,17", 1, "taking line 1"),
+        ("Land,2026-01-31\nPeru,15", 1, "taking line 1"),
+        ("land,1,2\nPeru,5,6\nChile,7,8", 2, "taking line 1"),
+        ("Id,1,2\n4,5,6", 1, "taking line 1"),
+        (
+            "a,b\n1,2\n\ufeffa,b\n3,4",
+            2,
+            "leaving out rows that repeat the headings, first in line 3",
+        ),
+        ("a,b\n1,2\n3,4\n(2 rows)", 2, "leaving out lines that count the rows, first in line 4"),
+        ("a,b\n-,---\n1,2\n---,---", 2, "leaving out lines of dashes below the headings"),
+        ("a,b\nx,2\nTotal: 2", 2, "writing rows that have only one value, first in line 3"),
+        ("n\n1\n(1 row)", 2, "writing lines that count the rows, first in line 3"),
+        ("n\n1\n\n2", 2, "leaving out rows without values, first in line 3"),
+    ],
+)
+def test_no_row_vanishes_in_silence(text: str, count: int, remark: str) -> None:
+    told.clear()
+    assert len(table(*text.split("\n"))) == count
+    assert [each[: len(remark)] for each in told] == [remark] * bool(remark)
 
 
 def test_header_line_beyond_the_file_is_refused() -> None:

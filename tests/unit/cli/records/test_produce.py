@@ -121,6 +121,32 @@ def test_faults_do_not_change_result(faults: list[Fault], tmp_path: Path) -> Non
 # --- Giving up ---
 
 
+@pytest.mark.parametrize(
+    ("input_format", "content", "error"),
+    [
+        (
+            "json",
+            b'{"value": 1}',
+            "line 1 has a value that is not a text: quote it. Nothing was written.",
+        ),
+        (
+            "json",
+            b'{"value": "a"}\n\n[]',
+            "line 3 is not a JSON object: --format json reads one per line. The first object is in the log. Continue with object 2.",
+        ),
+    ],
+)
+def test_invalid_input_is_explained_in_sentences(
+    input_format: str, content: bytes, error: str, tmp_path: Path
+) -> None:
+    async def scenario() -> None:
+        async with FakeCluster() as cluster:
+            summary = await produced(cluster, file_of(tmp_path, content), "--format", input_format)
+            assert summary.error == error
+
+    run(scenario())
+
+
 def test_refused_line_is_named(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with FakeCluster() as cluster:
@@ -130,10 +156,7 @@ def test_refused_line_is_named(tmp_path: Path) -> None:
             assert (summary.records, summary.first_line_not_acknowledged) == (2, 3)
             assert summary.error is not None
             assert "the limit is 1048576" in summary.error
-            assert (
-                "The 2 lines before it are in the log. It is not in the log: continue with it"
-                in summary.error
-            )
+            assert "The first 2 lines are in the log. Continue with line 3." in summary.error
 
     run(scenario())
 
@@ -146,7 +169,7 @@ def test_lines_before_invalid_one_are_written(arguments: tuple[str, ...], tmp_pa
             summary = await produced(cluster, path, "--key-separator", ":", *arguments)
             assert cluster.log == [b"one", b"two"]
             assert (summary.records, summary.first_line_not_acknowledged) == (2, 3)
-            assert "line 3: has no ':'" in str(summary.error)
+            assert "line 3 has no ':'" in str(summary.error)
 
     run(scenario())
 
@@ -176,8 +199,7 @@ def test_giving_up_reports_uncertain_lines(tmp_path: Path) -> None:
             assert summary.first_line_not_acknowledged == 3
             assert summary.error is not None
             assert (
-                "The 2 lines before it are in the log. Lines 3 to 4 may be in the log"
-                in summary.error
+                "The first 2 lines are in the log. Lines 3 to 4 may be in the log" in summary.error
             )
 
     run(scenario())
@@ -280,7 +302,7 @@ def test_refusal_warns_about_other_partitions(tmp_path: Path) -> None:
             summary = await produced(cluster, file_of(tmp_path, content), "--topic", "orders")
             assert (summary.records, summary.first_line_not_acknowledged) == (2, 2)
             assert summary.error is not None
-            assert "Of the following lines, 1 may be in the log" in summary.error
+            assert "From line 2 on, 1 may be in the log" in summary.error
 
     run(scenario())
 
@@ -304,7 +326,7 @@ def test_piped_input_is_produced_silently(tmp_path: Path) -> None:
             finished = await distlog("produce", "--server", server, str(path))
             assert (finished.code, finished.output) == (1, b"")
             assert finished.error.startswith(
-                "distlog: error: line 2 was the first not acknowledged: "
+                "distlog: error: line 2 was not acknowledged: the record has "
             )
             assert finished.error.count("\n") == 1
 
@@ -328,8 +350,9 @@ def test_interrupt_reports_written_line_count(number: signal.Signals) -> None:
             assert finished.code == 128 + number
             summary = json.loads(finished.output)
             assert (summary["records"], summary["first_line_not_acknowledged"]) == (2, 3)
-            assert finished.error.startswith("distlog: error: line 3 was the first not")
-            assert "interrupted. The 2 lines before it are in the log." in finished.error
+            assert finished.error == (
+                "distlog: error: the command was interrupted. The first 2 lines are in the log. Continue with line 3.\n"
+            )
 
     run(scenario())
 
