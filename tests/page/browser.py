@@ -1,4 +1,4 @@
-"""Opens the console in headless Chromium."""
+"""Opens the console in headless Chromium, and acts as its user."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ async def console(url: str, **options) -> AsyncIterator:
         browser = await playwright.chromium.launch(
             executable_path=CHROMIUM, args=QUIET, chromium_sandbox=os.geteuid() != 0
         )
-        page = await browser.new_page(base_url=url, **options)
+        page = await (await browser.new_context(base_url=url, **options)).new_page()
         page.set_default_timeout(TIMEOUT_MS)
         page.on("pageerror", faults.append)
         page.on("dialog", faults.append)
@@ -53,3 +53,23 @@ async def console(url: str, **options) -> AsyncIterator:
         finally:
             await browser.close()
     assert faults == []
+
+
+async def press(place, name: str) -> None:
+    await place.get_by_role("button", name=name, exact=True).click()
+
+
+async def follow(page, name: str) -> None:
+    await page.get_by_role("link", name=name, exact=True).click()
+
+
+async def shows(page, text: str) -> None:
+    await expect(page.locator("#view")).to_contain_text(text)
+
+
+async def fill_in(page, opener: str, action: str, **fields: str) -> None:
+    await press(page, opener)
+    dialog = page.get_by_role("dialog")
+    for name, value in fields.items():
+        await dialog.locator(f"[name={name}]").fill(value)
+    await press(dialog, action)

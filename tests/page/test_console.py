@@ -11,7 +11,7 @@ from confluent_kafka import Producer
 from playwright.async_api import expect
 
 from distlog.client import Client, Rule
-from tests.page.browser import console, needs_chromium
+from tests.page.browser import console, fill_in, follow, needs_chromium, press, shows
 from tests.support.process_cluster import NODE_IDS, ProcessCluster
 
 pytestmark = needs_chromium
@@ -37,26 +37,6 @@ def at_follower(cluster: ProcessCluster, story, **options) -> None:
 async def write(client, topic: str, partition: int, values: list[str]) -> None:
     async with await client.open_producer(topic) as producer:
         await producer.produce_batch([each.encode() for each in values], partition=partition)
-
-
-async def press(place, name: str) -> None:
-    await place.get_by_role("button", name=name, exact=True).click()
-
-
-async def follow(page, name: str) -> None:
-    await page.get_by_role("link", name=name, exact=True).click()
-
-
-async def shows(page, text: str) -> None:
-    await expect(page.locator("#view")).to_contain_text(text)
-
-
-async def fill_in(page, opener: str, action: str, **fields: str) -> None:
-    await press(page, opener)
-    dialog = page.get_by_role("dialog")
-    for name, value in fields.items():
-        await dialog.locator(f"[name={name}]").fill(value)
-    await press(dialog, action)
 
 
 def test_life_of_a_topic(make_cluster):
@@ -204,7 +184,12 @@ def test_console_follows_the_death_of_the_leader(make_cluster):
         await fill_in(page, "Transfer leadership", "Transfer")
         await expect(page.get_by_role("dialog")).to_have_count(0)
         assert await cluster.leader() != old
-        cluster.kill(*(name for name in NODE_IDS if name != dead))
+        (own,) = (node.node_id for node in cluster if page.url.startswith(node.console_url))
+        await expect(page.locator(".legend b").first).to_have_text(re.compile(r"\d"))
+        cluster.kill(*(name for name in NODE_IDS if name not in (dead, own)))
+        await shows(page, "Leadernone")
+        await expect(page.locator(".legend b")).to_have_text(["\N{EN DASH}"] * 6)
+        cluster.kill(own)
         await shows(page, "does not answer")
 
     at_follower(cluster, story)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
+import shutil
 import socket
 import subprocess
 import sys
@@ -19,7 +21,9 @@ import distlog
 from distlog.cli.main import main
 from distlog.records.partitions import partition_of_key
 from distlog.server.http.limits import ConsoleLimits
+from tests.repo.pages import BLOCK
 from tests.support.console import Api, texts
+from tests.support.paths import ROOT
 from tests.support.process_cluster import ProcessCluster, environment, until
 from tests.system.conftest import MakeCluster, check_no_traceback
 
@@ -79,6 +83,18 @@ def test_follower_administers_topics_and_leader_audits(api: Api, nodes: ProcessC
     assert json.loads(audit.read_text().splitlines()[0])["peer"].endswith(
         f"via {cluster['node_id']}"
     )
+
+
+@pytest.mark.skipif(shutil.which("curl") is None, reason="there is no curl on the PATH")
+def test_examples_run_after_those_of_the_readme(api: Api) -> None:
+    for name in re.findall(r"^distlog topic create (\w+)", (ROOT / "README.md").read_text(), re.M):
+        api.call("POST", "topics", {"name": name})
+    manual = (ROOT / "docs/use/http.md").read_text().replace("http://127.0.0.1:8405", api.url)
+    examples = "".join(each for each in BLOCK.findall(manual) if "curl" in each)
+    strict = 'curl() { command curl --noproxy "*" --silent --fail --max-time 30 "$@"; }\n'
+    done = subprocess.run(["sh", "-ec", strict + examples], capture_output=True, check=True)
+    assert done.stdout.count(b'"text":"hello"') == 2
+    assert len(json.loads(done.stdout.splitlines()[-1])["records"]) == 2
 
 
 def test_records_keep_bytes_nulls_headers_and_times(api: Api) -> None:

@@ -188,5 +188,7 @@ addEventListener("loggedout", () => {
   watchHealth(false);
   show();
 });
+// A browser would resolve the relative link again for each view.
+document.querySelector("link[rel=icon]")?.setAttribute("href", url("/page/icon.svg"));
 applyTheme();
 start().catch((error) => patch(root, problem(error)));

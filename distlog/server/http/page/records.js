@@ -46,13 +46,11 @@ function preview(data, missing, hexSize = HEX_PREVIEW_SIZE) {
 }
 
 /** @param {string} title @param {Data | null | undefined} data @param {string} missing */
-function whole(title, data, missing) {
+function whole(title, data, missing, hidden = HIDDEN_IN_BLOCK) {
   if (!data) return h("div", {}, h("h2", {}, title), muted(missing));
   const [format, plain] = [chosenFormat(), textOf(data)];
-  const text =
-    plain == null || format === "hex"
-      ? hexDump(bytesOf(data))
-      : visible((format === "json" && indentedJson(plain)) || plain, HIDDEN_IN_BLOCK);
+  const json = format === "json" && plain != null && indentedJson(plain);
+  const text = plain == null || format === "hex" ? hexDump(bytesOf(data)) : visible(json || plain, json ? HIDDEN_IN_BLOCK : hidden);
   const cut = data.truncated ? `; only the first ${size(bytesOf(data).length)} are shown` : "";
   return h("div", {}, h("h2", {}, title, muted(` ${size(data.size)}${cut}`)), h("pre", { tabindex: 0 }, text));
 }
@@ -64,7 +62,7 @@ export function recordDetail(topic, { key, value, headers, partition, offset, ti
     "div",
     { class: "record" },
     h("p", {}, h("a", { href: link }, `Partition ${partition}, offset ${count(offset)}`), muted(` · ${time(timestamp_ms)}`)),
-    key && whole("Key", key, ""),
+    key && whole("Key", key, "", HIDDEN_IN_LINE),
     whole("Value", value, "A tombstone: it deletes the key."),
     headers.length > 0 &&
       h(

@@ -66,7 +66,7 @@ function heldNotice({ partitions }) {
     "div",
     { class: "notice warning", hidden: !heldCount },
     heldCount > 0 && [
-      h("strong", {}, `An open transaction holds back the last ${plural(heldCount, "record")} of ${place}.`),
+      h("strong", {}, `An open transaction holds back ${plural(heldCount, "record")} at the end of ${place}.`),
       h(
         "p",
         {},
