@@ -18,7 +18,7 @@ from typing import Any
 
 from distlog.cluster.raft import voter
 from distlog.cluster.raft.rules import complete_rules
-from distlog.cluster.replica.replicated_log import ReplicatedLogSettings
+from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.errors import DistlogError
 from distlog.storage.comparison import compare_logs
 from distlog.storage.log import StoredBatch

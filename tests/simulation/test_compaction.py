@@ -11,7 +11,8 @@ import pytest
 from distlog.cli.offline.stopped_node import survey_directory
 from distlog.cluster.replica import compaction
 from distlog.cluster.replica.cleaner import CleaningJob
-from distlog.cluster.replica.replicated_log import ReplicatedLog, ReplicatedLogSettings
+from distlog.cluster.replica.log_settings import ReplicatedLogSettings
+from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.cluster.replica.status import Consistency
 from distlog.errors import OffsetOutOfRange
 from distlog.records.kafka import KafkaRecord

@@ -9,7 +9,7 @@ from itertools import accumulate
 import pytest
 
 from distlog.cluster.replica.group_coordinator import NewOffset
-from distlog.cluster.replica.replicated_log import ReplicatedLogSettings
+from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.errors import (
     GroupMemberUnknown,
     GroupNotFound,

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from distlog.cluster.replica.replicated_log import ReplicatedLog, ReplicatedLogSettings
+from distlog.cluster.replica.log_settings import ReplicatedLogSettings
+from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.cluster.replica.status import Consistency
 from distlog.errors import (
     DistlogError,

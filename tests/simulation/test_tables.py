@@ -10,7 +10,7 @@ from contextlib import suppress
 import pytest
 
 from distlog import Client, Table
-from distlog.cluster.replica.replicated_log import ReplicatedLogSettings
+from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.errors import KeyChanged, OffsetInGap, Unreachable
 from distlog.records.block import Block
 from distlog.records.kafka.header import HEADER_SIZE, TRANSACTIONAL

@@ -9,8 +9,9 @@ from random import Random
 import pytest
 
 from distlog.cluster.replica import archiver
+from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.cluster.replica.remote_reads import Downloading
-from distlog.cluster.replica.replicated_log import ReplicatedLog, ReplicatedLogSettings
+from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.errors import (
     DistlogError,
     InvalidRequest,

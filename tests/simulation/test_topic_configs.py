@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from distlog.cluster.replica.replicated_log import ReplicatedLogSettings
+from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.security.authorizer import Authorizer
 from distlog.state.configs import Compaction
 from distlog.state.settings import TopicDefaults

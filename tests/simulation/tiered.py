@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from distlog.cluster.replica.replicated_log import ReplicatedLog, ReplicatedLogSettings
+from distlog.cluster.replica.log_settings import ReplicatedLogSettings
+from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.cluster.replica.status import Consistency
 from distlog.records.partitions import TopicPartition
 from tests.simulation import short_journals

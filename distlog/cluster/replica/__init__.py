@@ -1,6 +1,7 @@
 """Drives Raft from the event loop: an append is acknowledged when a majority has it on disk and the leader has applied it.
 
     replicated_log      the entry point for services: append, read, wait, change topics
+      log_settings      its limits and intervals
       proposals         packs waiting commands into entries, and returns their results
       gathering         how long those commands wait for others
       replica           the loop: receive, propose, tick, sync, apply

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 from distlog.base.runtime import Clock, Worker
@@ -28,6 +28,7 @@ from distlog.cluster.replica.compaction import CompactionInterfaces, Compactor
 from distlog.cluster.replica.delegation import DELEGATED
 from distlog.cluster.replica.group_coordinator import GroupCoordinator
 from distlog.cluster.replica.leader_clock import LeaderClock
+from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.cluster.replica.proposals import STALE_IF_DEPOSED, Proposals, RefusedBatches, Waiter
 from distlog.cluster.replica.read_replicas import ReadReplicas
 from distlog.cluster.replica.remote_reads import Downloading, RemoteReads
@@ -97,7 +98,6 @@ from distlog.state.settings import (
     NO_SETTINGS,
     SettingsChange,
     TopicConfiguration,
-    TopicDefaults,
     TopicSettings,
 )
 from distlog.state.topics import Partition, Topic
@@ -982,23 +982,3 @@ class ReplicatedLog:
 def not_found(name: TopicPartition) -> TopicNotFound:
     """Return the error for a partition that does not exist.  Every topic has a partition 0, so without that the topic is missing."""
     return PartitionNotFound(*name) if name.partition else TopicNotFound(name.topic)
-
-
-# --- Settings -------------------------------------------------------------------------------------
-
-
-@dataclass(frozen=True, slots=True)
-class ReplicatedLogSettings:
-    """The settings of a `ReplicatedLog`.  Sizes in bytes, times in seconds."""
-
-    proposals_size_max: int = 64 << 20
-    waiting_reads_max: int = 20_000
-    # The leader refuses proposals when the journal reaches this size.  Compaction prevents that, unless no checkpoint can be written.
-    journal_size_max: int = 256 << 20
-    # The interval between checks for retention and compaction.
-    retention_interval_s: float = 10.0
-    topic_defaults: TopicDefaults = TopicDefaults()  # noqa: RUF009 (its values are immutable)
-    # The bytes a second that compaction may write.
-    compaction_rate_max: int = 32 << 20
-    # An object stays for at least this long after its records were trimmed or deleted.
-    sweep_interval_s: float = 3600.0

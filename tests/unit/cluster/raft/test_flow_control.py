@@ -15,7 +15,7 @@ import pytest
 from distlog.base.runtime import Network
 from distlog.cluster.raft.messages import LeadershipQuery, encode
 from distlog.cluster.replica import replica as group_module
-from distlog.cluster.replica.replicated_log import ReplicatedLogSettings
+from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.cluster.transport.connection import FrameDecoder
 from distlog.cluster.transport.limits import PeerLimits
 from distlog.errors import Overloaded
