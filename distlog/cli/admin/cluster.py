@@ -176,24 +176,41 @@ def run(namespace: argparse.Namespace) -> int:
         return 0
     if namespace.watch is not None:
         return watching.run(namespace, lambda: view(namespace))
-    nodes = asyncio.run(fetch_status(namespace))
+    nodes, problems = asyncio.run(survey(namespace))
     leader = next((node["node_id"] for node in nodes if node["role"] == "leader"), None)
     if namespace.json:
-        print(json.dumps({"leader": leader, "nodes": nodes}, indent=2))
+        print(json.dumps({"leader": leader, "nodes": nodes, "problems": problems}, indent=2))
     else:
-        print(asyncio.run(shown(namespace, nodes)))
+        print(asyncio.run(shown(namespace, nodes, problems)))
     return 0 if leader else 1
 
 
 async def view(namespace: argparse.Namespace) -> str:
     """Return the nodes of the cluster as text.  Raises Unreachable if no node answers."""
-    return await shown(namespace, await fetch_status(namespace))
+    return await shown(namespace, *await survey(namespace))
 
 
-async def shown(namespace: argparse.Namespace, nodes: list[dict[str, Any]]) -> str:
+async def survey(namespace: argparse.Namespace) -> tuple[list[dict[str, Any]], list[str]]:
+    """Return the nodes of the cluster, and the problems of the addresses in `--server`."""
+    # Imported here, because it loads gRPC.
+    from distlog.cli.admin.addresses import mixed_clusters
+
+    async with connected(namespace, timeout_s=TIMEOUT_S, first_contact_timeout_s=0) as client:
+        asking = asyncio.create_task(mixed_clusters(client._routing, server_addresses(namespace)))
+        try:
+            nodes, mixed = await fetch_status(client), await asking
+        finally:
+            asking.cancel()
+            await asyncio.wait([asking])
+    return nodes, [f"{mixed.problem} {mixed.remedy}"] if mixed else []
+
+
+async def shown(
+    namespace: argparse.Namespace, nodes: list[dict[str, Any]], problems: list[str]
+) -> str:
     """Return these nodes as text; if there are none, what the nodes at `--server` wait for."""
     if nodes:
-        return as_text(nodes)
+        return "\n\n".join([*(f"error: {each}" for each in problems), as_text(nodes)])
     return "\n".join(["there is no cluster yet:", *await why_none(namespace)])
 
 
@@ -257,14 +274,13 @@ async def set_target(namespace: argparse.Namespace) -> None:
         await client.set_target(namespace.voter_count)
 
 
-async def fetch_status(namespace: argparse.Namespace) -> list[dict[str, Any]]:
+async def fetch_status(client: Client) -> list[dict[str, Any]]:
     """Return what `--json` prints of each node, by node id.
 
     Raises Unreachable if no node answers, and NotAuthorized or NotAuthenticated if that is why no node shows its status.
     """
-    async with connected(namespace, timeout_s=TIMEOUT_S, first_contact_timeout_s=0) as client:
-        servers = await client.servers()
-        results = await asyncio.gather(*(status_of(client, server) for server in servers))
+    servers = await client.servers()
+    results = await asyncio.gather(*(status_of(client, server) for server in servers))
     responses = [None if isinstance(each, DistlogError) else each for each in results]
     denials = [each for each in results if isinstance(each, NotAuthorized | NotAuthenticated)]
     if denials and not any(responses):

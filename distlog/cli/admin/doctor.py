@@ -1,7 +1,7 @@
 """Find what is wrong with a running cluster, and print the remedies.
 
-Checks the nodes, their advertised addresses, clocks, disks, certificates and versions, the number of voters, and stuck groups and
-transactions.  Exit code: 0 no findings, 3 only warnings, 4 errors, 1 no node answered or the login was refused.
+Checks the nodes, their addresses, clocks, disks, certificates and versions, the number of voters, and stuck groups and transactions.
+Exit code: 0 no findings, 3 only warnings, 4 errors, 1 no node answered or the login was refused.
 """
 
 from __future__ import annotations
@@ -51,11 +51,15 @@ async def diagnose(namespace: argparse.Namespace) -> list[Finding]:
 
     from distlog.api.log.v1 import log_pb2
     from distlog.base.runtime import TcpNetwork
+    from distlog.cli.admin.addresses import mixed_clusters
     from distlog.server.common.findings import Survey, examine, unreachable_addresses
 
     async with connected(namespace, timeout_s=TIMEOUT_S, first_contact_timeout_s=0) as client:
         routing = client._routing
-        given = await ask_all(routing, server_addresses(namespace))
+        addresses = server_addresses(namespace)
+        given, mixed = await asyncio.gather(
+            ask_all(routing, addresses), mixed_clusters(routing, addresses)
+        )
         answers = [each for each in given.values() if not isinstance(each, DistlogError)]
         if not answers:
             raise next(each for each in given.values() if isinstance(each, DistlogError))
@@ -84,9 +88,10 @@ async def diagnose(namespace: argparse.Namespace) -> list[Finding]:
                 groups = await routing.node(leader).groups.ListGroups(
                     request, timeout=10 * TIMEOUT_S
                 )
-    return examine(
+    findings = examine(
         survey, problems | await unreachable_addresses(survey, TcpNetwork()), groups.groups
     )
+    return [mixed, *findings] if mixed else findings
 
 
 async def ask_all(

@@ -226,6 +226,10 @@ class Routing:
             self._polling = asyncio.create_task(self._poll_for_ever())
         return node
 
+    def separate_node(self, address: str, known_as: str) -> RemoteNode:
+        """Return new connections to a node of any cluster, which the caller closes.  known_as: see `RemoteNode`."""
+        return RemoteNode(address, self._credentials, known_as, login=self._login)
+
     def _connection(self, address: str) -> RemoteNode:
         self._check_use()
         if address not in self._nodes:

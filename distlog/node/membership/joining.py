@@ -3,6 +3,7 @@
     no cluster yet, --join         JoinRequester asks members, and connects to all of them
     no cluster yet, --expect       NodeFinder finds the other new nodes, and members; JoinRequester asks these members
     a member                       NodeFinder finds the present addresses of the others, until this node has a leader
+    a member, --join               warns if an address belongs to another cluster
 
     JoinRequester   a client address -> the members and their peer addresses -> a hello with "joins" to each -> the leader adds this node
     NodeFinder      client addresses, again and again -> ask each node who it is -> connect to the peer address of the right ones
@@ -46,6 +47,8 @@ SEARCH_DELAY_MIN_S = 0.1
 SEARCH_DELAY_MAX_S = 3.0
 # The log reports a node after this many unanswered questions, which takes about three seconds.
 SILENCES_MAX = 6
+# A member asks the addresses in --join for their cluster: soon after its start, and then less and less often.
+CHECK_DELAY_MIN_S, CHECK_DELAY_MAX_S = 1.0, 60.0
 
 
 def make_agreement(settings: NodeSettings, directory: DataDirectory) -> Agreement | None:
@@ -85,8 +88,7 @@ class JoinProcess:
     def start(self) -> None:
         """Start to search for other nodes if any are missing."""
         if self._formation.configuration is not None:
-            if self._settings.joins:
-                self._run(self._meeting().run())
+            self._start_as_member()
         elif self._formation.agreement is not None:
             meeting = self._meeting()
             self._say_what_is_missing()
@@ -109,8 +111,36 @@ class JoinProcess:
     def arrived(self) -> None:
         """Continue after this node has joined a cluster: search only for members that are still missing."""
         self.stop()
+        self._start_as_member()
+
+    def _start_as_member(self) -> None:
         if self._settings.joins:
             self._run(self._meeting().run())
+        for address in self._settings.join:
+            self._run(self._watch_cluster_at(address))
+
+    async def _watch_cluster_at(self, address: tuple[str, int]) -> None:
+        """Warn when another cluster appears at an address.  Clients with the same addresses may write to either."""
+        assert self._formation.configuration is not None
+        own_id = last_id = self._formation.configuration.cluster_id
+        delay_s = CHECK_DELAY_MIN_S
+        while True:
+            await asyncio.sleep(delay_s)
+            delay_s = min(2 * delay_s, CHECK_DELAY_MAX_S)
+            try:
+                async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+                    found, _ = await self._interfaces.ask_node(address)
+            except (DistlogError, OSError):
+                continue
+            if found.cluster_id not in ("", own_id, last_id):
+                logger.warning(
+                    "--join names a node of another cluster: stop the nodes of the wrong one, and move their data directories away "
+                    "address=%s:%d its_cluster=%s own_cluster=%s",
+                    *address,
+                    found.cluster_id,
+                    own_id,
+                )
+            last_id = found.cluster_id
 
     def stop(self) -> None:
         for task in self._tasks:

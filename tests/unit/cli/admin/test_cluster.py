@@ -8,15 +8,15 @@ from typing import Any
 import pytest
 
 from distlog.api.log.v1 import log_pb2
+from distlog.cli.admin import addresses, doctor, members
 from distlog.cli.admin import cluster as cluster_module
-from distlog.cli.admin import members
 from distlog.cli.admin.cluster import (
     NODE_COLUMNS,
     add_member,
-    fetch_status,
     node_cells,
     node_columns,
     remove_member,
+    survey,
     topic_columns,
     topic_rows,
     transfer_leadership,
@@ -43,9 +43,10 @@ pytestmark = pytest.mark.slow
 
 
 async def looked(cluster: FakeCluster) -> list[dict[str, Any]]:
-    return await fetch_status(
+    nodes, _ = await survey(
         parsed(cluster_module, None, "status", "--server", ",".join(cluster.addresses))
     )
+    return nodes
 
 
 def test_status_shows_own_view_and_leaders_lag() -> None:
@@ -115,6 +116,25 @@ def test_node_of_another_cluster_is_flagged() -> None:
             ]
             assert "it is in cluster c9, the others in c1" in lost["problem"]
             assert lost["topics"] == {}
+
+    run(scenario())
+
+
+def test_status_and_doctor_ask_every_address(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def resolve(name: str) -> list[str]:
+        return ["127.0.0.1", "127.0.0.2"] if name == "localhost" else [name]
+
+    monkeypatch.setattr(addresses, "resolve", resolve)
+
+    async def scenario() -> None:
+        async with FakeCluster() as old, FakeCluster() as restored:
+            old.cluster_id, restored.cluster_id = "c1", "c2"
+            named = restored.addresses[0].replace("127.0.0.1", "localhost")
+            servers = ("--server", ",".join([named, *old.addresses]))
+            _, (problem,) = await survey(parsed(cluster_module, None, "status", *servers))
+            assert f"cluster c2 at {restored.addresses[0]}; cluster c1 at " in problem
+            finding, *_ = await doctor.diagnose(parsed(doctor, None, *servers))
+            assert (finding.check, finding.severity) == ("cluster", "error")
 
     run(scenario())
 

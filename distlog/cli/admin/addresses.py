@@ -1,0 +1,55 @@
+"""Notices addresses that belong to different clusters, as when old nodes come back after a restore."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Iterable
+
+from grpc.aio import AioRpcError
+
+from distlog.api.log.v1 import log_pb2
+from distlog.base.addresses import address_text, host_and_port
+from distlog.base.runtime import resolve
+from distlog.client.transport.routing import ADDRESS_COUNT_MAX, ASK_TIMEOUT_S, Routing
+from distlog.server.common.findings import Finding
+
+
+async def mixed_clusters(routing: Routing, addresses: Iterable[str]) -> Finding | None:
+    """Ask every address, and every host behind a name.  Return a finding if several clusters answer."""
+    clusters: dict[str, list[str]] = {}
+    for answers in await asyncio.gather(*(_ask_hosts(routing, each) for each in addresses)):
+        for address, cluster_id in answers:
+            if cluster_id:
+                clusters.setdefault(cluster_id, []).append(address)
+    if len(clusters) < 2:
+        return None
+    listed = "; ".join(f"cluster {key} at {', '.join(each)}" for key, each in clusters.items())
+    problem = f"The addresses belong to {len(clusters)} clusters, and clients may write to the wrong one: {listed}."
+    remedy = (
+        "Stop the nodes of the wrong cluster, move their data directories away, and start them with `--join`. "
+        "`distlog restore` has printed the id of a restored cluster."
+    )
+    return Finding("cluster", "error", "", problem, remedy)
+
+
+async def _ask_hosts(routing: Routing, address: str) -> list[tuple[str, str]]:
+    """Return the address and the cluster id of each host.  The id is empty if the host does not answer."""
+    name, port = host_and_port(address) or ("", 0)
+    places = [address]
+    with contextlib.suppress(OSError):
+        async with asyncio.timeout(ASK_TIMEOUT_S):
+            if len(hosts := await resolve(name)) > 1:
+                places = [address_text(each, port) for each in hosts[:ADDRESS_COUNT_MAX]]
+
+    async def ask(place: str) -> tuple[str, str]:
+        node = routing.separate_node(place, known_as="" if place == address else name)
+        try:
+            answer = await node.log.GetServers(log_pb2.GetServersRequest(), timeout=ASK_TIMEOUT_S)
+        except AioRpcError:
+            return place, ""
+        finally:
+            await node.close()
+        return place, answer.cluster_id
+
+    return await asyncio.gather(*map(ask, places))
