@@ -17,6 +17,7 @@ import fcntl
 import mmap
 import os
 import resource
+import stat
 from collections.abc import Sequence
 from typing import Protocol
 
@@ -129,10 +130,10 @@ class Disk(Protocol):
         """Open a file.  With `create` the file must not exist yet, and its name is durable after `sync_directory`."""
 
     def exists(self, path: str) -> bool:
-        """Tell whether a file or directory has this name."""
+        """Tell whether a file or directory has this name.  Raises DiskFailed if the system cannot tell."""
 
     def is_directory(self, path: str) -> bool:
-        """Tell whether `path` is a directory."""
+        """Tell whether `path` is a directory.  Raises as `exists`."""
 
     def list_directory(self, path: str) -> list[str]:
         """Return the names in a directory, sorted."""
@@ -181,10 +182,10 @@ class RealDisk:
             raise _refusal("open", path, error) from error
 
     def exists(self, path: str) -> bool:
-        return os.path.lexists(path)
+        return _mode(path, follows_links=False) is not None
 
     def is_directory(self, path: str) -> bool:
-        return os.path.isdir(path)
+        return stat.S_ISDIR(_mode(path, follows_links=True) or 0)
 
     def list_directory(self, path: str) -> list[str]:
         try:
@@ -193,7 +194,7 @@ class RealDisk:
             raise _refusal("list", path, error) from error
 
     def make_directory(self, path: str, *, durable: bool = True) -> None:
-        if os.path.isdir(path):
+        if self.is_directory(path):
             return
         parent = os.path.dirname(path.rstrip("/")) or "."
         self.make_directory(parent)
@@ -201,7 +202,7 @@ class RealDisk:
             os.mkdir(path, 0o750)
         except OSError as error:
             # Another node that starts at this moment may have created the same parent, perhaps without a sync yet.
-            if not os.path.isdir(path):
+            if not self.is_directory(path):
                 raise _refusal("make directory", path, error) from error
         if durable:
             self.sync_directory(parent)
@@ -220,8 +221,8 @@ class RealDisk:
 
     def remove(self, path: str) -> None:
         try:
-            if os.path.isdir(path):
-                if os.path.lexists(f"{path}/{FINDER_FILE}"):
+            if self.is_directory(path):
+                if self.exists(f"{path}/{FINDER_FILE}"):
                     os.unlink(f"{path}/{FINDER_FILE}")
                 os.rmdir(path)
             else:
@@ -445,6 +446,16 @@ class RealLock:
         # A forked process has the descriptor too, and would keep the lock.
         fcntl.flock(self._descriptor, fcntl.LOCK_UN)
         os.close(self._descriptor)
+
+
+def _mode(path: str, *, follows_links: bool) -> int | None:
+    """Return the mode of a file; None if there is none.  The functions of `os.path` would take every error for absence."""
+    try:
+        return os.stat(path, follow_symlinks=follows_links).st_mode
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except OSError as error:
+        raise _refusal("look up", path, error) from error
 
 
 def _sync_file_range(descriptor: int, position: int, flags: int) -> int:

@@ -476,10 +476,12 @@ class Topics:
         for deleted in self._deleted:
             if deleted.raft_index > raft_index:
                 kept.append(deleted)
-            elif deleted.log.discard():
+            elif (is_closed := deleted.log.discard()) and not deleted.log.is_pinned:
                 if deleted.log.has_files:
                     unlinks.append(partial(remove_log, self._disk, deleted.log.path))
             else:
+                if is_closed:
+                    unlinks.append(deleted.log.begin_remove_unpinned())
                 kept.append(deleted)
                 self.are_files_held = True
         self._deleted = kept

@@ -108,7 +108,7 @@ class DataDirectory:
     ) -> DataDirectory:
         """Create a directory on which no node can start before `finish`.  Blocks.
 
-        may_repeat: also take a directory that was begun and never finished.  It keeps its identity, and loses all else.
+        may_repeat: also take a directory that was begun and never finished.  It keeps its identity and its logs, and loses all else.
         Raises DataDirectoryUnusable if the directory is not empty, and as `open`.
         """
         if may_repeat and _is_unfinished(disk, path):
@@ -116,8 +116,11 @@ class DataDirectory:
             try:
                 # Another process may have finished it before the lock was taken.
                 if _is_unfinished(disk, path):
-                    _remove_tree(disk, f"{path}/{GROUPS_NAME}")
-                    return cls(disk, path, lock, _settle(disk, path, node_id, random))
+                    directory = cls(disk, path, lock, _settle(disk, path, node_id, random))
+                    for name in set(disk.list_directory(directory.group_path)) - {"topics"}:
+                        _remove_tree(disk, f"{directory.group_path}/{name}")
+                    disk.make_directory(directory.journal_path)
+                    return directory
             except BaseException:
                 lock.release()
                 raise
@@ -340,7 +343,7 @@ def _read_format(disk: Disk, path: str) -> int | None:
         return None
     data = _read(disk, format_path)
     if data == UNFINISHED:
-        problem = "it was being filled when that was interrupted: remove it and begin anew"
+        problem = "it was being filled when that was interrupted: run the restore again, or remove it and begin anew"
         raise DataDirectoryUnusable(path=path, problem=problem)
     if data == FORMAT_TEXT:
         return FORMAT

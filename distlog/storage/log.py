@@ -8,6 +8,7 @@ decides when to sync and when to remove files.
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -82,6 +83,10 @@ class Log:
         self._unsynced: list[WrittenFiles] = []
         self._names_changed = False
         self._last_sync: LogSync | None = None
+        # The number of pins on a segment's files, by its base offset.  Invariant: none is 0.
+        self._pins: Counter[int] = Counter()
+        # The base offsets of the segments that have left `_segments`, and whose files still exist.
+        self._dropped: list[int] = []
 
     # --- Open -------------------------------------------------------------------------------------
 
@@ -211,7 +216,7 @@ class Log:
     @property
     def has_files(self) -> bool:
         """Tell whether the log has a directory.  An empty log may have none."""
-        return bool(self._segments)
+        return bool(self._segments or self._dropped)
 
     @property
     def is_read_only(self) -> bool:
@@ -359,7 +364,7 @@ class Log:
         return LatestSearch(segments, self.start_offset)
 
     def frozen_segments(self) -> list[Segment]:
-        """Return the kept segments as they are now, for another thread to read.  `hold` keeps their files."""
+        """Return the kept segments as they are now, for another thread to read.  `pin` keeps their files."""
         kept = [each for each in self._kept_segments() if isinstance(each, Segment)]
         return [each.frozen() if each is self._active else each for each in kept]
 
@@ -407,9 +412,9 @@ class Log:
         self.start_offset = max(self.start_offset, min(start_offset, self.next_offset))
 
     def has_trimmed(self, start_offset: int) -> bool:
-        """Tell whether a sealed segment lies below `start_offset`."""
-        if not self._segments:
-            return False
+        """Tell whether a sealed segment lies below `start_offset`, or a dropped one still has its files."""
+        if self._dropped or not self._segments:
+            return bool(self._dropped)
         first = self._segments[0]
         return first.next_offset <= start_offset and first is not self._active
 
@@ -422,21 +427,38 @@ class Log:
         assert start_offset <= self.start_offset, "the files of what can be read are kept"
         self._close_synced()
         syncing = {files.path for files in self._last_sync.files} if self._last_sync else set()
-        removed: list[int] = []
         while (first := self._segments[0]) is not self._active:
             if first.next_offset > start_offset or len(first.readers) or first.path in syncing:
                 break
             self._forget_unsynced(first.path)
             first.close()
-            removed.append(first.base_offset)
+            self._dropped.append(first.base_offset)
             del self._segments[0]
-            self._names_changed = True
+        return self._begin_remove_dropped()
+
+    def _begin_remove_dropped(self) -> Callable[[], None]:
+        removed = [each for each in self._dropped if each not in self._pins]
+        self._dropped = [each for each in self._dropped if each in self._pins]
+        self._names_changed |= bool(removed)
 
         def unlink() -> None:
             for base_offset in removed:
                 remove_segment(self._disk, self._path, base_offset)
 
         return unlink
+
+    def pin(self, base_offset: int) -> None:
+        """Keep the files of one segment until `unpin`, even if it is trimmed or deleted.  Unlike `hold`, this keeps no other segment."""
+        self._pins[base_offset] += 1
+
+    def unpin(self, base_offset: int) -> None:
+        self._pins[base_offset] -= 1
+        if not self._pins[base_offset]:
+            del self._pins[base_offset]
+
+    @property
+    def is_pinned(self) -> bool:
+        return bool(self._pins)
 
     def _forget_unsynced(self, path: str) -> None:
         for files in self._unsynced:
@@ -577,6 +599,12 @@ class Log:
         for segment in self._segments:
             segment.close()
         return True
+
+    def begin_remove_unpinned(self) -> Callable[[], None]:
+        """Return a function that removes the segments without a pin, after `discard`.  Run it once, in a worker."""
+        self._dropped += [each.base_offset for each in self._segments]
+        self._segments = []
+        return self._begin_remove_dropped()
 
     def describe(self) -> list[SegmentDescription]:
         """Return a description of each segment."""

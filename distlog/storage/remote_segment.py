@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Callable
 from typing import cast
 
 from distlog.base.disk import Disk
-from distlog.storage.listing import SegmentListing
+from distlog.base.object_store.interface import ObjectStore, damaged_object
+from distlog.storage.listing import SegmentListing, first_fault
 from distlog.storage.segment import Segment, SegmentCache
+from distlog.storage.segment_files import TABLE
 from distlog.storage.segment_object import Part, parts_of
 
 # read(part, position, size) returns bytes of the object.  The position counts from the start of the object.
@@ -22,6 +25,32 @@ def remote_segment(key: str, listing: SegmentListing, ahead_s: int, read: ReadOb
     segment.measure(listing.extent)
     segment.ahead_s = ahead_s
     return segment
+
+
+def check_object(
+    store: ObjectStore,
+    key: str,
+    listing: SegmentListing,
+    advance: Callable[[int], None] = lambda _size: None,
+) -> None:
+    """Read the object of a segment, and check every byte.  Blocks.  Raises ObjectStoreFailed.
+
+    advance: called with the size of each read.
+    """
+    table_crc32 = table_end = 0
+
+    def read(part: Part, position: int, size: int) -> bytes:
+        nonlocal table_crc32, table_end
+        data = store.get(key, position, size)
+        if part.suffix == TABLE and position == table_end:
+            table_crc32, table_end = zlib.crc32(data, table_crc32), position + size
+        advance(size)
+        return data
+
+    if fault := first_fault(object_disk(listing, read), key, listing):
+        raise damaged_object(store.url, key, f"at offset {fault.offset}: {fault.problem}")
+    if table_crc32 != listing.table_crc32:
+        raise damaged_object(store.url, key, "it holds another segment")
 
 
 def object_disk(listing: SegmentListing, read: ReadObject) -> Disk:

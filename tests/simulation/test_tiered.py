@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import shutil
+import tempfile
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -29,6 +32,7 @@ from distlog.state.transaction_commands import (
     SpillAborted,
     TransactionalProducer,
 )
+from distlog.storage.segment_files import list_segments
 from distlog.storage.segment_object import object_key
 from tests.simulation import short_journals
 from tests.simulation.schedule import simulate
@@ -47,6 +51,8 @@ from tests.support import stories
 from tests.support.compacted import kafka_block, keyed
 from tests.support.faulty_store import FaultyStore
 from tests.support.simulated_cluster import SimulatedCluster
+from tests.support.single_fault import SingleFault
+from tests.support.stores import store_at
 from tests.support.stories import followers, led, log_of
 
 
@@ -276,7 +282,9 @@ def test_lost_object_is_uploaded_again_before_its_segment_goes() -> None:
         await put(log, *range(10))
         await asyncio.sleep(SETTLE_S)
         assert (log.extent(EVENTS).archived_end, log.extent(EVENTS).remote_end) == (9, 0)
-        lost, short, _ = archived = keys(store)
+        lost, short, rotten = archived = keys(store)
+        size = dict(store.list(""))[rotten]
+        store.put(rotten, [store.get(rotten, 0, size - 9), b"!", store.get(rotten, size - 8, 8)])
         store.delete(lost)
         store.put(short, [b"short"])
         await configure(log, {"local.retention.ms": "1000"})
@@ -285,6 +293,119 @@ def test_lost_object_is_uploaded_again_before_its_segment_goes() -> None:
         assert list(await times(log)) == list(range(10))
 
     simulated(story, store)
+
+
+def test_object_is_read_back_once_if_its_segment_goes_at_once() -> None:
+    store = FaultyStore()
+
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster, 10)
+        await asyncio.sleep(SETTLE_S)
+        assert log.extent(EVENTS).remote_end == 9
+        assert store.counts["get_size"] < store.counts["put_size"] + 100
+
+    simulated(story, store)
+
+
+@pytest.mark.parametrize("goes_during_upload", [False, True])
+def test_nothing_is_archived_into_an_empty_mount_point(goes_during_upload: bool) -> None:
+    store = FaultyStore()
+    volume, empty = store.inner, FaultyStore().inner
+
+    def unmount(operation: str, _key: str) -> None:
+        if operation == "put" or not goes_during_upload:
+            store.inner = empty
+
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster, 7)
+        await asyncio.sleep(SETTLE_S)
+        store.hook = unmount
+        await put(log, *range(7, 13))
+        await asyncio.sleep(SETTLE_S)
+        assert (log.extent(EVENTS).archived_end, len(keys(store))) == (6, goes_during_upload)
+        assert "mount its volume" in log.archiver.problem
+        store.hook, store.inner = None, volume
+        await asyncio.sleep(SETTLE_S)
+        assert (log.extent(EVENTS).remote_end, list(await times(log))) == (12, list(range(13)))
+        # The operator can declare the history lost.
+        store.inner = FaultyStore().inner
+        store.put(f"{log._replica.configuration.cluster_id}/new-store", [])
+        await put(log, 13, 14, 15)
+        await asyncio.sleep(SETTLE_S)
+        assert log.extent(EVENTS).remote_end == 15
+
+    simulated(story, store)
+
+
+def test_hanging_upload_holds_no_files() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        cluster.is_store_hanging = True
+        log, leader = await created(cluster, 16), cluster.leader()
+        path = log._partition(EVENTS).log.path
+        await log.trim_topic(EVENTS, 12)
+        await leader.replica.checkpoints.write_last()
+        assert list(list_segments(leader.disk, path)) == [12, 15]
+        cluster.is_store_hanging = False
+        await asyncio.sleep(SETTLE_S)
+        assert (log.extent(EVENTS).remote_end, log.archiver.failure_count) == (15, 0)
+
+    simulated(story, FaultyStore())
+
+
+def test_backup_learns_that_retention_has_overtaken_it() -> None:
+    store = FaultyStore()
+
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster, 10)
+        await asyncio.sleep(SETTLE_S)
+        async with log.backups.open(1) as state:
+            _, _, kept, _ = await state.next_segments()
+            await log.trim_topic(EVENTS, 3)
+            await asyncio.sleep(SETTLE_S)
+            store.delete(keys(store)[-1])
+            assert await state.read(1, 0) is None
+            assert len(await state.read(2, 0)) == kept.size
+            with pytest.raises(ObjectStoreFailed, match="is missing"):
+                await state.read(3, 0)
+
+    simulated(story, store)
+
+
+@pytest.mark.seeds(1)
+@pytest.mark.parametrize("level", ["store", "system"])
+def test_each_fault_of_the_store_loses_no_record(
+    level: str, seed: int, tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
+    def run(fault: SingleFault) -> None:
+        directory = Path(tempfile.mkdtemp(dir=tmp_path))
+        store = FaultyStore(inner := store_at(str(directory)))
+
+        async def story(cluster: SimulatedCluster) -> None:
+            log = await created(cluster)
+            with contextlib.ExitStack() as stack:
+                if level == "store":
+                    store.inner = fault.in_store(inner)
+                else:
+                    stack.enter_context(fault.in_system_calls(directory))
+                await configure(log, {"local.retention.bytes": "20000"})
+                await put(log, *range(10))
+                await log.trim_topic(EVENTS, 3)
+                await asyncio.sleep(2.5)
+            store.inner = inner
+            await configure(log, {"local.retention.bytes": "0"})
+            await asyncio.sleep(1)
+            assert (log.extent(EVENTS).remote_end, list(await times(log))) == (
+                9,
+                list(range(3, 10)),
+            ), fault
+
+        simulated(story, store)
+        shutil.rmtree(directory)
+
+    run(counted := SingleFault())
+    faults = list(counted.each(random := Random(seed), kinds=("error", "hang")))
+    for fault in faults if request.config.getoption("--full-counts") else random.sample(faults, 4):
+        run(fault)
 
 
 def test_retention_by_age_removes_objects_and_remains_of_uploads() -> None:

@@ -53,9 +53,6 @@ class FaultyStore:
         self.counts["get_size"] += size
         return self._call("get", key, lambda: self.inner.get(key, position, size))
 
-    def copy(self, key: str, new_key: str) -> None:
-        self._call("copy", key, lambda: self.inner.copy(key, new_key))
-
     def list(self, prefix: str) -> Iterator[ObjectInfo]:
         return iter(self._call("list", prefix, lambda: tuple(self.inner.list(prefix))))
 

@@ -5,12 +5,8 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
-import threading
 import uuid
-from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 from distlog.base.disk import RealDisk
@@ -38,29 +34,3 @@ def new_store_url(directory: Path) -> str:
 
 def store_at(url: str) -> ObjectStore:
     return open_store(url, RealDisk(), KEYS)
-
-
-@contextlib.contextmanager
-def answering(status: int, code: str) -> Iterator[str]:
-    """Serve one error, which repeats the credentials as the errors of S3 do."""
-
-    class Handler(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            body = f"<Error><Code>{code}</Code><Message>{KEYS}</Message></Error>".encode()
-            self.send_response(status)
-            self.send_header("Content-Length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body)
-
-        def do_PUT(self) -> None:
-            self.rfile.read(int(self.headers["Content-Length"]))
-            self.do_GET()
-
-    with HTTPServer(("127.0.0.1", 0), Handler) as server:
-        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
-        thread.start()
-        try:
-            yield f"http://127.0.0.1:{server.server_port}"
-        finally:
-            server.shutdown()
-            thread.join()

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import json
 import shutil
 from pathlib import Path
 
 import pytest
-from confluent_kafka import Producer
+from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 
 from distlog.client import Client
 from distlog.errors import NotAuthenticated
@@ -18,7 +19,7 @@ from tests.support.process_cluster import NODE_IDS, ProcessCluster, until
 from tests.support.stores import new_store_url, store_at
 from tests.system.commands import run
 from tests.system.conftest import MakeCluster, MakeGrowing
-from tests.system.member_changes import members
+from tests.system.member_changes import come_by, members
 
 QUICK = (
     *("--retention-interval-s", "0.1", "--checkpoint-interval-s", "1"),
@@ -190,3 +191,60 @@ def test_drill(
         await check_state(new)
 
     asyncio.run(story())
+
+
+def test_salvaged_cluster_serves_clients_and_notices_old_nodes(
+    make_cluster: MakeCluster, store_url: str, tmp_path: Path
+) -> None:
+    old = make_cluster(["n1"], "--object-store", store_url, *QUICK)
+    history_url = new_store_url(tmp_path / "history")
+    new = make_cluster(["n1"], "--object-store", history_url, *QUICK)
+    come_by(new, "n1", "--join", old.addresses)
+    kafka_address, store, node = new.serve_kafka(), store_at(store_url), new["n1"]
+
+    async def is_moved() -> bool:
+        return len(list(old["n1"].data_dir.rglob("0*.log"))) == 2
+
+    async def has_warned() -> bool:
+        return "--join names a node of another cluster" in node.says()
+
+    async def story() -> None:
+        old.start()
+        async with Client(old.addresses) as client:
+            await client.create_topic("tiered", configs=TOPICS["tiered"])
+            for number in range(14):
+                await client.produce(b"%d" % number + PADDING, topic="tiered")
+            await until(is_moved, "the node archives")
+            rows = await rows_of(client, "tiered")
+        assert (await run("backup", store_url, "--server", old.addresses)).status == 0
+        _, missing, damaged, _, active = sorted(
+            each for each in store.list("backups/") if "/0/" in each.key
+        )
+        store.delete(missing.key)
+        for key, size in (damaged, active):
+            store.put(key, [store.get(key, 0, size - 1), b"!"])
+        flags = "--node-id", "n1", "--data-dir", str(node.data_dir), "--object-store", history_url
+        restored = await run("restore", store_url, *flags, "--skip-damaged", "--json")
+        assert json.loads(restored.output)["losses"][0]["lost"] == [[3, 5], [8, 8], [13, 13]]
+        saved = [row for row in rows if row[1] not in (3, 4, 5, 8, 13)]
+        new.start()
+        async with Client(node.address) as client:
+            assert await rows_of(client, "tiered") == saved
+        assert await asyncio.to_thread(kafka_offsets, kafka_address, "tiered") == [
+            row[1] for row in saved
+        ]
+        await until(has_warned, "the node warns of the old cluster")
+
+    asyncio.run(story())
+
+
+def kafka_offsets(address: str, topic: str) -> list[int]:
+    """Return the offsets that librdkafka reads before it reports the end of partition 0."""
+    settings = {"bootstrap.servers": address, "group.id": "unused", "enable.partition.eof": True}
+    with contextlib.closing(Consumer(settings)) as consumer:
+        consumer.assign([TopicPartition(topic, 0, 0)])
+        offsets = []
+        while not (message := consumer.poll(TIMEOUT_S)).error():
+            offsets.append(message.offset())
+        assert message.error().code() == KafkaError._PARTITION_EOF
+        return offsets

@@ -13,7 +13,8 @@ from distlog.client import Client
 from tests.support.console import Api
 from tests.support.kafka_clients import TIMEOUT_S
 from tests.support.process_cluster import NODE_IDS, until
-from tests.support.stores import KEYS, answering, s3_url, store_at
+from tests.support.s3_double import S3Double, refusal
+from tests.support.stores import KEYS, s3_url, store_at
 from tests.system.commands import run
 from tests.system.conftest import MakeCluster
 
@@ -105,7 +106,7 @@ def test_history_outlives_the_local_files_and_the_cluster(
 @pytest.mark.parametrize(
     ("status", "code", "cause"),
     [
-        (403, "InvalidAccessKeyId", "it refused the credentials (403 InvalidAccessKeyId)"),
+        (403, "InvalidAccessKeyId", "check AWS_ACCESS_KEY_ID (403 InvalidAccessKeyId)"),
         (404, "NoSuchBucket", "the bucket tests does not exist"),
     ],
 )
@@ -128,8 +129,8 @@ def test_doctor_and_log_name_the_cause_and_no_credentials(
         printed = node.says() + doctor.output.decode() + reported
         assert not any(value in printed for value in KEYS.values())
 
-    with answering(status, code) as endpoint:
-        flags = "--object-store", s3_url(endpoint), "--log-level", "debug"
+    with S3Double(lambda _: refusal(status, code)) as server:
+        flags = "--object-store", server.url, "--log-level", "debug"
         cluster = make_cluster(["n1"], *flags, *QUICK)
         node = cluster["n1"]
         node.variables |= KEYS

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from typing import TypeVar
 
 from distlog.base.disk import Disk, DiskFile
 from distlog.base.object_store.interface import (
@@ -13,14 +14,16 @@ from distlog.base.object_store.interface import (
     ObjectInfo,
     checked_key,
     missing_object,
-    read_chunks,
     short_object,
 )
 from distlog.errors import DescriptorsExhausted, DiskFailed, ObjectStoreFailed, StorageFull
 
+Result = TypeVar("Result")
 PARTIAL = ".partial-"
 # The most uploads of one key that run at the same time, or that a crash has interrupted.
 PARTIALS_MAX = 1000
+# On a network mount, closing a file can fail, too.  `Disk` does not translate that.
+DISK_ERRORS = (DiskFailed, DescriptorsExhausted, StorageFull, OSError)
 
 
 class DirectoryStore:
@@ -32,9 +35,9 @@ class DirectoryStore:
         self.url = self._root or "/"
 
     def put(self, key: str, chunks: Iterable[bytes]) -> None:
-        path = self._path(key)
-        directory = path.rpartition("/")[0]
         with self._translated():
+            path = self._path(key)
+            directory = path.rpartition("/")[0]
             self._disk.make_directory(directory)
             file = self._create_partial(path)
         try:
@@ -47,11 +50,12 @@ class DirectoryStore:
                 file.sync()
                 self._disk.rename(file.path, path)
         except BaseException:
-            with contextlib.suppress(DiskFailed):
+            with contextlib.suppress(*DISK_ERRORS):
                 self._disk.remove(file.path)
             raise
         finally:
-            file.close()
+            with self._translated():
+                file.close()
         with self._translated():
             self._disk.sync_directory(directory)
 
@@ -73,47 +77,44 @@ class DirectoryStore:
             raise short_object(self.url, key, position + size)
         return data
 
-    def copy(self, key: str, new_key: str) -> None:
-        with self._translated(), contextlib.closing(self._open(key)) as file:
-            size = file.size()
-        self.put(new_key, read_chunks(self, key, size))
-
     def list(self, prefix: str) -> Iterator[ObjectInfo]:
-        self._require_root()
-        directory = self._path(prefix.removesuffix("/")) if prefix else self.url
-        if not self._disk.is_directory(directory):
-            return
         with self._translated():
-            names = self._disk.list_directory(directory)
+            self._require_root()
+            directory = self._path(prefix.removesuffix("/")) if prefix else self.url
+            names = self._unless_absent(directory, self._disk.list_directory) or ()
         for key in filter(KEY.fullmatch, (prefix + name for name in names)):
             path = f"{self._root}/{key}"
-            if self._disk.is_directory(path):
+            with self._translated():
+                is_directory = self._disk.is_directory(path)
+                size = None if is_directory else self._unless_absent(path, self._size)
+            if is_directory:
                 yield from self.list(f"{key}/")
-            elif (size := self._size(path)) is not None:
+            elif size is not None:
                 yield ObjectInfo(key, size)
 
-    def _size(self, path: str) -> int | None:
-        """Return None if another process has just renamed or deleted the file."""
-        with self._translated():
-            try:
-                with contextlib.closing(self._disk.open(path, writable=False)) as file:
-                    return file.size()
-            except DiskFailed:
-                if self._disk.exists(path):
-                    raise
-                return None
+    def _size(self, path: str) -> int:
+        with contextlib.closing(self._disk.open(path, writable=False)) as file:
+            return file.size()
+
+    def _unless_absent(self, path: str, use: Callable[[str], Result]) -> Result | None:
+        """Return use(path); None if nothing has that name.  Another process may have just renamed or deleted it."""
+        try:
+            return use(path)
+        except DiskFailed:
+            if self._disk.exists(path):
+                raise
+        self._require_root()
+        return None
 
     def delete(self, key: str) -> None:
-        path = self._path(key)
-        if not self._disk.exists(path):
-            return
-        directory = path.rpartition("/")[0]
         with self._translated():
-            self._disk.remove(path)
-            self._disk.sync_directory(directory)
+            path = self._path(key)
+            directory = path.rpartition("/")[0]
+            self._unless_absent(path, self._disk.remove)
+            self._unless_absent(directory, self._disk.sync_directory)
         if "/" in key:
             # This fails unless the directory is empty.
-            with contextlib.suppress(DiskFailed):
+            with contextlib.suppress(*DISK_ERRORS):
                 self._disk.remove(directory)
 
     def _open(self, key: str) -> DiskFile:
@@ -137,6 +138,8 @@ class DirectoryStore:
         try:
             yield
         except StorageFull as error:
-            raise ObjectStoreFailed(self.url, UNAVAILABLE, "its file system is full") from error
-        except (DiskFailed, DescriptorsExhausted) as error:
+            raise ObjectStoreFailed(
+                self.url, UNAVAILABLE, "its file system is full: free space there"
+            ) from error
+        except DISK_ERRORS as error:
             raise ObjectStoreFailed(self.url, UNAVAILABLE, str(error)) from error

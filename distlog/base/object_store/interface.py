@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
-from distlog.errors import ObjectStoreFailed
+from distlog.errors import DistlogError, ObjectStoreFailed
 
 # No part of a key begins with a dot, so no key leads out of a directory.
 KEY = re.compile(r"[\w-][\w.-]{0,199}(/[\w-][\w.-]{0,199}){0,15}", re.ASCII)
@@ -25,6 +26,28 @@ class ObjectInfo(NamedTuple):
     size: int
 
 
+@dataclass(slots=True)
+class Patience:
+    """How a caller waits for a server.  A node does not repeat calls: its readers have deadlines, and its archiver has rounds."""
+
+    # For this long after its first failure, a call is repeated if the failure may pass.
+    retry_s: float = 0.0
+    # Called with each failure that is followed by another attempt.
+    retrying: Callable[[DistlogError], None] = lambda _error: None
+    # Called every few seconds while a call waits.  It may use the store, and its errors end the call.
+    waiting: Callable[[], None] = lambda: None
+
+
+@dataclass(frozen=True, slots=True)
+class Chunks:
+    """The chunks of an upload that can begin again.  Each call of `produce` yields the same bytes."""
+
+    produce: Callable[[], Iterator[bytes]]
+
+    def __iter__(self) -> Iterator[bytes]:
+        return self.produce()
+
+
 class ObjectStore(Protocol):
     """Named byte strings.  Keys match KEY.  All calls block, and raise ObjectStoreFailed."""
 
@@ -32,13 +55,13 @@ class ObjectStore(Protocol):
     url: str
 
     def put(self, key: str, chunks: Iterable[bytes]) -> None:
-        """Write or replace an object.  If `chunks` raises an error, nothing is written, and the error passes through."""
+        """Write or replace an object.  If `chunks` raises an error, nothing is written, and the error passes through.
+
+        The store may read `chunks` several times.  An iterator gets only one attempt.
+        """
 
     def get(self, key: str, position: int, size: int) -> bytes:
         """Return exactly `size` bytes from `position`."""
-
-    def copy(self, key: str, new_key: str) -> None:
-        """Copy an object within this store."""
 
     def list(self, prefix: str) -> Iterator[ObjectInfo]:
         """Yield the objects below `prefix`, which is empty or ends with a slash, in any order.
@@ -66,7 +89,25 @@ def missing_object(url: str, key: str) -> ObjectStoreFailed:
     return ObjectStoreFailed(url, MISSING, f"the object {key} is missing")
 
 
+def damaged_object(url: str, key: str, problem: str) -> ObjectStoreFailed:
+    return ObjectStoreFailed(url, DAMAGED, f"the object {key} is damaged: {problem}")
+
+
 def short_object(url: str, key: str, end: int) -> ObjectStoreFailed:
-    return ObjectStoreFailed(
-        url, DAMAGED, f"the object {key} is damaged: it ends before byte {end}"
-    )
+    return damaged_object(url, key, f"it ends before byte {end}")
+
+
+def is_damage(error: ObjectStoreFailed) -> bool:
+    """Tell whether an error is about one object, and not about the store."""
+    return error.cause in (MISSING, DAMAGED)
+
+
+def is_intact(check: Callable[..., object], *arguments: object) -> bool:
+    """Run a check of an object, and tell whether it found no damage.  Raises any other failure of the store."""
+    try:
+        check(*arguments)
+    except ObjectStoreFailed as error:
+        if not is_damage(error):
+            raise
+        return False
+    return True

@@ -1,186 +1,289 @@
 """An object store in an S3 bucket.  This module is loaded only for an s3:// URL, because obstore is optional.
 
-The errors of obstore quote the server's response, which can repeat the access key and the session token.  So only the status, the error
-code and known phrases leave this module.
+Each call of obstore runs in a thread of its own, because the library panics if one of its calls makes another, and ignores Ctrl-C while it
+waits.  The caller's thread produces the chunks of an upload, and may use any store for that.
+
+A download fails when it stalls.  The library does not show the progress of an upload, so a large one has a time limit instead.  That limit
+doubles whenever it expires although the server answers small requests.
 """
 
 from __future__ import annotations
 
 import contextlib
-import re
-from collections.abc import Iterable, Iterator, Mapping
-from datetime import timedelta  # noqa: TID251
-from typing import Any
+import os
+import queue
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from datetime import timedelta
+from random import SystemRandom
+from typing import Any, TypeVar
 
-from obstore.exceptions import BaseError, PermissionDeniedError, UnauthenticatedError
 from obstore.store import S3Store as Client
 
 from distlog.base.object_store.interface import (
-    CREDENTIALS,
     KEY,
     MISSING,
-    NO_BUCKET,
-    UNAVAILABLE,
     ObjectInfo,
+    Patience,
     checked_key,
-    missing_object,
     short_object,
 )
-from distlog.errors import ObjectStoreFailed
+from distlog.base.object_store.s3_errors import TIMED_OUT, RequestFailed
+from distlog.errors import InvalidRequest, ObjectStoreFailed
 
+Result = TypeVar("Result")
 # An upload has at most 10,000 parts, so an object has at most 80 GB.
 PART_SIZE = 8 << 20
 PARTS_IN_FLIGHT = 2
-REQUEST_TIMEOUT_S = 30.0
-RETRY_COUNT = 3
-ERROR_CODE = re.compile(r"<Code>([A-Za-z]{1,60})</Code>")
-STATUS = re.compile(r"status code: ([0-9]{3})")
-NETWORK_PROBLEMS = {
-    "refused": "the connection was refused",
-    "timed out": "the request timed out",
-    "timedout": "the request timed out",
-    "dns error": "the host name cannot be resolved",
-    "certificate": "the server's certificate is not trusted",
-    "redirect": "the bucket is in another region: set AWS_REGION",
-}
+STALL_S = 30.0
+# Any line sends this much within STALL_S.
+SMALL_SIZE = 256 << 10
+# No request lasts longer than this multiple of STALL_S.  That suffices for 140 kbit/s.
+SLOWNESS_MAX = 32
+# The library repeats a request this often within about a second.  That saves an upload from beginning again for one part.
+QUICK_RETRY_COUNT = 3
+PAUSE_MIN_S, PAUSE_MAX_S = 0.5, 10.0
+WAIT_STEP_S = 1.0
+# The time for the library to abort an upload whose chunks have failed.
+ABORT_S = 5.0
+CREDENTIAL_NAMES = ("access_key_id", "secret_access_key", "session_token")
 
 
 class S3Store:
     """The objects below a prefix of a bucket."""
 
     def __init__(
-        self, url: str, config: Mapping[str, str], prefix: str, timeout_s: float = REQUEST_TIMEOUT_S
+        self,
+        url: str,
+        config: Mapping[str, str],
+        prefix: str,
+        *,
+        patience: Patience,
+        keys: str = "AWS_",
+        authorities: bytes = b"",
+        stall_s: float = STALL_S,
     ) -> None:
-        """config: the options of obstore, from `urls.s3_config`.  timeout_s: the limit for one request; retries begin only within it."""
+        """config: from `urls.s3_config`.  keys: how its variables begin.  authorities: further certificates to trust, as PEM.
+
+        Raises InvalidRequest.
+        """
         self.url = url
-        self._bucket = config["bucket"]
-        timeout = timedelta(seconds=timeout_s)
-        options: Any = dict(config)
-        with self._translated(""):
-            self._client = Client(
-                prefix=prefix or None,
-                config=options,
-                client_options={
-                    "allow_http": config.get("endpoint", "").startswith("http://"),
-                    "timeout": timeout,
-                },
-                retry_config={"max_retries": RETRY_COUNT, "retry_timeout": timeout},
+        self._config = config
+        self._prefix = prefix
+        self._patience = patience
+        self._keys = keys
+        self._authorities = authorities
+        self._stall_s = stall_s
+        # A request of a large upload may last this multiple of `stall_s`.
+        self._slowness = 2
+        self._sends_checksums = True
+        # After one call has waited in vain, the others fail at once until one succeeds.
+        self._has_given_up = False
+        self._clients: dict[tuple[int, bool], Client] = {}
+        for name, value in os.environ.items():
+            if name.startswith("AWS_") and not value.strip():
+                # The library reads the environment by itself, and would use an empty value.
+                os.unsetenv(name)
+        try:
+            self._call(lambda _: self._client())
+        except RequestFailed:
+            problem = "the library obstore refuses its settings: check the URL, AWS_CA_BUNDLE (a PEM file) and the other AWS_ variables"
+            raise InvalidRequest(url, problem) from None
+
+    def _client(self, slowness: int = 0, *, sends_checksums: bool = False) -> Client:
+        """slowness: for a large upload; 0: for any other request."""
+        if (slowness, sends_checksums) not in self._clients:
+            stall = timedelta(seconds=self._stall_s)
+            config: Any = {**self._config, "disable_bulk_delete": True}
+            key, secret, token = (config.pop(name, None) for name in CREDENTIAL_NAMES)
+            # As options, these would get the session token of the environment, which may belong to other keys.
+            credentials: Any = {"access_key_id": key, "secret_access_key": secret, "token": token}
+            options: Any = {
+                "allow_http": config.get("endpoint", "").startswith("http://"),
+                "timeout": stall * (slowness or SLOWNESS_MAX),
+            }
+            if not slowness:
+                # This also limits the time up to the response, so it must include no large body.
+                options["read_timeout"] = stall
+            if self._authorities:
+                options["root_certificate"] = self._authorities
+            if sends_checksums:
+                config["checksum_algorithm"] = "SHA256"
+            self._clients[slowness, sends_checksums] = Client(
+                prefix=self._prefix or None,
+                config=config,
+                client_options=options,
+                retry_config={"max_retries": QUICK_RETRY_COUNT, "retry_timeout": stall},
+                credential_provider=(lambda: credentials | {"expires_at": None}) if key else None,
             )
+        return self._clients[slowness, sends_checksums]
 
     def put(self, key: str, chunks: Iterable[bytes]) -> None:
-        source = _Source(chunks)
-        first = source.read_part()
+        may_repeat = not isinstance(chunks, Iterator)
+
+        def attempt() -> None:
+            try:
+                self._upload(key, chunks, self._sends_checksums, may_repeat)
+            except RequestFailed as failure:
+                if not (self._sends_checksums and failure.may_refuse_checksums and may_repeat):
+                    raise
+                try:
+                    self._upload(key, chunks, False, may_repeat)
+                except RequestFailed as second:
+                    raise (failure if second.may_refuse_checksums else second) from None
+                self._sends_checksums = False
+
+        self._retry(attempt, "PutObject", checked_key(key), may_repeat=may_repeat)
+
+    def _upload(
+        self, key: str, chunks: Iterable[bytes], sends_checksums: bool, may_repeat: bool
+    ) -> None:
+        parts = _parts_of(chunks)
+        first = next(parts, b"")
+        slowness = self._slowness if len(first) > SMALL_SIZE else 0
+
+        def send(later_parts: Iterator[bytes]) -> None:
+            client = self._client(slowness, sends_checksums=sends_checksums)
+            if len(first) < PART_SIZE:
+                client.put(key, first, use_multipart=False)
+            else:
+                source = (part for some in ([first], later_parts) for part in some)
+                client.put(key, source, chunk_size=PART_SIZE, max_concurrency=PARTS_IN_FLIGHT)
+
         try:
-            with self._translated(key):
-                if len(first) < PART_SIZE:
-                    self._client.put(checked_key(key), first, use_multipart=False)
-                else:
-                    parts = source.parts_after(first)
-                    self._client.put(
-                        checked_key(key),
-                        parts,
-                        chunk_size=PART_SIZE,
-                        max_concurrency=PARTS_IN_FLIGHT,
-                    )
-        except Exception:
-            if source.error is not None:
-                raise source.error from None
-            raise
+            self._call(send, parts)
+        except RequestFailed as failure:
+            may_be_slow = failure.problem == TIMED_OUT and 0 < slowness < SLOWNESS_MAX
+            if not (may_be_slow and may_repeat and self._answers(key)):
+                raise
+            self._slowness = 2 * slowness
+            self._upload(key, chunks, sends_checksums, may_repeat)
+
+    def _answers(self, key: str) -> bool:
+        try:
+            self._call(lambda _: self._client().head(key))
+        except RequestFailed as failure:
+            return failure.is_answered
+        return True
 
     def get(self, key: str, position: int, size: int) -> bytes:
         if size == 0:
             return b""
-        with self._translated(key, position + size):
-            data = bytes(self._client.get_range(checked_key(key), start=position, length=size))
+
+        def read(_: object) -> bytes:
+            return bytes(self._client().get_range(key, start=position, length=size))
+
+        data = self._retry(lambda: self._call(read), "GetObject", checked_key(key), position + size)
         if len(data) != size:
             raise short_object(self.url, key, position + size)
         return data
 
-    def copy(self, key: str, new_key: str) -> None:
-        try:
-            with self._translated(key):
-                self._client.copy(checked_key(key), checked_key(new_key))
-        except ObjectStoreFailed as error:
-            # Servers disagree about the status for a missing source.
-            if error.cause == UNAVAILABLE:
-                with self._translated(key):
-                    self._client.head(key)
-            raise
-
     def list(self, prefix: str) -> Iterator[ObjectInfo]:
-        with self._translated(""):
-            for page in self._client.list(prefix or None, chunk_size=1000):
-                yield from (
-                    ObjectInfo(each["path"], each["size"])
-                    for each in page
-                    if KEY.fullmatch(each["path"])
-                )
+        def read(_: object) -> tuple[ObjectInfo, ...]:
+            return tuple(
+                ObjectInfo(each["path"], each["size"])
+                for page in self._client().list(prefix or None, chunk_size=1000)
+                for each in page
+                if KEY.fullmatch(each["path"])
+            )
+
+        return iter(self._retry(lambda: self._call(read), "ListBucket", prefix))
 
     def delete(self, key: str) -> None:
         try:
-            with self._translated(key):
-                self._client.delete(checked_key(key))
+            self._retry(
+                lambda: self._call(lambda _: self._client().delete(key)),
+                "DeleteObject",
+                checked_key(key),
+            )
         except ObjectStoreFailed as error:
             if error.cause != MISSING:
                 raise
 
-    @contextlib.contextmanager
-    def _translated(self, key: str, end: int = 0) -> Iterator[None]:
-        try:
-            yield
-        except (BaseError, OSError, ValueError) as error:
-            failure = self._failure(error, key, end)
-        else:
-            return
-        raise failure from None
-
-    def _failure(self, error: Exception, key: str, end: int) -> ObjectStoreFailed:
-        text = str(error)
-        code = found[1] if (found := ERROR_CODE.search(text)) else ""
-        status = found[1] if (found := STATUS.search(text)) else ""
-        response = f"{status} {code}".strip()
-        if code == "NoSuchBucket":
-            return ObjectStoreFailed(
-                self.url, NO_BUCKET, f"the bucket {self._bucket} does not exist"
-            )
-        if (
-            isinstance(error, PermissionDeniedError | UnauthenticatedError)
-            or status in ("401", "403")
-            or code in ("ExpiredToken", "InvalidToken")
-        ):
-            problem = f"it refused the credentials ({response}): check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and their permissions"
-            return ObjectStoreFailed(self.url, CREDENTIALS, problem)
-        if key and isinstance(error, FileNotFoundError):
-            return missing_object(self.url, key)
-        if status == "416":
-            return short_object(self.url, key, end)
-        if response:
-            return ObjectStoreFailed(self.url, UNAVAILABLE, f"the server answered {response}")
-        known = (words for phrase, words in NETWORK_PROBLEMS.items() if phrase in text.lower())
-        problem = next(known, f"the request failed ({type(error).__name__})")
-        return ObjectStoreFailed(self.url, UNAVAILABLE, problem)
-
-
-class _Source:
-    """Joins chunks into parts, and keeps their error, which obstore would replace by one of its own."""
-
-    def __init__(self, chunks: Iterable[bytes]) -> None:
-        self._chunks = iter(chunks)
-        self.error: BaseException | None = None
-
-    def read_part(self) -> bytes:
-        """Return at least PART_SIZE bytes; fewer only at the end."""
-        chunks, size = [], 0
-        while size < PART_SIZE and (chunk := next(self._chunks, None)) is not None:
-            chunks.append(chunk)
-            size += len(chunk)
-        return b"".join(chunks)
-
-    def parts_after(self, part: bytes) -> Iterator[bytes]:
-        while part:
-            yield part
+    def _retry(
+        self,
+        attempt: Callable[[], Result],
+        action: str,
+        key: str,
+        end: int = 0,
+        *,
+        may_repeat: bool = True,
+    ) -> Result:
+        """Repeat an attempt while its failure may pass, for as long as the patience lasts.  Raises ObjectStoreFailed."""
+        deadline, pause_s = None, PAUSE_MIN_S
+        while True:
             try:
-                part = self.read_part()
+                result = attempt()
+            except RequestFailed as failure:
+                bucket, may_pass = self._config["bucket"], failure.may_pass and may_repeat
+                error = failure.translated(
+                    self.url, action=action, key=key, end=end, bucket=bucket, keys=self._keys
+                )
+            else:
+                self._has_given_up = False
+                return result
+            deadline = deadline or time.monotonic() + self._patience.retry_s
+            if not may_pass:
+                raise error
+            if self._has_given_up or time.monotonic() >= deadline:
+                self._has_given_up = True
+                raise error
+            self._patience.retrying(error)
+            time.sleep(pause_s * SystemRandom().uniform(0.5, 1.0))
+            self._patience.waiting()
+            pause_s = min(2 * pause_s, PAUSE_MAX_S)
+
+    def _call(
+        self, call: Callable[[Iterator[bytes]], Result], parts: Iterator[bytes] | None = None
+    ) -> Result:
+        """Run call(parts) in a new thread, and produce the parts in this one.  Raises RequestFailed, and the errors of `parts`."""
+        # From the thread: None asks for a part, and anything else is its outcome.  To the thread: b"" ends the parts, and None aborts.
+        events: queue.SimpleQueue[tuple[Result] | RequestFailed | None] = queue.SimpleQueue()
+        produced: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
+
+        def next_part() -> bytes:
+            events.put(None)
+            if (part := produced.get()) is None:
+                raise EOFError
+            return part
+
+        def work() -> None:
+            try:
+                events.put((call(iter(next_part, b"")),))
             except BaseException as error:
-                self.error = error
-                raise
+                events.put(RequestFailed(error))
+
+        thread = threading.Thread(target=work, name="s3", daemon=True)
+        thread.start()
+        try:
+            while (event := self._next_event(events)) is None:
+                assert parts is not None
+                produced.put(next(parts, b""))
+        except BaseException as error:
+            produced.put(None)
+            thread.join(ABORT_S if isinstance(error, Exception) else WAIT_STEP_S)
+            raise
+        if isinstance(event, RequestFailed):
+            raise event
+        return event[0]
+
+    def _next_event(self, events: queue.SimpleQueue[Result]) -> Result:
+        while True:
+            with contextlib.suppress(queue.Empty):
+                return events.get(timeout=WAIT_STEP_S)
+            self._patience.waiting()
+
+
+def _parts_of(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Join chunks into parts of at least PART_SIZE bytes.  The last one may be smaller, but not empty."""
+    joined: list[bytes] = []
+    size = 0
+    for chunk in chunks:
+        joined.append(chunk)
+        size += len(chunk)
+        if size >= PART_SIZE:
+            yield b"".join(joined)
+            joined, size = [], 0
+    if size:
+        yield b"".join(joined)

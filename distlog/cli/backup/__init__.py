@@ -2,7 +2,8 @@
 
     command, restore_command   flags and output
     upload                     takes a backup, from the `node_stream` of any node
-    restore                    makes a data directory of one
+    restore                    makes a data directory of one, from its `selection` of topics
+    download, salvage          fetch its segments; save what is intact in damaged ones
     prune                      deletes old ones
     leases                     keep a prune from running beside a backup
     repository                 the backups at one URL: reads, writes and checks objects
@@ -11,8 +12,9 @@
 Invariants
 - The manifest is written last and deleted first, so a backup is complete or absent.
 - An object's name fixes its bytes, so backups share objects.  A manifest names only objects that were read back and checked.
+- The raft index orders the backups of a cluster.  No deletion depends on their times.
 - Everything in a store is input from outside.  No path or key is read from it: all are built from checked numbers.
 - Memory holds the checkpoint and the list of segments, but never a segment.
 
-Deliberately absent: encryption and compression (stores offer the first, and producers the second), and restoring single topics.
+Deliberately absent: encryption and compression.  Stores offer the first, and producers the second.
 """

@@ -17,11 +17,12 @@ from dataclasses import asdict
 from typing import Any
 
 from distlog.base.disk import RealDisk
-from distlog.base.object_store.urls import open_store
+from distlog.base.object_store.interface import Patience
+from distlog.base.object_store.urls import open_store, parse_url
 from distlog.cli.admin.cluster import uptime_text
 from distlog.cli.backup.manifest import CLUSTER_ID, NAME, Manifest
 from distlog.cli.backup.prune import prune
-from distlog.cli.backup.repository import Repository
+from distlog.cli.backup.repository import Repository, is_from_the_future
 from distlog.cli.console.arguments import ALIASES, CommandParser, add_action, count
 from distlog.cli.console.connecting import connected
 from distlog.cli.console.terminal import ProgressBar, print_error, print_remark, printable, table
@@ -39,6 +40,9 @@ URL_HELP = (
     "a directory, or s3://BUCKET/PREFIX with keys in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
 )
 COLUMNS = ("BACKUP", "AGE", "TOPICS", "SIZE")
+RETRY_S = 120.0
+# If variables with this beginning are set, the backups have keys of their own, and those in AWS_ are left to the nodes' store.
+OWN_KEYS = "BACKUP_AWS_"
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -65,6 +69,11 @@ def add_arguments(parser: CommandParser) -> None:
         "--cluster", type=cluster_id, default="", metavar="ID", help="only this cluster's backups"
     )
     pruning.add_argument("--dry-run", action="store_true", help="only show what would be deleted")
+    pruning.add_argument(
+        "--without-lease",
+        action="store_true",
+        help="write nothing, for a store that is full; no backup may run meanwhile",
+    )
 
 
 def _add_store_action(
@@ -111,8 +120,22 @@ def run(namespace: argparse.Namespace) -> int:
     return ACTIONS[namespace.action](namespace)
 
 
-def open_repository(url: str, *, create: bool = False) -> Repository:
-    return Repository(open_store(url, RealDisk(), os.environ, create=create))
+def patience_of_commands() -> Patience:
+    """Return a patience that prints each new reason for a retry."""
+    printed: set[str] = set()
+
+    def retrying(error: DistlogError) -> None:
+        if str(error) not in printed:
+            printed.add(str(error))
+            print_remark(f"trying again: {error}")
+
+    return Patience(RETRY_S, retrying)
+
+
+def open_repository(url: str, patience: Patience | None = None) -> Repository:
+    has_own = any(name.startswith(OWN_KEYS) and value.strip() for name, value in os.environ.items())
+    patience, keys = patience or patience_of_commands(), OWN_KEYS if has_own else "AWS_"
+    return Repository(open_store(url, RealDisk(), os.environ, patience=patience, keys=keys))
 
 
 def print_result(namespace: argparse.Namespace, fields: dict[str, Any], *lines: str) -> None:
@@ -141,48 +164,71 @@ def create_backup(namespace: argparse.Namespace) -> int:
     from distlog.cli.backup.upload import Upload
 
     # This refuses an invalid URL at once.  A directory is created only when the cluster has answered.
-    open_repository(namespace.url)
-    told: set[str] = set()
-
-    def failed(error: DistlogError) -> None:
-        if str(error) not in told:
-            told.add(str(error))
-            print_remark(f"trying again: {error}")
-
+    patience = patience_of_commands()
+    repository = open_repository(namespace.url, patience)
     with asyncio.Runner() as runner, ProgressBar("uploaded") as bar:
         stack = contextlib.AsyncExitStack()
         try:
             opening = connected(namespace, timeout_s=namespace.timeout)
             routing = runner.run(stack.enter_async_context(opening))._routing
             runner.run(routing.learn())
-            upload = Upload(open_repository(namespace.url, create=True), bar.sized("backup"))
+            _create_directory(namespace.url)
+            upload = Upload(repository, bar.sized("backup"), patience=patience)
             manifest = upload.from_any(
                 routing.read_order(""),
                 lambda address: NodeStream(runner, routing, address),
                 namespace.timeout,
-                failed,
+                patience.retrying,
             )
         finally:
             runner.run(stack.aclose())
+    if upload.previous is not None and upload.previous.raft_index > manifest.raft_index:
+        print_remark(
+            f"the backup {upload.previous.name} has a higher raft index, so restore and prune take it for the newest. "
+            "If the nodes went back to older copies of their disks, use a new URL"
+        )
     print_result(
         namespace,
         fields_of(manifest) | {"uploaded_size": upload.uploaded_size},
         f"backup {manifest.name}: {summary_of(manifest)}, uploaded {size_text(upload.uploaded_size)}",
+        *(() if upload.previous else ("the URL had no earlier backup of this cluster",)),
     )
     return 0
 
 
+def _create_directory(url: str) -> None:
+    disk, path = RealDisk(), parse_url(url)
+    if isinstance(path, str):
+        parent = os.path.dirname(os.path.abspath(path))
+        lacked_parent = not disk.is_directory(parent)
+        disk.make_directory(path)
+        if lacked_parent:
+            print_remark(
+                f"created {parent}, which did not exist: if that place belongs to a volume, mount it, and back up again"
+            )
+
+
 def list_backups(namespace: argparse.Namespace) -> int:
     repository, now_ms = open_repository(namespace.url), time.time_ns() // 1_000_000
-    found = repository.manifests()
-    backups = [each for each in found.values() if isinstance(each, Manifest)]
-    problems = [each.problem for each in found.values() if not isinstance(each, Manifest)]
-    ages_ms = [max(0, now_ms - each.time_ms) for each in backups]
-    if namespace.max_age and not any(each <= namespace.max_age for each in ages_ms):
+    found: list[Manifest | DistlogError] = []
+    for cluster in repository.cluster_ids():
+        try:
+            found += repository.manifests(cluster).values()
+        except DistlogError as error:
+            found.append(error)
+    backups = [each for each in found if isinstance(each, Manifest)]
+    problems = [
+        getattr(each, "problem", str(each)) for each in found if not isinstance(each, Manifest)
+    ]
+    ages_ms = {
+        each: max(0, now_ms - each.time_ms) for each in backups if not is_from_the_future(each)
+    }
+    if namespace.max_age and not any(each <= namespace.max_age for each in ages_ms.values()):
         problems.append(f"no backup is younger than {age_text(namespace.max_age)}")
+    ages = {each: uptime_text(age_ms // 1000) for each, age_ms in ages_ms.items()}
     rows = [
-        (each.name, uptime_text(age_ms // 1000), str(each.topic_count), size_text(each.size))
-        for each, age_ms in zip(backups, ages_ms, strict=True)
+        (each.name, ages.get(each, "in the future"), str(each.topic_count), size_text(each.size))
+        for each in backups
     ]
     print_result(
         namespace,
@@ -202,8 +248,8 @@ def verify_backup(namespace: argparse.Namespace) -> int:
     verdict = f"backup {manifest.name} is intact: {summary_of(manifest)}"
     if problems:
         verdict = (
-            f"backup {manifest.name} cannot be restored: delete the damaged objects and take a new backup, "
-            "which uploads them again if the cluster still has them"
+            f"backup {manifest.name} is damaged: delete the damaged objects and take a new backup, which uploads them again "
+            "if the cluster still has them. Without the cluster, see --skip-damaged in `distlog restore --help`"
         )
     print_result(namespace, fields_of(manifest) | {"problems": problems}, *problems, verdict)
     return 1 if problems else 0
@@ -217,6 +263,7 @@ def prune_backups(namespace: argparse.Namespace) -> int:
         namespace.keep,
         cluster_id=namespace.cluster,
         is_dry_run=namespace.dry_run,
+        takes_lease=not namespace.without_lease,
         now=time.time,
     )
     verb = "would delete" if namespace.dry_run else "deleted"
@@ -224,14 +271,20 @@ def prune_backups(namespace: argparse.Namespace) -> int:
         namespace,
         asdict(pruned) | {"dry_run": namespace.dry_run},
         *(f"{verb} backup {name}" for name in pruned.removed),
-        f"{verb} {count_text(pruned.object_count, 'object')}, {size_text(pruned.freed_size)}; "
-        f"kept {count_text(len(pruned.kept), 'backup')}",
+        f"{verb} {count_text(pruned.object_count, 'object')}, {size_text(pruned.freed_size)}"
+        + (
+            ""
+            if pruned.problems or pruned.postponed
+            else f"; kept {count_text(len(pruned.kept), 'backup')}"
+        ),
         *(
-            f"a backup of cluster {each} is running, or was killed lately: a later prune deletes its unused objects"
+            f"a backup of cluster {each} is running, or was killed lately: prune that cluster later"
             for each in pruned.postponed
         ),
     )
-    return 0
+    for problem in pruned.problems:
+        print_error(printable(problem))
+    return 1 if pruned.problems else 0
 
 
 ACTIONS: dict[str, Callable[[argparse.Namespace], int]] = {

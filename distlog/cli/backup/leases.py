@@ -11,9 +11,8 @@ import re
 import secrets
 from collections.abc import Callable, Iterator
 
-from distlog.base.object_store.interface import UNAVAILABLE, ObjectStore
+from distlog.base.object_store.interface import MISSING, UNAVAILABLE, ObjectStore, is_damage
 from distlog.cli.backup.manifest import LEASES
-from distlog.cli.backup.repository import is_damage
 from distlog.errors import ObjectStoreFailed
 
 BACKUP, PRUNE = "backup", "prune"
@@ -29,6 +28,10 @@ class Busy(ObjectStoreFailed):
     """A command of the other kind holds a lease."""
 
 
+class LeaseRefused(ObjectStoreFailed):
+    """The store did not take the lease."""
+
+
 class Lease:
     """The right to add to, or to delete from, the backups of one cluster."""
 
@@ -42,53 +45,72 @@ class Lease:
         self._prefix = f"{LEASES}{cluster_id}-"
         self._key = f"{self._prefix}{kind}-{secrets.token_hex(8)}"
         self._renewed_at = now()
+        self._is_writing = False
 
     @contextlib.contextmanager
     def held(self) -> Iterator[Lease]:
-        """Hold the lease for the body, which must call `renew` often.  Raises Busy."""
+        """Hold the lease for the body, which must call `renew` often.  Raises LeaseRefused and Busy."""
         try:
-            self._write()
-            self._give_way()
+            try:
+                self._write()
+            except ObjectStoreFailed as error:
+                raise LeaseRefused(**error.fields()) from None
+            self.give_way()
             yield self
         finally:
-            # A lease that stays expires.
-            with contextlib.suppress(ObjectStoreFailed):
-                self._store.delete(self._key)
+            self._release()
 
     def renew(self) -> None:
         """Renew the lease if that is due.  Raises ObjectStoreFailed if it may have expired."""
-        if self._now() - self._renewed_at >= RENEWAL_S:
+        # A store that waits calls this method, also while it waits for the renewal.
+        if self._now() - self._renewed_at >= RENEWAL_S and not self._is_writing:
             self._write()
 
     def _write(self) -> None:
-        now = self._now()
-        self._store.put(self._key, [b"%0*d" % (DIGIT_COUNT, now)])
+        now, self._is_writing = self._now(), True
+        try:
+            self._store.put(self._key, [b"%0*d" % (DIGIT_COUNT, now)])
+        finally:
+            self._is_writing = False
         if self._now() - self._renewed_at > HELD_S:
             problem = f"the {self._kind} stood still for more than {HELD_S} s, and has lost its lease: run it again"
             raise ObjectStoreFailed(self._store.url, UNAVAILABLE, problem)
         self._renewed_at = now
 
-    def _give_way(self) -> None:
+    def _release(self) -> None:
+        try:
+            self._store.delete(self._key)
+        except ObjectStoreFailed:
+            # The keys of a backup need not allow deletions.  If this fails too, the lease expires.
+            with contextlib.suppress(ObjectStoreFailed):
+                self._store.put(self._key, [b"0" * DIGIT_COUNT])
+
+    def give_way(self) -> None:
+        """Raise Busy if a command of the other kind holds a lease.  A prune also deletes the expired ones."""
         pattern = re.compile(rf"{self._prefix}({BACKUP}|{PRUNE})-[0-9a-f]{{16}}")
         for key, _ in list(self._store.list(LEASES)):
             if key == self._key or not (found := pattern.fullmatch(key)):
                 continue
-            left_s = self._renewal_of(key) + LEASE_S - self._now()
-            if left_s > 0 and found[1] != self._kind:
+            renewed_at = self._renewal_of(key)
+            if renewed_at is not None and (left_s := renewed_at + LEASE_S - self._now()) <= 0:
+                if self._kind == PRUNE:
+                    self._store.delete(key)
+            elif found[1] != self._kind and renewed_at is None:
+                problem = f"the lease {key} is unreadable: delete it if no {found[1]} of this cluster is running"
+                raise ObjectStoreFailed(self._store.url, UNAVAILABLE, problem)
+            elif found[1] != self._kind:
                 problem = (
                     f"a {found[1]} of this cluster is running: try again after it. If it was killed, its lease {key} "
                     f"expires in {left_s:.0f} s"
                 )
                 raise Busy(self._store.url, UNAVAILABLE, problem)
-            if left_s <= 0 and self._kind == PRUNE:
-                self._store.delete(key)
 
-    def _renewal_of(self, key: str) -> int:
-        """Return 0 for a lease that is gone or unreadable."""
+    def _renewal_of(self, key: str) -> int | None:
+        """Return 0 for a lease that is gone, and None for one that is unreadable."""
         try:
             data = self._store.get(key, 0, DIGIT_COUNT)
         except ObjectStoreFailed as error:
             if not is_damage(error):
                 raise
-            return 0
-        return int(data) if data.isdigit() else 0
+            return 0 if error.cause == MISSING else None
+        return int(data) if data.isdigit() else None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import grpc.aio
@@ -16,6 +16,7 @@ from distlog.errors import AnswerInvalid, DistlogError, InvalidRequest, Unreacha
 
 # The node ends a silent stream after two minutes, and may take as long for a response.
 KEEP_ALIVE_S, RESPONSE_TIMEOUT_S = 10.0, 130.0
+SKIPPED_COUNT_MAX = 10_000
 
 
 class NodeFailed(Exception):
@@ -23,6 +24,10 @@ class NodeFailed(Exception):
 
     def __init__(self, error: DistlogError) -> None:
         self.error = error
+
+
+class SegmentDeleted(Exception):
+    """The cluster has deleted an archived segment since the instant."""
 
 
 class NodeStream:
@@ -34,19 +39,27 @@ class NodeStream:
         self.address = address
         self._call: Any = None
         self._asked_at = 0.0
+        # Why the call has ended; None while it works.
+        self._error: DistlogError | None = None
         # Not the result of a task: `Runner.run` of Python 3.11 formats that as text, which takes seconds for a large message.
         self._response = log_pb2.BackupResponse()
 
-    def ask(self, step: Any, segment: int = 0, position: int = 0) -> log_pb2.BackupResponse:
+    def ask(
+        self, step: Any, segment: int = 0, position: int = 0, skipped: Sequence[int] = ()
+    ) -> log_pb2.BackupResponse:
         """Send a request, and return its response.  The first one fixes the instant.  Raises NodeFailed."""
-        request = log_pb2.BackupRequest(step=step, segment=segment, position=position)
-        try:
-            self._runner.run(self._ask(request))
-            return self._response
-        except DistlogError as error:
-            raise NodeFailed(error) from None
-        finally:
-            self._asked_at = self._runner.get_loop().time()
+        request = log_pb2.BackupRequest(
+            step=step, segment=segment, position=position, skipped=skipped
+        )
+        if self._error is None:
+            try:
+                self._runner.run(self._ask(request))
+            except DistlogError as error:
+                self._error = error
+        if self._error is not None:
+            raise NodeFailed(self._error)
+        self._asked_at = self._runner.get_loop().time()
+        return self._response
 
     async def _ask(self, request: log_pb2.BackupRequest) -> None:
         if self._call is None:
@@ -69,20 +82,31 @@ class NodeStream:
         self._response = response
 
     def chunks(self, step: Any, size: int, segment: int = 0) -> Iterator[bytes]:
-        """Yield the `size` bytes of the checkpoint, of the list, or of a segment."""
+        """Yield the `size` bytes of the checkpoint, of the list, or of a segment.  Raises SegmentDeleted, too."""
         position = 0
         while position < size:
-            data = self.ask(step, segment, position).data
+            response = self.ask(step, segment, position)
+            if response.is_deleted:
+                raise SegmentDeleted
+            data = response.data
             position += len(data)
             if not data or position > size:
                 problem = f"it sent {position} bytes instead of {size}"
                 raise NodeFailed(AnswerInvalid(self.address, problem))
             yield data
 
+    def skip(self, numbers: Sequence[int]) -> None:
+        """Tell the node that it need not keep these segments."""
+        for first in range(0, len(numbers), SKIPPED_COUNT_MAX):
+            self.ask(
+                log_pb2.BACKUP_STEP_DESCRIBE, skipped=numbers[first : first + SKIPPED_COUNT_MAX]
+            )
+
     def keep_alive(self) -> None:
-        """Tell the node, if that is due, that the backup still makes progress."""
+        """Tell the node, if that is due, that the backup goes on.  A failure counts only if the backup needs the node again."""
         if self._runner.get_loop().time() - self._asked_at >= KEEP_ALIVE_S:
-            self.ask(log_pb2.BACKUP_STEP_DESCRIBE)
+            with contextlib.suppress(NodeFailed):
+                self.ask(log_pb2.BACKUP_STEP_DESCRIBE)
 
     def close(self) -> None:
         """End the call, so that the node releases its files."""

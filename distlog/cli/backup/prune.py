@@ -1,26 +1,33 @@
-"""Deletes old backups, and then the objects that no remaining backup needs."""
+"""Deletes old backups, and then the objects that no remaining backup needs.
+
+    for each cluster: take the lease -> list -> check that the backups to keep are whole -> delete manifests -> delete objects
+
+The decision rests on one view of the store.  If a listing leaves out objects, the check fails, or fewer are deleted.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from distlog.cli.backup.leases import PRUNE, Busy, Lease
+from distlog.base.object_store.interface import is_damage
+from distlog.cli.backup.leases import PRUNE, Busy, Lease, LeaseRefused
 from distlog.cli.backup.manifest import (
     Manifest,
-    cluster_of,
     manifest_key,
     objects_prefix,
     segment_key,
     state_key,
 )
-from distlog.cli.backup.repository import Repository, is_damage
-from distlog.errors import ObjectStoreFailed
+from distlog.cli.backup.repository import Repository, incomplete
+from distlog.errors import FormatUnsupported, ObjectStoreFailed
 from distlog.storage.segment_object import SEGMENT_NAME
 
 # The objects of backups, and the remains of their interrupted uploads.  Any other file belongs to somebody else.
 OWN_OBJECT = re.compile(rf"(state/[0-9a-f]{{64}}|0/{SEGMENT_NAME.pattern})(\.partial-[0-9]+)?")
+FULL_STORE = "Nothing was deleted. If the store is too full for the prune's lease, stop all backups, and prune with --without-lease"
 
 
 @dataclass(slots=True)
@@ -31,8 +38,10 @@ class Pruned:
     kept: list[str] = field(default_factory=list)
     object_count: int = 0
     freed_size: int = 0
-    # The clusters whose unused objects stay until the next prune, because a backup is running.
+    # The clusters that a later prune has to handle, because a backup is running.
     postponed: list[str] = field(default_factory=list)
+    # One for each cluster whose prune has failed.
+    problems: list[str] = field(default_factory=list)
 
 
 def prune(
@@ -41,71 +50,85 @@ def prune(
     *,
     cluster_id: str = "",
     is_dry_run: bool = False,
+    takes_lease: bool = True,
     now: Callable[[], float],
 ) -> Pruned:
     """Keep the newest `keep` backups of each cluster, or only of `cluster_id`.  Blocks.
 
-    Raises ObjectStoreFailed, also if a backup to keep is unreadable or incomplete.  Its cluster then loses nothing.
+    takes_lease: if False, nothing keeps a backup from starting meanwhile.  Raises ObjectStoreFailed if it cannot list the backups.
     """
-    pruned, found = Pruned(), repository.manifests(cluster_id)
-    for cluster in [cluster_id] if cluster_id else sorted(set(map(cluster_of, found))):
-        names = [name for name in found if cluster_of(name) == cluster]
-        count = max(0, len(names) - keep)
-        kept = [found[name] for name in names[count:]]
-        needed = _needed(repository, kept)
-        if kept and (missing := needed - repository.sizes(cluster).keys()):
-            raise _refusal(repository.damaged(min(missing), "it is missing"))
-        pruned.removed += names[:count]
-        pruned.kept += names[count:]
-        if is_dry_run:
-            _count(pruned, _garbage(repository, cluster, needed))
-            continue
-        for name in names[:count]:
-            repository.store.delete(manifest_key(name))
+    pruned = Pruned()
+    for cluster in [cluster_id] if cluster_id else repository.cluster_ids():
+        lease = Lease(repository.store, cluster, PRUNE, now)
         try:
-            with Lease(repository.store, cluster, PRUNE, now).held() as lease:
-                # A backup may have finished since the first listing.
-                needed = _needed(repository, repository.manifests(cluster).values())
-                garbage = _garbage(repository, cluster, needed)
-                for key in garbage:
-                    lease.renew()
-                    repository.store.delete(key)
-                _count(pruned, garbage)
+            with contextlib.ExitStack() as stack:
+                renew: Callable[[], None] = _nothing
+                if takes_lease and not is_dry_run:
+                    renew = stack.enter_context(lease.held()).renew
+                elif not is_dry_run:
+                    lease.give_way()
+                delete = _nothing if is_dry_run else repository.store.delete
+                _prune_cluster(repository, cluster, keep, pruned, renew, delete)
         except Busy:
             pruned.postponed.append(cluster)
+        except LeaseRefused as error:
+            pruned.problems.append(f"cluster {cluster} is not pruned: {error}. {FULL_STORE}")
+        except (ObjectStoreFailed, FormatUnsupported) as error:
+            pruned.problems.append(f"cluster {cluster} is not pruned completely: {error}")
     return pruned
 
 
-def _needed(repository: Repository, backups: Iterable[Manifest | ObjectStoreFailed]) -> set[str]:
-    keys: set[str] = set()
-    for backup in backups:
+def _prune_cluster(
+    repository: Repository,
+    cluster_id: str,
+    keep: int,
+    pruned: Pruned,
+    renew: Callable[[], None],
+    delete: Callable[[str], None],
+) -> None:
+    found, sizes = repository.manifests(cluster_id), repository.sizes(cluster_id)
+    names = list(found)
+    count = max(0, len(names) - keep)
+    if keep and not names:
+        # These objects belong to an unfinished first backup, or their manifests are out of reach.
+        return
+    needed: set[str] = set()
+    for name in names[count:]:
+        renew()
+        needed |= _checked_keys(repository, name, found[name], sizes)
+    pruned.kept += names[count:]
+    for name in names[:count]:
+        renew()
+        delete(manifest_key(name))
+        pruned.removed.append(name)
+    for key, size in sizes.items():
+        if key not in needed and OWN_OBJECT.fullmatch(key, len(objects_prefix(cluster_id))):
+            renew()
+            delete(key)
+            pruned.object_count += 1
+            pruned.freed_size += size
+
+
+def _checked_keys(
+    repository: Repository, name: str, backup: Manifest | ObjectStoreFailed, sizes: dict[str, int]
+) -> set[str]:
+    """Return the keys of a backup's objects.  Raises ObjectStoreFailed unless all are listed with their sizes."""
+    try:
         if isinstance(backup, ObjectStoreFailed):
-            raise _refusal(backup)
-        try:
-            segments = repository.segments(backup)
-        except ObjectStoreFailed as error:
-            raise _refusal(error) if is_damage(error) else error from None
-        keys.update(segment_key(backup.cluster_id, each) for each in segments)
-        keys.update(
-            state_key(backup.cluster_id, each) for each in (backup.checkpoint, backup.segments)
-        )
-    return keys
+            raise backup
+        cluster_id = backup.cluster_id
+        wanted = {segment_key(cluster_id, each): each.size for each in repository.segments(backup)}
+        for digest in (backup.checkpoint, backup.segments):
+            wanted[state_key(cluster_id, digest)] = digest.size
+        if error := incomplete(repository.store, wanted, sizes):
+            raise error
+    except ObjectStoreFailed as error:
+        if not is_damage(error):
+            raise
+        problem = f"a backup to keep is unusable, so nothing was deleted: {error.problem}. See `distlog backup verify --backup {name}`"
+        raise ObjectStoreFailed(error.url, error.cause, problem) from None
+    return set(wanted)
 
 
-def _refusal(error: ObjectStoreFailed) -> ObjectStoreFailed:
-    problem = f"a backup to keep is unusable, so its cluster is not pruned: {error.problem}. See `distlog backup verify`"
-    return ObjectStoreFailed(error.url, error.cause, problem)
-
-
-def _garbage(repository: Repository, cluster_id: str, needed: set[str]) -> dict[str, int]:
-    start = len(objects_prefix(cluster_id))
-    return {
-        key: size
-        for key, size in repository.sizes(cluster_id).items()
-        if key not in needed and OWN_OBJECT.fullmatch(key, start)
-    }
-
-
-def _count(pruned: Pruned, garbage: dict[str, int]) -> None:
-    pruned.object_count += len(garbage)
-    pruned.freed_size += sum(garbage.values())
+def _nothing(*_: object) -> None:
+    return

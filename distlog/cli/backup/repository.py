@@ -3,11 +3,18 @@
 from __future__ import annotations
 
 import struct
-import zlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
+import time
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
-from distlog.base.object_store.interface import DAMAGED, MISSING, ObjectStore, read_chunks
+from distlog.base.object_store.interface import (
+    MISSING,
+    ObjectStore,
+    damaged_object,
+    is_damage,
+    missing_object,
+    read_chunks,
+)
 from distlog.cli.backup.manifest import (
     FORMAT,
     MANIFEST_SIZE_MAX,
@@ -27,14 +34,15 @@ from distlog.cli.console.terminal import printable
 from distlog.errors import CorruptCheckpoint, FormatUnsupported, InvalidRequest, ObjectStoreFailed
 from distlog.state.archive import Archive, decode_archives
 from distlog.state.checkpoint import ARCHIVES, CheckpointImage, decode_checkpoint
-from distlog.storage.listing import SegmentListing, first_fault
+from distlog.storage.listing import SegmentListing
 from distlog.storage.log_mark import LogMark
-from distlog.storage.remote_segment import object_disk
-from distlog.storage.segment_files import TABLE
-from distlog.storage.segment_object import LogSegment, Part, decode_segments
+from distlog.storage.remote_segment import check_object
+from distlog.storage.segment_object import LogSegment, decode_segments
 
 # progress(done, total), in bytes.
 Progress = Callable[[int, int], None]
+# A backup whose time is further ahead than this was taken with a wrong clock.
+AHEAD_MAX_MS = 300_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,25 +63,52 @@ class Repository:
         self.store = store
 
     def damaged(self, key: str, problem: str) -> ObjectStoreFailed:
-        return ObjectStoreFailed(self.store.url, DAMAGED, f"the object {key} is damaged: {problem}")
+        return damaged_object(self.store.url, key, problem)
 
     # --- Manifests ---
 
-    def manifests(self, cluster_id: str = "") -> dict[str, Manifest | ObjectStoreFailed]:
-        """Return each backup, or why it is unreadable, by name and the oldest first.  cluster_id: only those of this cluster."""
+    def _listed(self) -> dict[str, int]:
+        """Return the size of each manifest, by the name of its backup."""
+        # A listing that leaves out a backup would let a prune delete its objects, so there are two.
+        sizes = dict(self.store.list(MANIFESTS)) | dict(self.store.list(MANIFESTS))
+        names = {key.removeprefix(MANIFESTS).removesuffix(".json") for key in sizes}
+        return {
+            name: sizes[manifest_key(name)]
+            for name in sorted(names)
+            if NAME.fullmatch(name) and manifest_key(name) in sizes
+        }
+
+    def cluster_ids(self) -> list[str]:
+        """Return the clusters that have backups, in the order of their first ones."""
+        return list(dict.fromkeys(map(cluster_of, self._listed())))
+
+    def manifests(self, cluster_id: str) -> dict[str, Manifest | ObjectStoreFailed]:
+        """Return each backup of a cluster, or why it is unreadable, by name and the oldest first.  Raises FormatUnsupported, too."""
         found: dict[str, Manifest | ObjectStoreFailed] = {}
-        for key, size in sorted(self.store.list(MANIFESTS)):
-            name = key.removeprefix(MANIFESTS).removesuffix(".json")
-            if NAME.fullmatch(name) and key == manifest_key(name) and name.endswith(cluster_id):
-                try:
-                    found[name] = self.read_manifest(name, size)
-                except ObjectStoreFailed as error:
-                    if not is_damage(error):
-                        raise
-                    # A missing one was pruned a moment ago.
-                    if error.cause != MISSING:
-                        found[name] = error
-        return found
+        ranks, highest_index = {}, 0
+        for name, size in self._listed().items():
+            if cluster_of(name) != cluster_id:
+                continue
+            each = self._manifest_or_damage(name, size)
+            if isinstance(each, Manifest):
+                highest_index = max(highest_index, each.raft_index)
+                found[name], ranks[name] = each, (each.raft_index, not is_from_the_future(each))
+            # A missing one was pruned a moment ago, unless it is still listed.
+            elif each.cause != MISSING or name in self._listed():
+                # Only its time is known.
+                found[name], ranks[name] = each, (highest_index, True)
+        return {name: found[name] for name in sorted(found, key=ranks.__getitem__)}
+
+    def _manifest_or_damage(self, name: str, size: int) -> Manifest | ObjectStoreFailed:
+        """Read a manifest, twice if necessary: one bad read must not change the order of the backups."""
+        for _ in range(2):
+            try:
+                return self.read_manifest(name, size)
+            except ObjectStoreFailed as error:
+                if not is_damage(error):
+                    raise
+                damage = error
+        return damage
 
     def read_manifest(self, name: str, size: int) -> Manifest:
         key = manifest_key(name)
@@ -92,19 +127,18 @@ class Repository:
     def choose(self, name: str | None) -> Manifest:
         """Return the named backup, or else the newest.  Raises InvalidRequest if there is none, or if there are several clusters."""
         url = self.store.url
-        found = self.manifests(cluster_of(name) if name else "")
-        if not found or (name and name not in found):
-            problem = (
-                f"has no backup {name}: see `distlog backup list`" if name else "has no backups"
-            )
-            raise InvalidRequest(url, problem)
-        if len(clusters := sorted(set(map(cluster_of, found)))) > 1:
+        if name:
+            if (size := self._listed().get(name)) is None:
+                raise InvalidRequest(url, f"has no backup {name}: see `distlog backup list`")
+            return self.read_manifest(name, size)
+        if len(clusters := self.cluster_ids()) > 1:
             problem = f"has backups of the clusters {', '.join(clusters)}: choose one with --backup (see `distlog backup list`)"
             raise InvalidRequest(url, problem)
-        chosen = found[name or max(found)]
-        if isinstance(chosen, ObjectStoreFailed):
-            raise chosen
-        return chosen
+        if not (found := [each for one in clusters for each in self.manifests(one).values()]):
+            raise InvalidRequest(url, "has no backups")
+        if isinstance(found[-1], ObjectStoreFailed):
+            raise found[-1]
+        return found[-1]
 
     # --- The checkpoint and the list of segments ---
 
@@ -142,34 +176,11 @@ class Repository:
         """Return the size of each object of a cluster's backups, by key."""
         return dict(self.store.list(objects_prefix(cluster_id)))
 
-    def absent(self, cluster_id: str, segments: Sequence[LogSegment]) -> Iterator[str]:
-        """Describe each segment whose object is missing or has the wrong size."""
-        sizes = self.sizes(cluster_id)
-        for segment in segments:
-            key = segment_key(cluster_id, segment)
-            if key not in sizes:
-                yield f"the object {key} is missing"
-            elif sizes[key] != segment.size:
-                yield f"the object {key} has {sizes[key]} bytes instead of {segment.size}"
-
-    def check(
-        self, key: str, listing: SegmentListing, advance: Callable[[int], None] = lambda _size: None
-    ) -> None:
-        """Read the object of a segment, and check every byte.  advance: called with the size of each read."""
-        table_crc32 = table_end = 0
-
-        def read(part: Part, position: int, size: int) -> bytes:
-            nonlocal table_crc32, table_end
-            data = self.store.get(key, position, size)
-            if part.suffix == TABLE and position == table_end:
-                table_crc32, table_end = zlib.crc32(data, table_crc32), position + size
-            advance(size)
-            return data
-
-        if fault := first_fault(object_disk(listing, read), key, listing):
-            raise self.damaged(key, f"at offset {fault.offset}: {fault.problem}")
-        if table_crc32 != listing.table_crc32:
-            raise self.damaged(key, "it holds another segment")
+    def require_listed(self, cluster_id: str, segments: Sequence[LogSegment]) -> None:
+        """Fail unless the object of each segment exists, and has the right size."""
+        wanted = {segment_key(cluster_id, each): each.size for each in segments}
+        if error := incomplete(self.store, wanted, self.sizes(cluster_id)):
+            raise error
 
     def problems(self, manifest: Manifest, progress: Progress) -> list[str]:
         """Read all of a backup, and describe each object that is missing or damaged."""
@@ -182,9 +193,8 @@ class Repository:
             return [error.problem]
         for segment in contents.segments:
             try:
-                self.check(
-                    segment_key(manifest.cluster_id, segment), segment.listing, meter.advance
-                )
+                key = segment_key(manifest.cluster_id, segment)
+                check_object(self.store, key, segment.listing, meter.advance)
             except ObjectStoreFailed as error:
                 if not is_damage(error):
                     raise
@@ -205,19 +215,20 @@ class Meter:
         self._progress(self._done, self._total)
 
 
-def is_damage(error: ObjectStoreFailed) -> bool:
-    return error.cause in (MISSING, DAMAGED)
+def is_from_the_future(manifest: Manifest) -> bool:
+    return manifest.time_ms > 1000 * time.time() + AHEAD_MAX_MS
 
 
-def is_intact(check: Callable[..., object], *arguments: object) -> bool:
-    """Run a check of `Repository`, and tell whether it found no damage."""
-    try:
-        check(*arguments)
-    except ObjectStoreFailed as error:
-        if not is_damage(error):
-            raise
-        return False
-    return True
+def incomplete(
+    store: ObjectStore, wanted: Mapping[str, int], sizes: Mapping[str, int]
+) -> ObjectStoreFailed | None:
+    """Return the error for the first wanted object that a listing lacks, or has with another size."""
+    for key, size in wanted.items():
+        if key not in sizes:
+            return missing_object(store.url, key)
+        if sizes[key] != size:
+            return damaged_object(store.url, key, f"it has {sizes[key]} bytes instead of {size}")
+    return None
 
 
 def place_of(image: CheckpointImage, segment: LogSegment) -> str:

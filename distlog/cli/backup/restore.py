@@ -1,44 +1,48 @@
 """Makes the data directory of a new cluster of one node from a backup.
 
-    check that the backup is complete -> begin the directory -> download and check the segments; copy the history
-        -> abort open transactions, in a much later term -> write the checkpoint and the journal -> finish the directory
+    choose the topics -> check that they are complete -> begin the directory -> download and check the segments; copy the history
+        -> replace damaged segments -> abort open transactions, in a much later term -> write the checkpoint and the journal -> finish
 
-No node starts on the directory before the last step.  An interrupted restore can be repeated: it keeps the new cluster's id, and with it
-the history that it has already copied.
+No node starts on the directory before the last step.  An interrupted restore can be repeated.  It keeps the segments on the disk, and the
+new cluster's id with the history that it has already copied.
 """
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
+from itertools import groupby
 from random import Random
 
 from distlog.base.disk import Disk
-from distlog.base.object_store.interface import MISSING, ObjectStore, read_chunks
+from distlog.base.object_store.interface import Chunks, ObjectStore, is_damage
+from distlog.cli.backup.download import copy_object, download, keep_downloads, put_checked
 from distlog.cli.backup.manifest import segment_key
-from distlog.cli.backup.repository import (
-    Contents,
-    Meter,
-    Progress,
-    Repository,
-    is_damage,
-    is_intact,
-)
+from distlog.cli.backup.repository import Contents, Meter, Progress, Repository
+from distlog.cli.backup.salvage import Salvage
+from distlog.cli.backup.selection import selected, with_replacements
 from distlog.cli.console.units import size_text
 from distlog.cluster.replica.checkpoints import recover
 from distlog.errors import DataDirectoryUnusable, ObjectStoreFailed
 from distlog.state.archive import Archive, encode_archives
 from distlog.state.checkpoint import ARCHIVES, CheckpointImage, write_checkpoint
-from distlog.state.commands import NO_OP, Command, ConfigureTopic, Entry
+from distlog.state.commands import (
+    NO_OP,
+    TRANSACTIONS_LEVEL,
+    Command,
+    ConfigureTopic,
+    Entry,
+    RaiseLevel,
+)
 from distlog.state.configuration import Configuration
 from distlog.state.machine import StateMachine
 from distlog.state.transaction_commands import EndTransaction
 from distlog.storage.data_directory import DataDirectory
 from distlog.storage.journal.journal import JournalEntry
-from distlog.storage.listing import first_fault, has_segment
-from distlog.storage.segment_files import segment_path
-from distlog.storage.segment_object import LogSegment, object_key, parts_of
+from distlog.storage.segment_files import remove_segment
+from distlog.storage.segment_object import LogSegment, object_chunks, object_key
 
 # Kafka's clients ignore a leader whose epoch, the term, is below one that they have seen.  The old cluster may have held many elections
 # after the backup.  Epochs have 31 bits, which leaves room for 20,000 restores in a row.
@@ -56,6 +60,23 @@ class Target:
     history: ObjectStore | None = None
     # Remove the age limit of every topic.
     keeps_old_records: bool = False
+    # Only these topics get their records back.  Empty: all.
+    topics: Collection[str] = ()
+    # Leave out the records that are missing or damaged, instead of failing.
+    skips_damage: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Loss:
+    """What damage has cost one partition.  A range is its first and its last offset."""
+
+    topic: str
+    partition: int
+    lost: list[tuple[int, int]]
+    # Intact records of transactions that count as aborted, because their outcome is lost.
+    hidden: list[tuple[int, int]]
+    # The topic is compacted, and a lost record may have deleted or replaced an earlier one.
+    deleted_keys_may_return: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,53 +91,159 @@ class Restored:
     # The topics that move records to an object store, and those that drop records by their age.
     tiered_topics: tuple[str, ...]
     expiring_topics: tuple[str, ...]
+    # The topics that were not chosen.
+    emptied_topics: tuple[str, ...]
+    losses: tuple[Loss, ...]
 
 
 def restore(
     repository: Repository, contents: Contents, target: Target, random: Random, progress: Progress
 ) -> Restored:
-    """Restore a backup.  Blocks.  Raises ObjectStoreFailed, DataDirectoryUnusable, DataDirectoryInUse, DiskFailed, StorageFull."""
-    source_id, disk = contents.manifest.cluster_id, target.disk
-    for problem in repository.absent(source_id, contents.segments):
-        raise ObjectStoreFailed(repository.store.url, MISSING, problem)
-    archives = contents.archives if target.history else {}
-    local, archived = _divide(contents, archives)
-    local_size, archived_size = (sum(each.size for each in part) for part in (local, archived))
+    """Restore a backup.  Blocks.
+
+    Raises ObjectStoreFailed, InvalidRequest, DataDirectoryUnusable, DataDirectoryInUse, DiskFailed, StorageFull.
+    """
+    contents, disk = selected(contents, target.topics), target.disk
+    if not target.skips_damage:
+        repository.require_listed(contents.manifest.cluster_id, contents.segments)
     directory = DataDirectory.begin(disk, target.path, target.node_id, random, may_repeat=True)
     with contextlib.closing(directory):
-        _require_space(target, local_size, has_history=bool(contents.archives))
         configuration = Configuration.form({directory.node_id: directory.directory_id})
         directory.form(configuration.cluster_id, configuration.voters)
-        meter = Meter(progress, local_size + archived_size)
-        if target.history is not None:
-            _copy_history(
-                repository, source_id, archived, target.history, configuration.cluster_id, meter
-            )
-        for log_id in contents.image.marks():
-            disk.make_directory(directory.partition_path(log_id))
-        for segment in local:
-            path = directory.partition_path(segment.log_id)
-            _download(repository, segment_key(source_id, segment), segment, disk, path, meter)
-        image = _adopted(contents, archives, configuration)
+        damaged = _fetch(repository, contents, target, directory, progress)
+        contents, salvages = _replace(repository, contents, damaged, target, directory)
+        image = _adopted(contents, contents.archives if target.history else {}, configuration)
         with contextlib.closing(
             StateMachine.open(disk, directory.topics_path, image, journal_first_index=0)
         ) as machine:
-            aborted_count = machine.transactions.open_count
-            _begin_cluster(machine, image, directory, target)
-            tiered = tuple(each.name for each in machine.topics() if each.settings.tiering)
-            expiring = tuple(each.name for each in machine.topics() if each.retention.age_ms)
+            topics, (local, archived) = list(machine.topics()), _divide(contents, target)
+            restored = Restored(
+                configuration.cluster_id,
+                local_size=sum(each.size for each in local),
+                archived_size=sum(each.size for each in archived),
+                aborted_count=machine.transactions.open_count,
+                tiered_topics=tuple(each.name for each in topics if each.settings.tiering),
+                expiring_topics=tuple(
+                    each.name
+                    for each in topics
+                    if each.retention.age_ms and not target.keeps_old_records
+                ),
+                emptied_topics=tuple(
+                    each.name for each in topics if target.topics and each.name not in target.topics
+                ),
+                losses=tuple(_losses(machine, image, salvages)),
+            )
+            _begin_cluster(machine, image, directory, target, has_gaps=bool(salvages))
         _begin_journal(disk, directory)
         directory.finish()
-    return Restored(
-        configuration.cluster_id, local_size, archived_size, aborted_count, tiered, expiring
-    )
+    return restored
 
 
-def _divide(
-    contents: Contents, archives: Mapping[int, Archive]
-) -> tuple[list[LogSegment], list[LogSegment]]:
+def _fetch(
+    repository: Repository,
+    contents: Contents,
+    target: Target,
+    directory: DataDirectory,
+    progress: Progress,
+) -> set[LogSegment]:
+    """Bring all segments to their places.  Return the damaged ones, if the target allows any."""
+    store, disk, source_id = repository.store, target.disk, contents.manifest.cluster_id
+    local, archived = _divide(contents, target)
+    kept = keep_downloads(disk, directory, local)
+    local = [each for each in local if each not in kept]
+    _require_space(target, sum(each.size for each in local), has_history=bool(contents.archives))
+    for log_id in contents.image.marks():
+        disk.make_directory(directory.partition_path(log_id))
+    meter, damaged = Meter(progress, sum(each.size for each in (*local, *archived))), set()
+
+    @contextlib.contextmanager
+    def noting_damage(segment: LogSegment) -> Iterator[str]:
+        try:
+            yield segment_key(source_id, segment)
+        except ObjectStoreFailed as error:
+            if not (target.skips_damage and is_damage(error)):
+                raise
+            damaged.add(segment)
+
+    for segment in archived:
+        assert target.history is not None
+        with noting_damage(segment) as key:
+            copy_object(
+                store, key, segment.listing, target.history, _history_key(directory, segment)
+            )
+        meter.advance(segment.size)
+    for segment in local:
+        with noting_damage(segment) as key:
+            download(
+                store, key, segment.listing, disk, directory.partition_path(segment.log_id), meter
+            )
+    return damaged
+
+
+def _history_key(directory: DataDirectory, segment: LogSegment) -> str:
+    assert directory.cluster_id is not None
+    return object_key(directory.cluster_id, *segment)
+
+
+def _replace(
+    repository: Repository,
+    contents: Contents,
+    damaged: set[LogSegment],
+    target: Target,
+    directory: DataDirectory,
+) -> tuple[Contents, dict[int, Salvage]]:
+    """Put the intact parts of damaged segments in their places.  Return the new contents, and the damage by log id."""
+    if not damaged:
+        return contents, {}
+    disk, manifest = target.disk, contents.manifest
+    local, archived = map(set, _divide(contents, target))
+    sizes, salvages, new = repository.sizes(manifest.cluster_id), {}, {}
+    for log_id, group in groupby(sorted(damaged), key=lambda each: each.log_id):
+        segments, path = list(group), directory.partition_path(log_id)
+        salvage = salvages[log_id] = Salvage(repository, contents, sizes, segments)
+        for segment in segments:
+            remove_segment(disk, path, segment.listing.base_offset)
+            new[segment] = salvage.write(segment, disk, path, manifest.cluster_id)
+            listing = new[segment].listing
+            if target.history is not None and segment in archived:
+                key = _history_key(directory, LogSegment(log_id, listing))
+                put_checked(
+                    target.history,
+                    key,
+                    listing,
+                    Chunks(partial(object_chunks, disk, path, listing)),
+                )
+            if segment not in local:
+                remove_segment(disk, path, listing.base_offset)
+    # All objects look missing if the volume has gone, or if a prune has deleted this backup.
+    repository.choose(manifest.name)
+    return with_replacements(contents, new), salvages
+
+
+def _losses(
+    machine: StateMachine, image: CheckpointImage, salvages: Mapping[int, Salvage]
+) -> Iterator[Loss]:
+    clean_ids = {each.partition_id: each.log_id for each in image.hidden_logs}
+    for partition in machine.partitions():
+        log_ids = (clean_ids.get(partition.partition_id, -1), partition.partition_id)
+        own = [salvages[each] for each in log_ids if each in salvages]
+        lost = _inclusive(each for salvage in own for each in salvage.lost)
+        hidden = _inclusive(each for salvage in own for each in salvage.hidden)
+        is_compacted = (
+            partition.topic.settings.compaction is not None or partition.clean is not None
+        )
+        if lost or hidden:
+            follows_others = any(first > partition.start_offset for first, _ in (*lost, *hidden))
+            yield Loss(*partition.name, lost, hidden, is_compacted and follows_others)
+
+
+def _inclusive(ranges: Iterable[range]) -> list[tuple[int, int]]:
+    return [(each.start, each.stop - 1) for each in ranges]
+
+
+def _divide(contents: Contents, target: Target) -> tuple[list[LogSegment], list[LogSegment]]:
     """Return the segments for the disk, and those for the object store.  Recently archived ones are in both."""
-    marks = contents.image.marks()
+    marks, archives = contents.image.marks(), contents.archives if target.history else {}
     local = [
         each
         for each in contents.segments
@@ -139,51 +266,6 @@ def _require_space(target: Target, size: int, *, has_history: bool) -> None:
         if has_history and target.history is None:
             problem += ", or pass --object-store, which then takes the history of tiered topics"
         raise DataDirectoryUnusable(target.path, problem)
-
-
-def _copy_history(
-    repository: Repository,
-    source_id: str,
-    segments: Sequence[LogSegment],
-    store: ObjectStore,
-    cluster_id: str,
-    meter: Meter,
-) -> None:
-    """Give the new cluster its own copy of each archived segment, so that a prune cannot take it away."""
-    history, present = Repository(store), dict(store.list(f"{cluster_id}/"))
-    for segment in segments:
-        old_key, key = segment_key(source_id, segment), object_key(cluster_id, *segment)
-        if key not in present or not is_intact(history.check, key, segment.listing):
-            store.put(key, read_chunks(repository.store, old_key, segment.size))
-            try:
-                history.check(key, segment.listing)
-            except ObjectStoreFailed as error:
-                if is_damage(error):
-                    # Name the original if the damage is there.
-                    repository.check(old_key, segment.listing)
-                raise
-        meter.advance(segment.size)
-
-
-def _download(
-    repository: Repository, key: str, segment: LogSegment, disk: Disk, path: str, meter: Meter
-) -> None:
-    """Write the files of a segment durably, and check every byte of them."""
-    listing = segment.listing
-    for suffix, start, size in parts_of(listing):
-        file = disk.open(segment_path(path, listing.base_offset, suffix), create=True)
-        with contextlib.closing(file):
-            position = 0
-            for chunk in read_chunks(repository.store, key, size, start):
-                file.write_at(position, [chunk])
-                position += len(chunk)
-                meter.advance(len(chunk))
-            file.sync()
-    disk.sync_directory(path)
-    if fault := first_fault(disk, path, listing):
-        raise repository.damaged(key, f"at offset {fault.offset}: {fault.problem}")
-    if not has_segment(disk, path, listing, exact=True):
-        raise repository.damaged(key, "it holds another segment")
 
 
 def _adopted(
@@ -209,7 +291,12 @@ def _adopted(
 
 
 def _begin_cluster(
-    machine: StateMachine, image: CheckpointImage, directory: DataDirectory, target: Target
+    machine: StateMachine,
+    image: CheckpointImage,
+    directory: DataDirectory,
+    target: Target,
+    *,
+    has_gaps: bool,
 ) -> None:
     """Apply the first entries of the new cluster, and write its checkpoint."""
     commands: list[Command] = [
@@ -218,6 +305,9 @@ def _begin_cluster(
     ]
     if target.keeps_old_records:
         commands += [ConfigureTopic(each.topic_id, None, 0) for each in machine.topics()]
+    if has_gaps and image.level < TRANSACTIONS_LEVEL:
+        # This keeps out the versions that cannot read control batches.
+        commands.append(RaiseLevel(TRANSACTIONS_LEVEL))
     term = image.term + TERM_JUMP
     machine.apply(image.raft_index + 1, term, Entry(image.now_ms, tuple(commands)))
     # The journal begins with these two.  The old cluster's last entries might name its members.

@@ -13,16 +13,18 @@ from dataclasses import asdict
 from random import SystemRandom
 
 from distlog.base.disk import RealDisk
+from distlog.base.object_store.interface import is_damage
+from distlog.base.object_store.urls import open_store
 from distlog.cli.backup.command import (
     URL_HELP,
     add_backup_argument,
     fields_of,
     open_repository,
+    patience_of_commands,
     print_result,
     summary_of,
 )
-from distlog.cli.backup.repository import is_damage
-from distlog.cli.backup.restore import Restored, Target, restore
+from distlog.cli.backup.restore import Loss, Restored, Target, restore
 from distlog.cli.console.terminal import ProgressBar, printable
 from distlog.cli.console.units import count_text, size_text
 from distlog.cli.offline.node_settings import add_node_settings, node_settings
@@ -31,6 +33,7 @@ from distlog.errors import ObjectStoreFailed
 EXAMPLES = (
     "distlog restore /mnt/backups --node-id n1 --data-dir data/n1",
     "distlog restore s3://bucket/prod --data-dir data/n1 --object-store s3://bucket/history",
+    "distlog restore /mnt/backups --data-dir data/n1 --topic orders --skip-damaged",
 )
 NEEDED = ("node_id", "data_dir", "object_store")
 NAMED_COUNT_MAX = 5
@@ -45,25 +48,47 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="remove every topic's age limit, so that retention does not delete the records of an old backup",
     )
+    parser.add_argument(
+        "--topic",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="restore the records of this topic only, and leave the others empty; may be repeated",
+    )
+    parser.add_argument(
+        "--skip-damaged",
+        action="store_true",
+        help="leave out the records that are missing or damaged, and print their offsets",
+    )
     parser.add_argument("--json", action="store_true", help="print JSON")
 
 
 def run(namespace: argparse.Namespace) -> int:
     config, disk = node_settings(namespace, NEEDED), RealDisk()
     repository = open_repository(namespace.url)
-    history = open_repository(config.object_store).store if config.object_store else None
+    history = None
+    if config.object_store:
+        history = open_store(config.object_store, disk, os.environ, patience=patience_of_commands())
     target = Target(
-        disk, os.fspath(config.data_dir), config.node_id, history, namespace.keep_old_records
+        disk,
+        os.fspath(config.data_dir),
+        config.node_id,
+        history,
+        keeps_old_records=namespace.keep_old_records,
+        topics=frozenset(namespace.topic),
+        skips_damage=namespace.skip_damaged,
     )
     manifest = repository.choose(namespace.backup)
+    remedy = "Choose another one with --backup"
     try:
         with ProgressBar("restored") as bar:
             contents = repository.contents(manifest)
+            remedy = "Restore other topics with --topic, or leave the damaged records out with --skip-damaged"
             restored = restore(repository, contents, target, SystemRandom(), bar.sized("backup"))
     except ObjectStoreFailed as error:
         if not is_damage(error):
             raise
-        problem = f"cannot restore the backup {manifest.name}: {error.problem}. Choose another one with --backup"
+        problem = f"cannot restore the backup {manifest.name}: {error.problem}. {remedy}"
         raise ObjectStoreFailed(error.url, error.cause, problem) from None
     start = [
         "distlog",
@@ -87,6 +112,10 @@ def run(namespace: argparse.Namespace) -> int:
 
 
 def _notes(restored: Restored, target: Target) -> Iterator[str]:
+    for loss in restored.losses:
+        yield from _loss_notes(loss)
+    if restored.emptied_topics:
+        yield f"left {count_text(len(restored.emptied_topics), 'topic')} empty ({_some(restored.emptied_topics)})"
     if restored.aborted_count:
         yield f"aborted {count_text(restored.aborted_count, 'open transaction')}"
     if target.history is not None:
@@ -101,6 +130,20 @@ def _notes(restored: Restored, target: Target) -> Iterator[str]:
             f"once the node runs, retention deletes old records ({_some(restored.expiring_topics)}): "
             "to keep them, restore with --keep-old-records instead"
         )
+
+
+def _loss_notes(loss: Loss) -> Iterator[str]:
+    place = f"topic {printable(loss.topic)}, partition {loss.partition}"
+    for first, last in loss.lost:
+        yield f"LOST: {place}, offsets {first} to {last}"
+    if loss.hidden:
+        count = count_text(sum(last - first + 1 for first, last in loss.hidden), "record")
+        yield (
+            f"HIDDEN: {place}, all {count} of transactions in the offsets {loss.hidden[0][0]} to {loss.hidden[-1][1]} "
+            "count as aborted, because their outcome is lost (--json lists them)"
+        )
+    if loss.deleted_keys_may_return:
+        yield f"deleted keys and older values may return in {place}"
 
 
 def _some(topics: Sequence[str]) -> str:

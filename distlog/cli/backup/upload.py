@@ -1,14 +1,26 @@
-"""Takes a backup: pulls one instant from a node, and writes the objects that the store lacks."""
+"""Takes a backup: pulls one instant from a node, and writes the objects that the store lacks.
+
+Retention may delete archived segments before their turn.  The backup then writes the rest, and takes a later instant, which needs only
+what was appended meanwhile.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import partial
 
 from distlog.api.log.v1 import log_pb2
-from distlog.base.object_store.interface import DAMAGED, MISSING
+from distlog.base.object_store.interface import (
+    DAMAGED,
+    UNAVAILABLE,
+    Chunks,
+    Patience,
+    is_damage,
+    is_intact,
+)
 from distlog.cli.backup.leases import BACKUP, Lease
 from distlog.cli.backup.manifest import (
     CLUSTER_ID,
@@ -20,8 +32,8 @@ from distlog.cli.backup.manifest import (
     segment_key,
     state_key,
 )
-from distlog.cli.backup.node_stream import NodeFailed, NodeStream
-from distlog.cli.backup.repository import Meter, Progress, Repository, is_intact
+from distlog.cli.backup.node_stream import NodeFailed, NodeStream, SegmentDeleted
+from distlog.cli.backup.repository import Meter, Progress, Repository
 from distlog.client.transport.attempts import RETRIED
 from distlog.errors import (
     AnswerInvalid,
@@ -31,11 +43,14 @@ from distlog.errors import (
     ObjectStoreFailed,
 )
 from distlog.state.checkpoint import decode_checkpoint
+from distlog.storage.remote_segment import check_object
 from distlog.storage.segment_object import LOG_SEGMENT, LogSegment, decode_segments
 
 RETRY_PAUSE_S = 0.5
 # An attempt that uploads something renews the time limit for the next ones, but only so often.
 RENEWAL_COUNT_MAX = 10
+# The instants that retention may overtake in one run.
+OVERTAKEN_COUNT_MAX = 5
 
 
 @dataclass(slots=True)
@@ -46,8 +61,14 @@ class Upload:
     progress: Progress
     # Seconds since the Unix epoch.
     now: Callable[[], float] = time.time
+    # That of the repository's store.
+    patience: Patience = field(default_factory=Patience)
     # The bytes written so far, in all attempts.
     uploaded_size: int = 0
+    # The cluster's newest backup before this one.
+    previous: Manifest | None = None
+    # The keys of the segments that this run has read back.
+    _checked_keys: set[str] = field(default_factory=set)
 
     def from_any(
         self,
@@ -60,7 +81,7 @@ class Upload:
 
         failed: called with each error before another attempt.  Raises the last error of a node, or any error of the store.
         """
-        waiting, renewal_count = list(addresses), 0
+        waiting, renewal_count, overtaken_count = list(addresses), 0, 0
         deadline = time.monotonic() + timeout_s
         while True:
             address, size_before = waiting.pop(0), self.uploaded_size
@@ -69,6 +90,16 @@ class Upload:
                     return self.take(stream)
             except NodeFailed as failure:
                 error = failure.error
+            except SegmentDeleted:
+                overtaken_count += 1
+                if overtaken_count == OVERTAKEN_COUNT_MAX:
+                    problem = "retention deletes archived segments faster than the backup copies them: use a faster line or store"
+                    raise ObjectStoreFailed(
+                        self.repository.store.url, UNAVAILABLE, problem
+                    ) from None
+                waiting.insert(0, address)
+                deadline = time.monotonic() + timeout_s
+                continue
             if isinstance(error, RETRIED) and not isinstance(error, ObjectStoreFailed):
                 waiting.append(address)
             if self.uploaded_size > size_before and renewal_count < RENEWAL_COUNT_MAX:
@@ -80,7 +111,7 @@ class Upload:
             time.sleep(RETRY_PAUSE_S)
 
     def take(self, stream: NodeStream) -> Manifest:
-        """Take a backup from one node.  Raises NodeFailed and ObjectStoreFailed."""
+        """Take a backup from one node.  Raises NodeFailed, SegmentDeleted and ObjectStoreFailed."""
         head = stream.ask(log_pb2.BACKUP_STEP_DESCRIBE)
         cluster_id, list_size = head.cluster_id, head.segment_count * LOG_SEGMENT.size
         if (
@@ -103,72 +134,102 @@ class Upload:
             checkpoint=Digest.of(checkpoint),
             segments=Digest.of(listed),
         )
-        repository = self.repository
-        with Lease(repository.store, cluster_id, BACKUP, self.now).held() as lease:
-            self._write_segments(stream, lease, cluster_id, segments)
+        lease = Lease(self.repository.store, cluster_id, BACKUP, self.now)
+
+        def stay_alive() -> None:
+            stream.keep_alive()
+            lease.renew()
+
+        with self._waiting(stream.keep_alive), lease.held(), self._waiting(stay_alive):
+            self._write_segments(stream, stay_alive, cluster_id, segments)
             for data in (checkpoint, listed):
                 self._write_state(cluster_id, data)
-            repository.contents(manifest)
-            for problem in repository.absent(cluster_id, segments):
-                raise ObjectStoreFailed(
-                    repository.store.url, MISSING, f"{problem}: run the backup again"
-                )
-            lease.renew()
-            data = encode_manifest(manifest)
-            self._put(manifest_key(manifest.name), [data])
-            repository.read_manifest(manifest.name, len(data))
+            self._write_manifest(lease, manifest)
         # The backup is complete even if the node does not learn of it.
         with contextlib.suppress(NodeFailed):
             stream.ask(log_pb2.BACKUP_STEP_COMPLETE)
         return manifest
 
+    @contextlib.contextmanager
+    def _waiting(self, call: Callable[[], None]) -> Iterator[None]:
+        """Let the store make this call whenever it waits for its server."""
+        before, self.patience.waiting = self.patience.waiting, call
+        try:
+            yield
+        finally:
+            self.patience.waiting = before
+
     def _write_segments(
-        self, stream: NodeStream, lease: Lease, cluster_id: str, segments: Sequence[LogSegment]
+        self,
+        stream: NodeStream,
+        stay_alive: Callable[[], None],
+        cluster_id: str,
+        segments: Sequence[LogSegment],
     ) -> None:
-        sizes, checked = self.repository.sizes(cluster_id), self._checked(cluster_id)
-        due = [
-            (number, each, is_there)
-            for number, each in enumerate(segments)
-            if not (is_there := sizes.get(segment_key(cluster_id, each)) == each.size)
-            or each not in checked
-        ]
-        meter = Meter(self.progress, sum(each.size for _, each, _ in due))
+        store, sizes = self.repository.store, self.repository.sizes(cluster_id)
+        checked = self._checked_keys | self._keys_of_previous(cluster_id)
+        keys = [segment_key(cluster_id, each) for each in segments]
+        stored = {
+            key for key, each in zip(keys, segments, strict=True) if sizes.get(key) == each.size
+        }
+        trusted = stored & checked
+        stream.skip([number for number, key in enumerate(keys) if key in trusted])
+        due = [number for number, key in enumerate(keys) if key not in trusted]
+        meter, is_overtaken = Meter(self.progress, sum(segments[each].size for each in due)), False
 
-        def advance(size: int = 0) -> None:
-            stream.keep_alive()
-            lease.renew()
-            meter.advance(size)
-
-        def chunks(number: int, size: int) -> Iterator[bytes]:
-            for chunk in stream.chunks(log_pb2.BACKUP_STEP_READ, size, number):
-                advance(len(chunk))
+        def chunks(number: int) -> Iterator[bytes]:
+            for chunk in stream.chunks(log_pb2.BACKUP_STEP_READ, segments[number].size, number):
+                stay_alive()
+                meter.advance(len(chunk))
                 yield chunk
 
-        for number, segment, is_there in due:
-            key = segment_key(cluster_id, segment)
-            # An interrupted backup has left the object, perhaps before it had checked it.
-            if is_there and is_intact(
-                self.repository.check, key, segment.listing, lambda _: advance()
-            ):
-                advance(segment.size)
-                continue
-            self._put(key, chunks(number, segment.size))
-            try:
-                self.repository.check(key, segment.listing, lambda _: advance())
-            except ObjectStoreFailed as error:
-                if error.cause != DAMAGED:
-                    raise
-                # A node checks its own files before it sends them, but passes archived objects on as they are.
-                problem = f"{error.problem}. Either this store has damaged it, or the original in the nodes' object store is damaged"
-                raise ObjectStoreFailed(error.url, DAMAGED, problem) from None
+        for number in due:
+            key, segment = keys[number], segments[number]
+            check = partial(check_object, store, key, segment.listing, lambda _: stay_alive())
+            # An interrupted backup has left the object, perhaps before it had checked it.  Or the listing has left it out.
+            if (key in stored or key in checked) and is_intact(check):
+                meter.advance(segment.size)
+            else:
+                try:
+                    self._put_checked(key, Chunks(partial(chunks, number)), check)
+                except SegmentDeleted:
+                    is_overtaken = True
+                    continue
+            self._checked_keys.add(key)
+            stream.skip([number])
+        if is_overtaken:
+            raise SegmentDeleted
 
-    def _checked(self, cluster_id: str) -> set[LogSegment]:
-        """Return the segments of the cluster's previous backup."""
+    def _keys_of_previous(self, cluster_id: str) -> set[str]:
+        """Return the keys of the segments of the cluster's newest backup, unless its list is damaged."""
         backups = self.repository.manifests(cluster_id).values()
-        for manifest in [each for each in backups if isinstance(each, Manifest)][-1:]:
-            with contextlib.suppress(ObjectStoreFailed):
-                return set(self.repository.segments(manifest))
+        self.previous = next(
+            (each for each in reversed(backups) if isinstance(each, Manifest)), None
+        )
+        if self.previous is not None:
+            try:
+                return {
+                    segment_key(cluster_id, each)
+                    for each in self.repository.segments(self.previous)
+                }
+            except ObjectStoreFailed as error:
+                if not is_damage(error):
+                    raise
         return set()
+
+    def _put_checked(self, key: str, chunks: Chunks, check: Callable[[], None]) -> None:
+        self._put(key, chunks)
+        try:
+            check()
+        except ObjectStoreFailed as error:
+            if error.cause != DAMAGED:
+                raise
+            # The next backup must not trust this object just because an older manifest names it.
+            with contextlib.suppress(ObjectStoreFailed):
+                self.repository.store.delete(key)
+            # A node checks its own files before it sends them, but passes archived objects on as they are.
+            problem = f"{error.problem}. Either this store has damaged it, or the original in the nodes' object store is damaged"
+            raise ObjectStoreFailed(error.url, DAMAGED, problem) from None
 
     def _write_state(self, cluster_id: str, data: bytes) -> None:
         digest = Digest.of(data)
@@ -176,14 +237,34 @@ class Upload:
         if not data or not is_intact(self.repository.read_state, cluster_id, digest):
             self._put(state_key(cluster_id, digest), [data])
 
+    def _write_manifest(self, lease: Lease, manifest: Manifest) -> None:
+        """Complete the backup, if the store has all of it."""
+        repository, data = self.repository, encode_manifest(manifest)
+        try:
+            # A prune that has overlooked the lease is either still running, or has left objects missing.
+            lease.give_way()
+            repository.require_listed(manifest.cluster_id, repository.contents(manifest).segments)
+            lease.renew()
+            self._put(manifest_key(manifest.name), [data])
+            repository.read_manifest(manifest.name, len(data))
+        except ObjectStoreFailed as error:
+            if not is_damage(error):
+                raise
+            with contextlib.suppress(ObjectStoreFailed):
+                repository.store.delete(manifest_key(manifest.name))
+            raise ObjectStoreFailed(
+                error.url, error.cause, f"{error.problem}: run the backup again"
+            ) from None
+
     def _put(self, key: str, chunks: Iterable[bytes]) -> None:
         size = 0
 
         def counted() -> Iterator[bytes]:
             nonlocal size
+            size = 0
             for chunk in chunks:
                 size += len(chunk)
                 yield chunk
 
-        self.repository.store.put(key, counted())
+        self.repository.store.put(key, Chunks(counted))
         self.uploaded_size += size

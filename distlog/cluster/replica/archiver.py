@@ -1,11 +1,11 @@
 """Tiered storage on the leader: archives sealed segments, drops their local copies, and deletes objects that nobody needs.
 
-    sealed segment -> [worker] check, upload, read back -> ArchiveSegment
-    beyond the local retention -> every connected member reads from the object -> TrimLocal
+    sealed segment -> [worker] the store has the earlier objects -> check, upload, read back -> ArchiveSegment
+    beyond the local retention -> the leader checks the object -> every connected member reads from it -> TrimLocal
     sweep: list the cluster's objects -> delete those that were already trimmed or deleted at the previous sweep
 
-Writes never wait for any of this.  After a failure the next round begins again from the replicated state, so a lost answer or a deposed
-leader does no harm (docs/decisions/0048-tiered-storage.md).
+Writes, retention and deletions never wait for any of this: an upload holds no files, and fails if they go.  After a failure the next round
+begins again from the replicated state, so a lost answer or a deposed leader does no harm (docs/decisions/0048-tiered-storage.md).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import struct
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -24,9 +24,12 @@ from distlog.base.object_store.directory import PARTIAL
 from distlog.base.object_store.interface import (
     DAMAGED,
     KEY,
-    MISSING,
+    NO_BUCKET,
     UNAVAILABLE,
+    Chunks,
     ObjectStore,
+    is_damage,
+    is_intact,
     read_chunks,
 )
 from distlog.base.runtime import Worker
@@ -49,6 +52,7 @@ from distlog.state.machine import PARTITION_ID_SHIFT, StateMachine
 from distlog.state.topics import Partition
 from distlog.storage.listing import SegmentListing, checksum_of, first_fault
 from distlog.storage.read_plan import LatestSearch
+from distlog.storage.remote_segment import check_object
 from distlog.storage.segment import Segment
 from distlog.storage.segment_files import TABLE, segment_path
 from distlog.storage.segment_object import cluster_prefix, object_chunks, object_key, parse_key
@@ -68,6 +72,10 @@ WARN_INTERVAL_S = 60.0
 STALL_S = 600.0
 # A round begins early after so many appended bytes, because fast producers fill a small disk within one interval.
 ROUND_SIZE = 32 << 20
+# The check of an object counts for this long, so that a member that fails its probes does not cause a download in each round.
+CHECK_KEPT_S = 600.0
+# With an object of this name below the cluster's id, an operator says that the store is right although it lacks the earlier objects.
+NEW_STORE = "new-store"
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,6 +135,8 @@ class Archiver:
         self._horizon: Horizon | None = None
         # By partition id: since when it has had a segment to archive or to drop without any progress, and its bytes that wait for upload.
         self._waiting: dict[int, tuple[float, int]] = {}
+        # By key: when the leader last checked an object whose segment is due to be dropped.
+        self._checked_at: dict[str, float] = {}
         # Why the last round, and the last sweep, failed; "" if it did not.
         self._round_problem = self._sweep_problem = ""
         # Names a partition of a tiered topic that cannot move; "" if there is none.
@@ -175,6 +185,7 @@ class Archiver:
                 task.cancel()
         self._rounds = self._sweep = None
         self._waiting.clear()
+        self._checked_at.clear()
         self._round_problem = self._sweep_problem = self._held_problem = ""
 
     def _failed(self, error: DistlogError) -> str:
@@ -233,6 +244,7 @@ class Archiver:
             if number % PARTITIONS_PER_STEP == 0:
                 await asyncio.sleep(0)
         self._waiting = waiting
+        self._checked_at = {k: at for k, at in self._checked_at.items() if now - at < CHECK_KEPT_S}
         return due
 
     def _store(self) -> ObjectStore:
@@ -246,26 +258,52 @@ class Archiver:
             if state.archived_count >= ARCHIVED_COUNT_MAX:
                 problem = f"the cluster has reached its limit of {ARCHIVED_COUNT_MAX} archived segments: shorten a retention"
                 raise ObjectStoreFailed(self._store().url, UNAVAILABLE, problem)
-            archived = await self._upload(state, partition, segment, cluster_id)
+            archived = await self._upload(replica, partition, segment, cluster_id)
             await self._propose(ArchiveSegment(partition.partition_id, archived))
+            if archived in self._expired(state, partition):
+                # The nodes drop it at once, so reading it back was its check.
+                self._checked_at[_key_of(partition, archived)] = self._clock.monotonic()
 
     async def _upload(
-        self, state: StateMachine, partition: Partition, segment: Segment, cluster_id: str
+        self, replica: Replica, partition: Partition, segment: Segment, cluster_id: str
     ) -> ArchivedSegment:
-        store, disk, log = self._store(), self._interfaces.disk, partition.log
-        with log.hold(segment.base_offset, segment.next_offset):
-            try:
-                archived = await self.workers.submit(
-                    describe_segment, disk, log.path, segment.frozen(), cluster_id
-                )
-            except (CorruptBatch, DiskFailed):
-                # The node then repairs the segment from another one.
-                state.note_damaged(segment.path)
-                raise
-            key = object_key(cluster_id, partition.partition_id, archived.listing)
-            chunks = object_chunks(disk, log.path, archived.listing)
+        state, store, disk = replica.state_machine, self._store(), self._interfaces.disk
+        path, frozen = partition.log.path, segment.frozen()
+        await self._require_history(replica)
+        try:
+            archived = await self.workers.submit(describe_segment, disk, path, frozen, cluster_id)
+            chunks = Chunks(lambda: object_chunks(disk, path, archived.listing))
+            key = _key_of(partition, archived)
             self.uploaded_size += await self.workers.submit(upload, store, key, chunks)
+        except (CorruptBatch, DiskFailed) as error:
+            if not _is_current(state, partition) or frozen.next_offset <= partition.start_offset:
+                raise InvalidRequest("archive", "the segment was deleted meanwhile") from error
+            # The node then repairs the segment from another one.
+            state.note_damaged(segment.path)
+            raise
+        # The volume may have gone during the upload.
+        await self._require_history(replica)
         return archived
+
+    async def _require_history(self, replica: Replica) -> None:
+        """Raise ObjectStoreFailed if the store has none of the archived segments.  It is then probably an empty mount point."""
+        store, own_id = self._store(), replica.configuration.cluster_id
+        archives = [
+            (each, each.archive) for each in replica.state_machine.partitions() if each.archive
+        ]
+        if not archives:
+            return
+        partition, archive = archives[0]
+        key = _key_of(partition, archive.segments[0])
+        if await self.workers.submit(is_intact, store.get, key, 0, 1):
+            return
+        rows = {each.partition_id: archive.segments.copy() for each, archive in archives}
+        if not await self.workers.submit(has_any, store, rows, own_id):
+            problem = (
+                f"it lacks all archived segments of this cluster, such as {key}: mount its volume, or correct --object-store. "
+                f"If they are lost for good, create the empty object {own_id}/{NEW_STORE} there"
+            )
+            raise ObjectStoreFailed(store.url, NO_BUCKET, problem)
 
     def _expired(self, state: StateMachine, partition: Partition) -> Sequence[ArchivedSegment]:
         """Return the archived segments whose local copies lie beyond the local retention."""
@@ -286,36 +324,40 @@ class Archiver:
         state = replica.state_machine
         expired = self._expired(state, partition)
         for each in expired:
-            key = object_key(each.cluster_id, partition.partition_id, each.listing)
+            key = _key_of(partition, each)
             request = PROBE_HEAD.pack(sum(each.listing.sizes)) + key.encode()
             call = RelayedCall(PROBE, "", "", request)
             try:
-                await self.probe("", call)
+                if key in self._checked_at:
+                    await self.probe("", call)
+                else:
+                    await self.workers.submit(check_object, self._store(), key, each.listing)
             except ObjectStoreFailed as error:
-                if error.cause not in (MISSING, DAMAGED) or not _is_current(state, partition):
+                if not is_damage(error) or not _is_current(state, partition):
                     raise
-                await self._upload_again(state, partition, each, error)
+                await self._upload_again(replica, partition, each, error)
+            self._checked_at.setdefault(key, self._clock.monotonic())
             await self._prove(replica, call)
         if expired:
             await self._propose(TrimLocal(partition.partition_id, expired[-1].listing.next_offset))
 
     async def _upload_again(
         self,
-        state: StateMachine,
+        replica: Replica,
         partition: Partition,
         archived: ArchivedSegment,
         error: ObjectStoreFailed,
     ) -> None:
-        """Replace an object that was lost, or that an earlier leader wrote to another store.  Raises `error` if the segment is gone."""
+        """Replace an object that was lost or damaged.  Raises `error` if the segment is gone."""
         segments = partition.log.sealed_above(archived.listing.base_offset)
         if not segments or segments[0].base_offset != archived.listing.base_offset:
             raise error
+        uploaded = await self._upload(replica, partition, segments[0], archived.cluster_id)
         self.failure_count += 1
         logger.warning(
-            "uploading a segment again: check that all nodes have the same store, and that nothing else deletes objects problem=%s",
+            "uploaded a segment again: check that all nodes have the same store, and that nothing else changes objects problem=%s",
             error,
         )
-        uploaded = await self._upload(state, partition, segments[0], archived.cluster_id)
         if uploaded.listing != archived.listing:
             raise error
 
@@ -396,17 +438,29 @@ def describe_segment(disk: Disk, path: str, segment: Segment, cluster_id: str) -
     return ArchivedSegment(listing, last_ms, latest_ms, segment.ahead_s, cluster_id)
 
 
-def upload(store: ObjectStore, key: str, chunks: Iterator[bytes]) -> int:
+def has_any(store: ObjectStore, archives: dict[int, list[ArchivedSegment]], own_id: str) -> bool:
+    """Tell whether a store has any of these segments, by partition id, or the operator's word that it is new.  Blocks."""
+    cluster_ids = {each.cluster_id for rows in archives.values() for each in rows} | {own_id}
+    keys = {
+        object_key(each.cluster_id, partition_id, each.listing)
+        for partition_id, rows in archives.items()
+        for each in rows
+    } | {f"{own_id}/{NEW_STORE}"}
+    return any(key in keys for each in sorted(cluster_ids) for key, _ in store.list(f"{each}/"))
+
+
+def upload(store: ObjectStore, key: str, chunks: Iterable[bytes]) -> int:
     """Write an object, read it back, and return its size.  Blocks.  Raises ObjectStoreFailed."""
     size = written = read = 0
 
     def counted() -> Iterator[bytes]:
         nonlocal size, written
+        size = written = 0
         for chunk in chunks:
             size, written = size + len(chunk), google_crc32c.extend(written, chunk)
             yield chunk
 
-    store.put(key, counted())
+    store.put(key, Chunks(counted))
     for chunk in read_chunks(store, key, size):
         read = google_crc32c.extend(read, chunk)
     if read != written:
@@ -420,6 +474,10 @@ def _unarchived(state: StateMachine, partition: Partition) -> list[Segment]:
         return []
     end_offset = partition.archive.end_offset if partition.archive else partition.start_offset
     return partition.log.sealed_above(end_offset)
+
+
+def _key_of(partition: Partition, archived: ArchivedSegment) -> str:
+    return object_key(archived.cluster_id, partition.partition_id, archived.listing)
 
 
 def _held_problem(partition: Partition) -> str:

@@ -1,23 +1,23 @@
 """The node's side of `distlog backup`: fixes the state at one raft index, and reads it out while the cluster goes on.
 
-    open -> capture the state, and hold the files of all logs (loop) -> list and read (worker) -> release the files
+    open -> capture the state, and pin the files of all segments (loop) -> list and read (worker) -> unpin each segment
 
-The node writes nothing.  Until a backup has passed a log, retention and deletion do not free that log's disk space.
+The node writes nothing.  Retention and deletion free everything but the segments that the caller still has to read.
 """
 
 from __future__ import annotations
 
 import logging
-from collections import deque
-from collections.abc import AsyncIterator, Callable
-from contextlib import ExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import asynccontextmanager
 from typing import NamedTuple, TypeVar
 
+from distlog.base.object_store.interface import MISSING
 from distlog.cluster.replica.archiver import ArchiveInterfaces
 from distlog.cluster.replica.remote_reads import no_store
 from distlog.cluster.replica.replica import Replica
 from distlog.cluster.replica.store_workers import StoreWorkers
-from distlog.errors import CorruptBatch, DiskFailed, InvalidRequest, Overloaded
+from distlog.errors import CorruptBatch, DiskFailed, InvalidRequest, ObjectStoreFailed, Overloaded
 from distlog.state.archive import ArchivedSegment
 from distlog.state.checkpoint import CheckpointImage, encode_checkpoint
 from distlog.storage.listing import TABLES_SIZE_MAX, SegmentListing, checksum_of, first_fault
@@ -52,7 +52,7 @@ class Backups:
         self._interfaces = interfaces
         self.workers = StoreWorkers(interfaces.make_worker, BACKUP_COUNT_MAX)
         self.open_count = 0
-        # The instant of the newest backup that a caller has completed from this process; 0 if there is none.
+        # The instant of the last backup that a caller has completed from this process; 0 if there is none.
         self.completed_ms = 0
 
     @asynccontextmanager
@@ -72,7 +72,7 @@ class Backups:
                 "backup ended raft_index=%d is_complete=%s", frozen.raft_index, frozen.is_complete
             )
             if frozen.is_complete:
-                self.completed_ms = max(self.completed_ms, time_ms)
+                self.completed_ms = time_ms
 
 
 class FrozenState:
@@ -91,8 +91,8 @@ class FrozenState:
         self.checkpoint = b""
         self.is_complete = False
         self._sources: list[_Source] = []
-        # What keeps the files of each log, after the number of the first segment behind that log.
-        self._holds: deque[tuple[int, ExitStack]] = deque()
+        # The log of each segment whose files are pinned, by the segment's number.
+        self._pinned: dict[int, Log] = {}
         # The segments before the first number are listed.  Those before the second cannot be read any more.
         self._listed_count = self._passed_count = 0
 
@@ -101,7 +101,7 @@ class FrozenState:
         return len(self._sources)
 
     async def prepare(self) -> None:
-        """Capture the state and hold its logs, both before the first await."""
+        """Capture the state and pin its segments, both before the first await."""
         replica, index = self._replica, self.raft_index
         # The image is never written here, so no log is synced for it.
         image = replica.state_machine.capture(
@@ -111,7 +111,7 @@ class FrozenState:
             durable_sequence=0,
         )
         state = replica.state_machine
-        first_offsets = {log_id: self._hold(log_id, log) for log_id, log in state.logs().items()}
+        first_offsets = {log_id: self._pin(log_id, log) for log_id, log in state.logs().items()}
         archives = {
             each.partition_id: each.archive.segments[
                 : each.archive.number_at(first_offsets[each.partition_id])
@@ -122,7 +122,7 @@ class FrozenState:
         self.checkpoint = await self._workers.submit(_encoded, image)
         self._sources += await self._workers.submit(_archived_sources, archives)
 
-    def _hold(self, log_id: int, log: Log) -> int:
+    def _pin(self, log_id: int, log: Log) -> int:
         """Add the segments of a log, and keep their files.  Return the offset at which they begin."""
         segments = log.frozen_segments()
         if not segments:
@@ -133,10 +133,9 @@ class FrozenState:
             if each.batch_count:
                 sizes = each.store_size, each.batch_count, 0, each.unindexed_count
                 listing = SegmentListing(each.base_offset, each.next_offset, *sizes)
+                log.pin(each.base_offset)
+                self._pinned[len(self._sources)] = log
                 self._sources.append(_Source(log_id, listing, directory=log.path))
-        hold = ExitStack()
-        hold.enter_context(log.hold(segments[0].base_offset, log.next_offset))
-        self._holds.append((len(self._sources), hold))
         return segments[0].base_offset
 
     def release(self) -> None:
@@ -144,14 +143,22 @@ class FrozenState:
         self._pass(len(self._sources))
 
     def _pass(self, number: int) -> None:
+        self.skip(range(self._passed_count, number))
         self._passed_count = number
-        while self._holds and self._holds[0][0] <= number:
-            self._holds.popleft()[1].close()
+
+    def skip(self, numbers: Iterable[int]) -> None:
+        """Let go of the files of segments that the caller will not read."""
+        for number in numbers:
+            if (log := self._pinned.pop(number, None)) is not None:
+                log.unpin(self._sources[number].listing.base_offset)
 
     async def next_segments(self) -> list[LogSegment]:
         """Return the next page of the list of segments; nothing at its end.  Raises CorruptBatch."""
         first = self._listed_count
-        page = await self._run(self._with_checksums, self._sources[first : first + PAGE_COUNT])
+        sources = self._sources[first : first + PAGE_COUNT]
+        if any(each.directory and at not in self._pinned for at, each in enumerate(sources, first)):
+            raise InvalidRequest("skipped", "skip only listed segments")
+        page = await self._run(self._with_checksums, sources)
         self._listed_count += len(page)
         self._sources[first : self._listed_count] = page
         return [LogSegment(each.log_id, each.listing) for each in page]
@@ -170,19 +177,29 @@ class FrozenState:
                 break
         return page
 
-    async def read(self, number: int, position: int) -> bytes:
+    async def read(self, number: int, position: int) -> bytes | None:
         """Return the next part of a listed segment's object.  Earlier segments cannot be read afterwards.
 
+        Returns None if the cluster has deleted an archived segment since the instant.
         Raises InvalidRequest, CorruptBatch, ObjectStoreFailed.
         """
         if not self._passed_count <= number < self._listed_count:
             raise InvalidRequest("segment", "read only listed segments, and in their order")
         source = self._sources[number]
+        if source.directory and number not in self._pinned:
+            raise InvalidRequest("segment", "it was skipped")
         size = min(PART_SIZE, sum(source.listing.sizes) - position)
         if size <= 0:
             raise InvalidRequest("position", "it is beyond the end of the segment")
         self._pass(number)
-        return await self._run(self._read, source, position, size)
+        try:
+            return await self._run(self._read, source, position, size)
+        except ObjectStoreFailed as error:
+            partition = self._replica.state_machine.partition_by_id(source.log_id)
+            is_kept = partition is not None and partition.start_offset < source.listing.next_offset
+            if error.cause != MISSING or is_kept:
+                raise
+            return None
 
     def _read(self, source: _Source, position: int, size: int) -> bytes:
         if source.key:

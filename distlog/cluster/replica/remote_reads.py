@@ -16,7 +16,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
-from distlog.base.object_store.interface import DAMAGED, UNAVAILABLE, ObjectStore, read_chunks
+from distlog.base.object_store.interface import (
+    UNAVAILABLE,
+    ObjectStore,
+    damaged_object,
+    read_chunks,
+)
 from distlog.base.runtime import Clock, Worker
 from distlog.cluster.replica.store_workers import StoreWorkers
 from distlog.errors import CorruptBatch, ObjectStoreFailed
@@ -179,7 +184,7 @@ class RemoteReads:
             self._checked.pop(key, None)
             for cache in self._caches.values():
                 cache.drop(key)
-            raise self._failed(key, _damaged(self._store, key, error.problem)) from None
+            raise self._failed(key, damaged_object(self._store.url, key, error.problem)) from None
 
     def _require_checked(self, key: str, listing: SegmentListing) -> None:
         if key not in self._checked:
@@ -291,12 +296,8 @@ def _checked_table(store: ObjectStore, key: str, listing: SegmentListing) -> byt
     for chunk in read_chunks(store, key, parts_of(listing)[0].size):
         first, checksum = first or chunk[:TABLE_RANGE_SIZE], zlib.crc32(chunk, checksum)
     if checksum != listing.table_crc32:
-        raise _damaged(store, key, "the checksum of its batch table is wrong")
+        raise damaged_object(store.url, key, "the checksum of its batch table is wrong")
     return first
-
-
-def _damaged(store: ObjectStore, key: str, problem: str) -> ObjectStoreFailed:
-    return ObjectStoreFailed(store.url, DAMAGED, f"the object {key} is damaged: {problem}")
 
 
 Key = TypeVar("Key")

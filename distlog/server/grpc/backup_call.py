@@ -56,6 +56,7 @@ async def _answer(state: FrozenState, request: log_pb2.BackupRequest) -> log_pb2
         checkpoint_size=len(state.checkpoint),
         segment_count=state.segment_count,
     )
+    state.skip(request.skipped)
     match request.step:
         case log_pb2.BACKUP_STEP_DESCRIBE:
             pass
@@ -64,7 +65,8 @@ async def _answer(state: FrozenState, request: log_pb2.BackupRequest) -> log_pb2
         case log_pb2.BACKUP_STEP_LIST:
             response.data = encode_segments(await state.next_segments())
         case log_pb2.BACKUP_STEP_READ:
-            response.data = await state.read(request.segment, request.position)
+            data = await state.read(request.segment, request.position)
+            response.data, response.is_deleted = data or b"", data is None
         case log_pb2.BACKUP_STEP_COMPLETE:
             state.is_complete = True
         case _:

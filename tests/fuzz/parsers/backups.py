@@ -1,4 +1,4 @@
-"""The manifest of a backup, and its list of segments."""
+"""The manifest of a backup, its list of segments, and the errors of S3."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ from random import Random
 
 import msgspec
 
-from distlog.base.object_store.interface import KEY
+from distlog.base.object_store.interface import KEY, MISSING
+from distlog.base.object_store.s3_errors import RequestFailed
 from distlog.cli.backup.manifest import (
     NAME,
     Digest,
@@ -60,9 +61,26 @@ def read_segments(data: bytes) -> None:
         assert min(segment.listing.sizes) > 0
 
 
+S3_ERRORS = [
+    b"Server returned non-2xx status code: 403 Forbidden: <Error><Code>AccessDenied</Code><Message>a secret</Message></Error>",
+    b"Server returned non-2xx status code: 404 Not Found: \n\nDebug source:",
+    b"error sending request for a secret: TimedOut",
+]
+
+
+def read_s3_error(data: bytes) -> None:
+    failure = RequestFailed(OSError(data.decode(errors="replace")))
+    error = failure.translated(
+        "s3://b", action="GetObject", key="k", end=1, bucket="b", keys="AWS_"
+    )
+    assert "a secret" not in str(error)
+    assert error.cause != MISSING or b"404" in data or b"NoSuchKey" in data
+
+
 def backup_parsers() -> list[Parser[bytes]]:
     manifest = encode_manifest(MANIFEST)
     return [
         Parser("manifest of a backup", [manifest], read_manifest, (ValueError,), manifest_field),
         Parser("segments of a backup", [SEGMENTS], read_segments, (ValueError,), changed_bytes),
+        Parser("error of S3", S3_ERRORS, read_s3_error, (), changed_bytes),
     ]

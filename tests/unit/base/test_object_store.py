@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import os
-import socket
-import traceback
 from collections.abc import Iterator
 from pathlib import Path
 from random import Random
@@ -14,12 +12,14 @@ import pytest
 from distlog.base.disk import RealDisk
 from distlog.base.object_store.directory import DirectoryStore
 from distlog.base.object_store.interface import ObjectStore, read_chunks
-from distlog.base.object_store.s3 import PART_SIZE, S3Store
+from distlog.base.object_store.s3 import PART_SIZE
 from distlog.base.object_store.urls import Bucket, open_store, parse_url, s3_config
 from distlog.errors import DiskFailed, InvalidRequest, ObjectStoreFailed
 from tests.support.faulty_store import FaultyStore
+from tests.support.s3_double import S3Double, refusal
 from tests.support.simulated_disk import SimulatedDisk
-from tests.support.stores import ENDPOINT_VARIABLE, KEYS, answering, s3_url, store_at
+from tests.support.single_fault import SingleFault
+from tests.support.stores import ENDPOINT_VARIABLE, KEYS, s3_url, store_at
 
 SECRET = KEYS["AWS_SECRET_ACCESS_KEY"]
 
@@ -29,11 +29,11 @@ def store(store_url: str) -> ObjectStore:
     return store_at(store_url)
 
 
-def test_put_get_copy_list_delete(store: ObjectStore) -> None:
+def test_put_get_list_delete(store: ObjectStore) -> None:
     store.put("a/b/one", [b"old"])
     store.put("a/b/one", [b"hel", b"", b"lo"])
     store.put("empty", [])
-    store.copy("a/b/one", "ab/two")
+    store.put("ab/two", [store.get("a/b/one", 0, 5)])
     assert store.get("ab/two", 1, 3) == b"ell"
     assert sorted(store.list("")) == [("a/b/one", 5), ("ab/two", 5), ("empty", 0)]
     assert list(store.list("a/")) == [("a/b/one", 5)]
@@ -63,8 +63,6 @@ def test_missing_and_short_objects_are_named(store: ObjectStore) -> None:
     store.put("short", [b"12345"])
     with pytest.raises(ObjectStoreFailed, match="the object absent is missing"):
         store.get("absent", 0, 1)
-    with pytest.raises(ObjectStoreFailed, match="the object absent is missing"):
-        store.copy("absent", "other")
     for position in (3, 7):
         with pytest.raises(
             ObjectStoreFailed, match=f"short is damaged: it ends before byte {position + 4}"
@@ -80,40 +78,11 @@ def test_missing_bucket_is_no_missing_object(store_url: str) -> None:
             call()
 
 
-@pytest.mark.parametrize(
-    ("status", "code", "cause"),
-    [
-        (403, "InvalidAccessKeyId", "credentials"),
-        (400, "ExpiredToken", "credentials"),
-        (404, "NoSuchBucket", "no_bucket"),
-        (400, "Strange", "unavailable"),
-    ],
-)
-def test_s3_errors_have_a_cause_and_no_credentials(status: int, code: str, cause: str) -> None:
-    with answering(status, code) as endpoint:
-        store = store_at(s3_url(endpoint))
-        for call in (lambda: store.get("key", 0, 1), lambda: list(store.list(""))):
-            with pytest.raises(ObjectStoreFailed) as raised:
-                call()
-            assert raised.value.cause == cause
-            printed = "".join(traceback.format_exception(raised.value))
-            assert not any(value in printed for value in KEYS.values())
-
-
 def test_wrong_secret_is_named(store_url: str) -> None:
-    with answering(403, "SignatureDoesNotMatch") as endpoint:
-        url = store_url if store_url.startswith("s3:") else s3_url(endpoint)
+    with S3Double(lambda _: refusal(403, "SignatureDoesNotMatch")) as server:
+        url = store_url if store_url.startswith("s3:") else server.url
         store = open_store(url, RealDisk(), {**KEYS, "AWS_SECRET_ACCESS_KEY": "wrong"})
-        with pytest.raises(ObjectStoreFailed, match=r"refused the credentials \(403 Signature"):
-            store.get("key", 0, 1)
-
-
-def test_silent_server_times_out() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        bucket = parse_url(s3_url(f"http://127.0.0.1:{server.getsockname()[1]}"))
-        assert isinstance(bucket, Bucket)
-        store = S3Store(bucket.url, s3_config(bucket, KEYS), "", timeout_s=0.05)
-        with pytest.raises(ObjectStoreFailed, match="timed out"):
+        with pytest.raises(ObjectStoreFailed, match=r"check AWS_SECRET_ACCESS_KEY \(403 Signature"):
             store.get("key", 0, 1)
 
 
@@ -139,6 +108,17 @@ def test_urls() -> None:
         "s3:/logs",
         "s3://logs/../a",
         f"s3://key:{SECRET}@logs/a",
+        *(
+            f"s3://logs?endpoint=http://{each}"
+            for each in (
+                "127.0.0.1:90000",
+                "127.0.0.1:0",
+                "127.0.0.256",
+                "1.2.3.4.5",
+                "a..b",
+                "[:::]",
+            )
+        ),
         f"s3://logs?secret={SECRET}",
         f"s3://logs?endpoint=http://key:{SECRET}@127.0.0.1",
     ],
@@ -149,10 +129,25 @@ def test_invalid_url_is_refused_and_not_quoted(url: str) -> None:
     assert SECRET not in str(raised.value)
 
 
-def test_directory_is_created_only_on_request(tmp_path: Path) -> None:
+def test_directory_is_never_created(tmp_path: Path) -> None:
     with pytest.raises(ObjectStoreFailed, match="does not exist"):
-        open_store(f"{tmp_path}/new", RealDisk(), {}).put("key", [b"x"])
-    open_store(f"{tmp_path}/new", RealDisk(), {}, create=True).put("key", [b"x"])
+        store_at(f"{tmp_path}/new").put("key", [b"x"])
+
+
+def test_failed_system_call_is_no_absence(tmp_path: Path) -> None:
+    store = store_at(str(tmp_path))
+    store.put("a/b/key", [b"x"])
+    for call in (lambda: list(store.list("a/")), lambda: store.get("a/b/key", 0, 1)):
+        with (counted := SingleFault()).in_system_calls(tmp_path):
+            expected = call()
+        for fault in counted.each(Random(0), kinds=("error",)):
+            if fault.kind == "error":
+                with fault.in_system_calls(tmp_path):
+                    try:
+                        found = call()
+                    except ObjectStoreFailed as error:
+                        found = error.cause
+                assert found in (expected, "unavailable"), fault
 
 
 def test_put_survives_a_power_cut(seed: int) -> None:

@@ -1075,30 +1075,34 @@ class AbortTransactionResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class BackupRequest(_message.Message):
-    __slots__ = ("step", "segment", "position")
+    __slots__ = ("step", "segment", "position", "skipped")
     STEP_FIELD_NUMBER: _ClassVar[int]
     SEGMENT_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
+    SKIPPED_FIELD_NUMBER: _ClassVar[int]
     step: BackupStep
     segment: int
     position: int
-    def __init__(self, step: _Optional[_Union[BackupStep, str]] = ..., segment: _Optional[int] = ..., position: _Optional[int] = ...) -> None: ...
+    skipped: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, step: _Optional[_Union[BackupStep, str]] = ..., segment: _Optional[int] = ..., position: _Optional[int] = ..., skipped: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class BackupResponse(_message.Message):
-    __slots__ = ("cluster_id", "raft_index", "time_ms", "checkpoint_size", "segment_count", "data")
+    __slots__ = ("cluster_id", "raft_index", "time_ms", "checkpoint_size", "segment_count", "data", "is_deleted")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     RAFT_INDEX_FIELD_NUMBER: _ClassVar[int]
     TIME_MS_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINT_SIZE_FIELD_NUMBER: _ClassVar[int]
     SEGMENT_COUNT_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
+    IS_DELETED_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     raft_index: int
     time_ms: int
     checkpoint_size: int
     segment_count: int
     data: bytes
-    def __init__(self, cluster_id: _Optional[str] = ..., raft_index: _Optional[int] = ..., time_ms: _Optional[int] = ..., checkpoint_size: _Optional[int] = ..., segment_count: _Optional[int] = ..., data: _Optional[bytes] = ...) -> None: ...
+    is_deleted: bool
+    def __init__(self, cluster_id: _Optional[str] = ..., raft_index: _Optional[int] = ..., time_ms: _Optional[int] = ..., checkpoint_size: _Optional[int] = ..., segment_count: _Optional[int] = ..., data: _Optional[bytes] = ..., is_deleted: _Optional[bool] = ...) -> None: ...
 
 class CommitOffsetsResponse(_message.Message):
     __slots__ = ("refused",)

@@ -22,6 +22,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.base.disk import RealDisk
 from distlog.base.object_store.interface import UNAVAILABLE, ObjectStore
 from distlog.cli.backup import upload as upload_module
+from distlog.cli.backup.command import _create_directory
 from distlog.cli.backup.leases import BACKUP, HELD_S, LEASE_S, PRUNE, Busy, Lease
 from distlog.cli.backup.manifest import (
     Manifest,
@@ -30,7 +31,7 @@ from distlog.cli.backup.manifest import (
     segment_key,
     state_key,
 )
-from distlog.cli.backup.node_stream import NodeFailed, NodeStream
+from distlog.cli.backup.node_stream import NodeFailed
 from distlog.cli.backup.prune import prune
 from distlog.cli.backup.repository import Repository, check_coverage
 from distlog.cli.backup.restore import Target, restore
@@ -45,6 +46,7 @@ from distlog.errors import (
     Unreachable,
 )
 from distlog.storage.data_directory import DataDirectory
+from tests.simulation.backups.instants import Instant, Replay, ignore, objects_of
 from tests.support.faulty_store import FaultyStore
 from tests.support.process_cluster import ProcessCluster, until
 from tests.support.stores import new_store_url, store_at
@@ -99,10 +101,6 @@ def repository(original: Repository, store_url: str) -> Repository:
     return Repository(store)
 
 
-def objects_of(store: ObjectStore) -> dict[str, bytes]:
-    return {key: store.get(key, 0, size) for key, size in store.list("")}
-
-
 def newest(repository: Repository) -> Manifest:
     return repository.choose(None)
 
@@ -118,36 +116,13 @@ def flip(store: ObjectStore, key: str, position: int) -> None:
     store.put(key, [bytes(data)])
 
 
-def ignore(*_: object) -> None:
-    return
+def replay(source: Repository, hook: Callable[[Any], None] = ignore) -> Replay:
+    return Replay(Instant.of_newest(source), hook)
 
 
-class Replay(NodeStream):
-    """A node that has the newest backup of a repository."""
-
-    def __init__(self, source: Repository, hook: Callable[[Any], None] = ignore) -> None:
-        self.address, self._hook, self.read_count = "replay:1", hook, 0
-        self._manifest, self._keys = newest(source), segment_keys(source)
-        self._objects = objects_of(source.store)
-
-    def ask(self, step: Any, segment: int = 0, position: int = 0) -> log_pb2.BackupResponse:
-        self._hook(step)
-        manifest = self._manifest
-        self.read_count += step == log_pb2.BACKUP_STEP_READ
-        key = {
-            log_pb2.BACKUP_STEP_CHECKPOINT: state_key(manifest.cluster_id, manifest.checkpoint),
-            log_pb2.BACKUP_STEP_LIST: state_key(manifest.cluster_id, manifest.segments),
-        }.get(step, self._keys[segment])
-        return log_pb2.BackupResponse(
-            cluster_id=manifest.cluster_id,
-            raft_index=manifest.raft_index,
-            time_ms=manifest.time_ms + 1,
-            checkpoint_size=manifest.checkpoint.size,
-            segment_count=len(self._keys),
-            data=self._objects[key][position:],
-        )
-
-    keep_alive = close = ignore
+def backups_of(repository: Repository) -> dict[str, Any]:
+    clusters = repository.cluster_ids()
+    return {name: each for one in clusters for name, each in repository.manifests(one).items()}
 
 
 def take(store: ObjectStore, stream: Replay) -> Upload:
@@ -177,11 +152,11 @@ def values_in(path: Path, topic: str) -> list[bytes]:
 def test_unchanged_cluster_uploads_only_a_manifest(
     original: Repository, repository: Repository
 ) -> None:
-    store, stream = FaultyStore(repository.store), Replay(original)
+    store, stream = FaultyStore(repository.store), replay(original)
     assert take(store, stream).uploaded_size < 500
     assert stream.read_count == 0
     assert store.counts["get_size"] < len(VALUES[0])
-    assert len(repository.manifests()) == 3
+    assert len(backups_of(repository)) == 3
 
 
 def test_interrupted_backup_is_absent_and_continues(original: Repository) -> None:
@@ -189,11 +164,11 @@ def test_interrupted_backup_is_absent_and_continues(original: Repository) -> Non
         store = FaultyStore()
         failing_at(store, number)
         with contextlib.suppress(ObjectStoreFailed):
-            take(store, Replay(original))
+            take(store, replay(original))
             break
-        repository, stream = Repository(store.inner), Replay(original)
+        repository, stream = Repository(store.inner), replay(original)
         assert all(
-            not repository.problems(each, ignore) for each in repository.manifests().values()
+            not repository.problems(each, ignore) for each in backups_of(repository).values()
         )
         lacking = set(segment_keys(original)) - objects_of(store.inner).keys()
         take(store.inner, stream)
@@ -212,11 +187,11 @@ def test_store_that_damages_a_write_gets_no_manifest(original: Repository, store
 
     store.hook = damage
     with pytest.raises(ObjectStoreFailed, match=f"{key} is damaged"):
-        take(store, Replay(original))
+        take(store, replay(original))
     repository = Repository(store)
-    assert repository.manifests() == {}
+    assert backups_of(repository) == {}
     # The next backup does not trust what that one has left.
-    take(store, Replay(original))
+    take(store, replay(original))
     assert repository.problems(newest(repository), ignore) == []
 
 
@@ -224,10 +199,67 @@ def test_next_backup_replaces_a_missing_object(
     original: Repository, repository: Repository
 ) -> None:
     repository.store.delete(segment_keys(repository)[0])
-    take(repository.store, Replay(original))
-    assert [repository.problems(each, ignore) for each in repository.manifests().values()] == [
+    take(repository.store, replay(original))
+    assert [repository.problems(each, ignore) for each in backups_of(repository).values()] == [
         []
     ] * 3
+
+
+def test_node_keeps_only_what_the_backup_lacks(
+    original: Repository, repository: Repository
+) -> None:
+    keys, skipped = segment_keys(repository), []
+    repository.store.delete(keys[1])
+    stream = replay(
+        original, lambda step: step == log_pb2.BACKUP_STEP_READ and skipped.extend(stream.skipped)
+    )
+    take(repository.store, stream)
+    assert sorted(skipped) == [0, *range(2, len(keys))]
+    assert len(stream.skipped) == len(keys)
+
+
+def test_overtaken_backup_takes_a_later_instant(original: Repository) -> None:
+    whole, overtaken, store = (
+        Instant.of_newest(original),
+        Instant.of_newest(original),
+        FaultyStore(),
+    )
+    overtaken.objects[list(overtaken.objects)[-2]] = None
+    streams, repository = [Replay(whole), Replay(overtaken)], Repository(store)
+    last = streams[0]
+    Upload(repository, ignore).from_any(["a"], lambda _: streams.pop(), 0, ignore)
+    assert last.read_count == 1
+    # Each object was read back once.
+    assert store.counts["get_size"] < 1.1 * store.counts["put_size"]
+    assert repository.problems(newest(repository), ignore) == []
+    with pytest.raises(ObjectStoreFailed, match="faster than the backup"):
+        Upload(Repository(FaultyStore()), ignore).from_any(
+            ["a"], lambda _: Replay(overtaken), 0, ignore
+        )
+
+
+def test_lease_is_renewed_while_the_store_waits(original: Repository) -> None:
+    store, now, cluster_id = FaultyStore(), [1e9], newest(original).cluster_id
+    upload = Upload(Repository(store), ignore, lambda: now[0])
+
+    def wait(operation: str, key: str) -> None:
+        if operation == "put" and key == segment_keys(original)[0]:
+            for _ in range(4):
+                now[0] += HELD_S
+                upload.patience.waiting()
+            assert prune(
+                Repository(store.inner), 0, cluster_id=cluster_id, now=lambda: now[0]
+            ).postponed
+
+    store.hook = wait
+    upload.take(replay(original))
+
+
+def test_created_parents_are_reported(tmp_path: Path, capsys: Capture) -> None:
+    _create_directory(f"{tmp_path}/prod")
+    assert capsys.readouterr().err == ""
+    _create_directory(f"{tmp_path}/nas/prod")
+    assert f"created {tmp_path}/nas, which did not exist" in capsys.readouterr().err
 
 
 def test_backup_goes_on_at_another_node(
@@ -243,7 +275,7 @@ def test_backup_goes_on_at_another_node(
                 raise NodeFailed(errors[address])
 
         tried.append(address)
-        return Replay(original, hook)
+        return replay(original, hook)
 
     upload = Upload(Repository(FaultyStore()), ignore)
     upload.from_any(["a", "b"], connect, 60, ignore)
@@ -290,7 +322,7 @@ def damages(repository: Repository) -> Iterator[tuple[str, Callable[[], None]]]:
     key = manifest_key(manifest.name)
     yield key, lambda: store.put(key, [data[key].replace(b'"size": ', b'"size": 1', 1)])
     yield key, lambda: store.put(key, [data[key] + b" " * 20_000])
-    yield key, lambda: store.put(key, [data[manifest_key(min(repository.manifests()))]])
+    yield key, lambda: store.put(key, [data[manifest_key(min(backups_of(repository)))]])
 
 
 def test_damage_is_named_and_never_restored(
@@ -394,9 +426,66 @@ def test_prune_keeps_all_if_a_kept_backup_is_broken(repository: Repository, lost
         list_key = state_key(manifest.cluster_id, manifest.segments)
         store.delete(list_key if lost == "list" else segment_keys(repository)[0])
     before = objects_of(store)
-    with pytest.raises(ObjectStoreFailed, match="not pruned"):
-        prune(repository, 1, now=time.time)
+    (problem,) = prune(repository, 1, now=time.time).problems
+    assert "a backup to keep is unusable" in problem
     assert objects_of(store) == before
+
+
+def test_broken_cluster_does_not_hold_up_another(
+    repository: Repository, store_url: str, capsys: Capture
+) -> None:
+    store, older = repository.store, min(backups_of(repository))
+    broken = msgspec.structs.replace(newest(repository), cluster_id="0" * 16, time_ms=1)
+    store.put(manifest_key(broken.name), [encode_manifest(broken)])
+    store.put(manifest_key(broken.name.replace("0" * 16, "1" * 16)), [b'{"format": 2}'])
+    assert main(["backup", "prune", store_url, "--keep", "1", "--json"]) == 1
+    pruned = json.loads(capsys.readouterr().out)
+    assert (pruned["removed"], len(pruned["problems"])) == ([older], 2)
+    assert main(["backup", "list", store_url]) == 1
+    assert pruned["kept"][0] in capsys.readouterr().out
+    assert main(["backup", "verify", store_url, "--backup", pruned["kept"][0]]) == 0
+
+
+def test_raft_index_orders_backups(repository: Repository, store_url: str) -> None:
+    older, newer = backups_of(repository).values()
+    for each in (older, newer):
+        ahead = msgspec.structs.replace(each, time_ms=each.time_ms + 365 * 86_400_000)
+        repository.store.put(manifest_key(ahead.name), [encode_manifest(ahead)])
+    assert newest(repository) == newer
+    assert prune(repository, 1, now=time.time).kept == [newer.name]
+    repository.store.put(manifest_key(ahead.name), [encode_manifest(ahead)])
+    repository.store.delete(manifest_key(newer.name))
+    assert main(["backup", "list", store_url, "--max-age", "1h"]) == 1
+
+
+def test_full_store_is_pruned_only_without_a_lease(repository: Repository) -> None:
+    store, before = FaultyStore(repository.store), objects_of(repository.store)
+
+    def full(operation: str, _key: str) -> None:
+        if operation == "put":
+            raise ObjectStoreFailed(store.url, UNAVAILABLE, "the store is full")
+
+    store.hook = full
+    (problem,) = prune(Repository(store), 1, now=time.time).problems
+    assert "--without-lease" in problem
+    with Lease(store.inner, newest(repository).cluster_id, BACKUP, time.time).held():
+        assert prune(Repository(store), 1, takes_lease=False, now=time.time).postponed
+    assert objects_of(store) == before
+    assert prune(Repository(store), 1, takes_lease=False, now=time.time).freed_size > len(VALUES[0])
+
+
+def test_backup_without_the_right_to_delete_frees_its_lease(
+    original: Repository, repository: Repository
+) -> None:
+    store = FaultyStore(repository.store)
+
+    def deny(operation: str, _key: str) -> None:
+        if operation == "delete":
+            raise ObjectStoreFailed(store.url, "credentials", "AccessDenied")
+
+    store.hook = deny
+    take(store, replay(original))
+    assert len(prune(repository, 1, now=time.time).removed) == 2
 
 
 def test_prune_at_any_moment_of_a_backup_harms_nothing(original: Repository) -> None:
@@ -405,7 +494,7 @@ def test_prune_at_any_moment_of_a_backup_harms_nothing(original: Repository) -> 
     store.hook = lambda *_: postponed.extend(
         prune(repository, 1, cluster_id=cluster_id, now=time.time).postponed
     )
-    take(store, Replay(original))
+    take(store, replay(original))
     assert postponed
     assert repository.problems(newest(repository), ignore) == []
 
@@ -436,7 +525,7 @@ def test_leases_exclude_the_other_kind_until_they_expire(store_url: str) -> None
 def test_without_a_store_the_history_goes_to_the_disk(
     repository: Repository, store_url: str, tmp_path: Path, capsys: Capture
 ) -> None:
-    path, older = tmp_path / "data", min(repository.manifests())
+    path, older = tmp_path / "data", min(backups_of(repository))
     assert main(["restore", store_url, "--data-dir", str(path), "--backup", older]) == 0
     said = capsys.readouterr().out
     assert "tiered topics are on the disk (history)" in said
@@ -478,7 +567,7 @@ def test_history_beyond_the_disk_needs_a_store(original: Repository, tmp_path: P
         restore(original, contents, Target(SmallDisk(), path, "n1"), Random(0), ignore)
     history = FaultyStore()
     target = Target(SmallDisk(), path, "n1", history)
-    failing_at(history, 8)
+    failing_at(history, 9)
     with pytest.raises(ObjectStoreFailed, match="killed"):
         restore(original, contents, target, Random(1), ignore)
     history.hook = None

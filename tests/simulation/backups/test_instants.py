@@ -19,7 +19,7 @@ from distlog.records.partitions import TopicPartition
 from distlog.server.grpc import backup_call
 from distlog.server.grpc.services import Services
 from distlog.state.checkpoint import decode_checkpoint
-from distlog.storage.segment_files import STORE, segment_path
+from distlog.storage.segment_files import STORE, list_segments, segment_path
 from tests.fuzz.flood.cluster import StreamContext
 from tests.simulation.short_journals import LIMITS, simulated
 from tests.support.simulated_cluster import SimulatedCluster
@@ -73,6 +73,29 @@ def test_instant_outlasts_writes_and_deletion() -> None:
                     await second.read(number, position)
         await checkpoint(log, follower)
         assert not follower.disk.exists(path)
+
+    with_events(story)
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_slow_backup_keeps_only_what_it_will_read(is_deleted: bool) -> None:
+    async def story(log: ReplicatedLog, follower: Machine, path: str) -> None:
+        async with follower.node.replicated_log.backups.open(1) as state:
+            segments = await state.next_segments()
+            state.skip([1])
+            for _ in range(9):
+                await log.propose_append(EVENTS, Block.from_records([bytes(5000)]))
+            await (log.delete_topic(EVENTS.topic) if is_deleted else log.trim_topic(EVENTS, 15))
+            await checkpoint(log, follower)
+            active = [] if is_deleted else [15]
+            assert list(list_segments(follower.disk, path)) == [0, 6, *active]
+            assert len(await state.read(2, 0)) == segments[2].size
+            await checkpoint(log, follower)
+            assert list(list_segments(follower.disk, path)) == [6, *active]
+            follower.crash()
+        await follower.start()
+        assert follower.disk.exists(path) != is_deleted
+        assert is_deleted or list(list_segments(follower.disk, path)) == active
 
     with_events(story)
 

@@ -1,0 +1,87 @@
+"""Changes the contents of a backup for a restore: without the records of some topics, or with replaced segments."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+
+from distlog.cli.backup.repository import Contents
+from distlog.errors import InvalidRequest
+from distlog.state.archive import Archive, ArchivedSegment
+from distlog.state.checkpoint import ABORTED_RANGES, OPEN_RANGES, TOMBSTONES, Role
+from distlog.state.transaction_commands import PARTITION_ID
+from distlog.storage.log_mark import LogMark
+from distlog.storage.segment_object import LogSegment
+
+# The sections that describe records.  Each of their rows begins with the id of its partition.
+RECORD_SECTIONS = (TOMBSTONES, OPEN_RANGES, ABORTED_RANGES)
+
+
+def selected(contents: Contents, topics: Collection[str]) -> Contents:
+    """Keep the records of these topics, or of all if there are none.  The other topics stay, and begin at their former ends.
+
+    The output of unfinished compaction passes goes in any case.  Raises InvalidRequest for a topic that the backup lacks.
+    """
+    image = contents.image
+    if unknown := set(topics) - {each.name.topic for each in image.partitions}:
+        raise InvalidRequest("--topic", f"the backup has no topic {min(unknown)!r}")
+    emptied = {
+        each.partition_id for each in image.partitions if topics and each.name.topic not in topics
+    }
+    partitions = tuple(
+        each._replace(mark=_emptied(each.mark)) if each.partition_id in emptied else each
+        for each in image.partitions
+    )
+    hidden_logs = tuple(
+        each
+        for each in image.hidden_logs
+        if each.role is Role.CLEAN and each.partition_id not in emptied
+    )
+    sections = dict(image.sections)
+    for kind in RECORD_SECTIONS:
+        rows = sections.get(kind, ())
+        sections[kind] = [row for row in rows if PARTITION_ID.unpack_from(row)[0] not in emptied]
+    image = replace(image, partitions=partitions, hidden_logs=hidden_logs, sections=sections)
+    kept = image.marks().keys() - emptied
+    archives = {key: each for key, each in contents.archives.items() if key in kept}
+    segments = [each for each in contents.segments if each.log_id in kept]
+    return Contents(contents.manifest, image, archives, segments)
+
+
+def _emptied(mark: LogMark) -> LogMark:
+    end = mark.next_offset
+    return mark._replace(start_offset=end, segment_base_offset=end, store_position=0)
+
+
+def with_replacements(contents: Contents, new: Mapping[LogSegment, ArchivedSegment]) -> Contents:
+    """Return the contents with other segments in place of some.  Each has the same offsets as the one that it replaces."""
+    sizes = {
+        (old.log_id, old.listing.base_offset): each.listing.store_size for old, each in new.items()
+    }
+
+    def marked(log_id: int, mark: LogMark) -> LogMark:
+        size = sizes.get((log_id, mark.segment_base_offset), mark.store_position)
+        return mark._replace(store_position=size)
+
+    image = contents.image
+    image = replace(
+        image,
+        partitions=tuple(
+            each._replace(mark=marked(each.partition_id, each.mark)) for each in image.partitions
+        ),
+        hidden_logs=tuple(
+            each._replace(mark=marked(each.log_id, each.mark)) for each in image.hidden_logs
+        ),
+    )
+    archives = {
+        log_id: Archive(
+            each.start_offset,
+            [new.get(LogSegment(log_id, row.listing), row) for row in each.segments],
+        )
+        for log_id, each in contents.archives.items()
+    }
+    segments = [
+        each._replace(listing=new[each].listing) if each in new else each
+        for each in contents.segments
+    ]
+    return Contents(contents.manifest, image, archives, segments)

@@ -1,0 +1,95 @@
+"""The states that a node sends for backups, and a stream that replays one."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+import distlog
+from distlog.api.log.v1 import log_pb2
+from distlog.cli.backup.manifest import segment_key
+from distlog.cli.backup.node_stream import NodeStream
+from distlog.cli.backup.repository import Repository
+from distlog.cli.backup.upload import Upload
+from distlog.storage.segment_object import encode_segments
+
+
+def ignore(*_):
+    return
+
+
+@dataclass
+class Instant:
+    cluster_id: str
+    raft_index: int
+    time_ms: int
+    checkpoint: bytes
+    # The object of each segment, in the order of the list.  None: the cluster has deleted it meanwhile.
+    objects: dict = field(repr=False)
+
+    @classmethod
+    async def of_node(cls, log):
+        async with log.backups.open(log.wall_ms()) as state:
+            segments = await state.next_segments()
+            objects = {each: await state.read(at, 0) for at, each in enumerate(segments)}
+            return cls(state.cluster_id, state.raft_index, state.time_ms, state.checkpoint, objects)
+
+    @classmethod
+    def of_newest(cls, repository):
+        """Return the state in the newest backup, a moment later."""
+        manifest = repository.choose(None)
+        cluster_id = manifest.cluster_id
+        objects = {
+            each: repository.store.get(segment_key(cluster_id, each), 0, each.size)
+            for each in repository.segments(manifest)
+        }
+        checkpoint = repository.read_state(cluster_id, manifest.checkpoint)
+        return cls(cluster_id, manifest.raft_index, manifest.time_ms + 1, checkpoint, objects)
+
+
+class Replay(NodeStream):
+    def __init__(self, instant, hook=ignore):
+        self.address, self._instant, self._hook = "replay:1", instant, hook
+        self.read_count, self.skipped = 0, set()
+
+    def ask(self, step, segment=0, position=0, skipped=()):
+        self._hook(step)
+        instant, data = self._instant, b""
+        self.skipped.update(skipped)
+        if step == log_pb2.BACKUP_STEP_CHECKPOINT:
+            data = instant.checkpoint
+        elif step == log_pb2.BACKUP_STEP_LIST:
+            data = encode_segments(instant.objects)
+        elif step == log_pb2.BACKUP_STEP_READ:
+            assert segment not in self.skipped
+            self.read_count += 1
+            data = list(instant.objects.values())[segment]
+        return log_pb2.BackupResponse(
+            cluster_id=instant.cluster_id,
+            raft_index=instant.raft_index,
+            time_ms=instant.time_ms,
+            checkpoint_size=len(instant.checkpoint),
+            segment_count=len(instant.objects),
+            data=(data or b"")[position:],
+            is_deleted=data is None,
+        )
+
+    keep_alive = close = ignore
+
+
+def take(store, instant):
+    """Back an instant up, and return the manifest."""
+    return Upload(Repository(store), ignore).take(Replay(instant))
+
+
+def objects_of(store):
+    return {key: store.get(key, 0, size) for key, size in store.list("")}
+
+
+def records_in(path):
+    """Return the committed values in a data directory, by topic and offset."""
+    with distlog.open(path) as client:
+        found = {}
+        for topic in client.list_topics():
+            with client.consume(topic.name, end="latest") as records:
+                found[topic.name] = {each.offset: each.value for each in records}
+        return found
