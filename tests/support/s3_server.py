@@ -1,4 +1,4 @@
-"""`make test-s3`: start SeaweedFS, and run the tests that take `store_url` against it.
+"""`make test-s3`: start SeaweedFS, and run the tests that take `store_url` against it, and then the drill.
 
 SeaweedFS opens several ports, some on all addresses.  So both run in a network namespace that has only loopback.
 """
@@ -18,12 +18,13 @@ from tests.support.paths import ROOT
 from tests.support.stores import BUCKET, ENDPOINT_VARIABLE, KEYS
 
 ENDPOINT = "http://127.0.0.1:8333"
+DRILL = "tests/system/s3_drill.py"
 INSIDE = "--inside"
 START_TIMEOUT_S = 90
 INSTALL = """make test-s3 needs curl, and the program `weed` of SeaweedFS:
     micromamba create -y -p .venv/seaweedfs -c conda-forge seaweedfs
     PATH=$PATH:$PWD/.venv/seaweedfs/bin make test-s3"""
-FLAGS = "-ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.peers=none -master.volumeSizeLimitMB=256 -volume.max=30 -s3"
+FLAGS = "-ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.peers=none -master.volumeSizeLimitMB=256 -volume.max=80 -s3"
 
 
 def main(arguments: list[str]) -> int | str:
@@ -68,7 +69,7 @@ def run_tests(directory: Path, arguments: list[str]) -> int | str:
             str(each) for each in ROOT.glob("tests/**/test_*.py") if "store_url" in each.read_text()
         ]
         return subprocess.call(
-            [sys.executable, "-m", "pytest", "-m", "store", *(arguments or sorted(files))]
+            [sys.executable, "-m", "pytest", "-m", "store", *(arguments or [*sorted(files), DRILL])]
         )
     finally:
         server.kill()
