@@ -11,6 +11,7 @@ import os
 from typing import Any
 
 from distlog.node.config import SETTINGS, load
+from distlog.node.config.variables import hide_library_variables
 
 EXAMPLES = (
     "distlog serve     # one node, in ./data",
@@ -39,10 +40,11 @@ def run(namespace: argparse.Namespace) -> int:
     """Run the node; return its exit code.  Raises ConfigurationInvalid before it changes anything."""
     flags = {name: value for name, value in vars(namespace).items() if value is not None}
     config = load(flags, os.environ)
+    hidden = hide_library_variables(os.environ)
     # Imported here, so that a mistake in the flags is reported without loading a node.
     from distlog.node.serve import run_node
 
-    return run_node(config, announce)
+    return run_node(config, announce, hidden)
 
 
 def announce(line: str) -> None:

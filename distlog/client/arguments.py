@@ -6,6 +6,7 @@ import operator
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
+from distlog.api.log.v1 import log_pb2
 from distlog.client.values import NULL, GivenHeaders
 from distlog.errors import InvalidRequest
 from distlog.records.kafka.packing import NO_TIME, TIME_MAX_MS
@@ -155,6 +156,20 @@ def config_texts(
             raise TypeError(f"a setting has a name and a text or a number, not {name!r}: {value!r}")
         _check_text("configs", f"{name}={value}")
     return {name: None if value is None else str(value) for name, value in given.items()}
+
+
+def configure_request(
+    topic: object, texts: Mapping[str, str | None], force: object, **numbers: object
+) -> log_pb2.ConfigureTopicRequest:
+    """Return the request that changes a topic.  texts: from `config_texts`.  numbers: by the names of their fields; None keeps one."""
+    fields: dict[str, Any] = {name: optional_number(name, value) for name, value in numbers.items()}
+    return log_pb2.ConfigureTopicRequest(
+        topic=topic_name(topic),
+        configs={name: text for name, text in texts.items() if text is not None},
+        reset_configs=[name for name, text in texts.items() if text is None],
+        force=bool(force),
+        **fields,
+    )
 
 
 def seconds(name: str, value: object) -> float:

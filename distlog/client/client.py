@@ -18,6 +18,7 @@ from distlog.client.arguments import (
     address_texts,
     bytes_of,
     config_texts,
+    configure_request,
     header_pairs,
     moment_ms,
     optional_number,
@@ -694,29 +695,32 @@ class Client:
         record_size_max: int | None = None,
         cleanup_policy: str | None = None,
         configs: Mapping[str, str | float | None] | None = None,
+        partition_count: int | None = None,
+        force: bool = False,
     ) -> None:
         """Change settings of a topic; see `create_topic`.  None keeps a setting.  A value of None in `configs` resets one.
 
+        partition_count, force: as for `add_partitions`.  A refusal changes nothing; only leaders before 0.4.0 need a second call for them.
         Raises TopicNotFound, InvalidRequest, and UpgradeNeeded while a node does not support a setting.
         """
-        texts = config_texts(cleanup_policy, configs)
-        request = log_pb2.ConfigureTopicRequest(
-            topic=topic_name(topic),
-            retention_size=optional_number("retention_size", retention_size),
-            retention_age_ms=optional_number("retention_age_ms", retention_age_ms),
-            segment_size_max=optional_number("segment_size_max", segment_size_max),
-            segment_record_count_max=optional_number(
-                "segment_record_count_max", segment_record_count_max
-            ),
-            record_size_max=optional_number("record_size_max", record_size_max),
-            configs={name: text for name, text in texts.items() if text is not None},
-            reset_configs=[name for name, text in texts.items() if text is None],
+        request = configure_request(
+            topic,
+            config_texts(cleanup_policy, configs),
+            force,
+            retention_size=retention_size,
+            retention_age_ms=retention_age_ms,
+            segment_size_max=segment_size_max,
+            segment_record_count_max=segment_record_count_max,
+            record_size_max=record_size_max,
+            partition_count=partition_count,
         )
         response: log_pb2.ConfigureTopicResponse = await self._routing.write(
             lambda node, timeout_s: node.cluster.ConfigureTopic(request, timeout=timeout_s),
             self._deadline(),
         )
         check_configured(request, response)
+        if partition_count and not response.partition_count:
+            await self.add_partitions(topic, partition_count=partition_count, force=force)
 
     async def trim_topic(self, topic: str = "", *, start_offset: int, partition: int = 0) -> int:
         """Remove the records before `start_offset`; return the first offset that is left.

@@ -65,6 +65,7 @@ class ConsolePort:
     ) -> None:
         self._config = config
         self._node = node
+        self._gate = gate
         self._interfaces = interfaces
         limits = limits or ConsoleLimits()
         node_id, log, clock = config.node_id, node.replicated_log, interfaces.clock
@@ -96,7 +97,7 @@ class ConsolePort:
     async def start(self, network: Network) -> str:
         """Listen; return the URL, or "" if there is none.  Raises AddressUnavailable if the operator has named an address."""
         config, listen = self._config, self._config.console_listen
-        if listen is None or (listen is CONSOLE_LISTEN_DEFAULT and config.tls_cert is not None):
+        if listen is None or not has_console(config):
             return ""
         try:
             port = await self._server.start(network, listen.host, listen.port, "--console-listen")
@@ -141,6 +142,7 @@ class ConsolePort:
             records_read=log.served.record_count,
             bytes_read=log.served.size,
             object_store_problem=log.archiver.problem or log.remote.problem,
+            console_lacks_certificates=is_easier_by_default(self._config) and self._gate.has_users,
         )
         if credentials is not None:
             own_s, authority_s = credentials.expires_at_s
@@ -163,3 +165,28 @@ class ConsolePort:
             )
             vitals.transaction_age_ms = max(0, now_ms - began_ms)
         return vitals
+
+
+def has_console(config: ServeConfig) -> bool:
+    """Tell whether the node opens the port.  With TLS, it does so only if the operator has named an address."""
+    listen = config.console_listen
+    return listen is not None and (listen is not CONSOLE_LISTEN_DEFAULT or config.tls_cert is None)
+
+
+def console_takes_passwords(config: ServeConfig) -> bool:
+    """Tell whether a client without a certificate can log in at the console."""
+    return has_console(config) and config.console_client_certificates != REQUIRED
+
+
+def others_need_certificates(config: ServeConfig) -> bool:
+    """Tell whether all gRPC and Kafka clients must show a certificate."""
+    is_kafka_closed = not config.kafka_listen or config.kafka_client_certificates == REQUIRED
+    return (
+        config.tls_cert is not None and config.client_certificates == REQUIRED and is_kafka_closed
+    )
+
+
+def is_easier_by_default(config: ServeConfig) -> bool:
+    """Tell whether only the console takes clients without a certificate, and the operator has not chosen that."""
+    is_default = config.console_client_certificates is None
+    return is_default and has_console(config) and others_need_certificates(config)

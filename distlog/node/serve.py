@@ -28,7 +28,13 @@ from distlog.node.allocator import keep_buffers, return_memory
 from distlog.node.config import ServeConfig, unknown_variables
 from distlog.node.config.kinds import Address
 from distlog.node.config.table import REQUIRED
-from distlog.node.console_port import ConsoleInterfaces, ConsolePort
+from distlog.node.console_port import (
+    ConsoleInterfaces,
+    ConsolePort,
+    console_takes_passwords,
+    is_easier_by_default,
+    others_need_certificates,
+)
 from distlog.node.kafka_port import KafkaPort
 from distlog.node.logs import LogMemory, configure_logging, is_json, problem_with
 from distlog.node.monitoring.collector import SecurityCounters
@@ -82,18 +88,27 @@ OS_DURABILITY_WARNING = (
     "these entries, and then also acknowledged records that no other node has. If only the process is killed, nothing is lost. "
     "Without --durability os, the node syncs every entry before it acknowledges it"
 )
+CONSOLE_WARNING = (
+    "at the console, the password of a user is enough to read, write and delete, although the other ports require certificates: "
+    "set --console-client-certificates to required, or to optional if that is intended"
+)
 
 
-def run_node(config: ServeConfig, announce: Callable[[str], None]) -> int:
+def run_node(
+    config: ServeConfig, announce: Callable[[str], None], hidden: Sequence[str] = ()
+) -> int:
     """Run a node until SIGTERM or SIGINT; return the exit code.
 
     announce: receives one line for the user when the node is ready.  A JSON log has an event instead.
+    hidden: the variables that were removed from the environment, for the log.
     Raises DistlogError if the node cannot start; no data is lost then.
     """
     levels = config.log_level
     if problem := problem_with(dict(levels.packages)):
         raise ConfigurationInvalid(key="--log-level", problem=problem)
     log = configure_logging(levels.level, dict(levels.packages), config.log_format)
+    if ignored := [*unknown_variables(os.environ), *hidden]:
+        logger.info("ignoring variables that are not settings names=%s", ",".join(ignored))
     open_max = _raise_descriptor_limit()
     keep_buffers()
     _tune_garbage_collector()
@@ -179,7 +194,7 @@ async def _run(
             # Before the node, which may take long to start: probes need a response in the meantime.
             await monitor.start(http, listen.host, listen.port, console.host_names)
         kafka_address = await kafka.start(kafka_clients)
-        url = await console.start(console_network(credentials))
+        url = await console.start(console_network(credentials, config))
         await node.start(address, kafka_address)
         authorization.start()
     except BaseException:
@@ -269,8 +284,8 @@ def _say_what_starts(config: ServeConfig) -> None:
         config.data_dir,
         reached_by(config),
     )
-    if ignored := unknown_variables(os.environ):
-        logger.info("ignoring variables that are not settings names=%s", ",".join(ignored))
+    if is_easier_by_default(config):
+        logger.warning(CONSOLE_WARNING)
     if Durability(config.durability) is Durability.OS:
         logger.warning(OS_DURABILITY_WARNING)
 
@@ -392,13 +407,13 @@ def networks(
     return peers, http, kafka
 
 
-def console_network(credentials: Credentials | None) -> Network:
-    """Return the network of the console.  As for monitoring, a client may show a certificate."""
+def console_network(credentials: Credentials | None, config: ServeConfig) -> Network:
+    """Return the network of the console."""
     if credentials is None:
         return TcpNetwork()
-    return TlsNetwork(
-        TcpNetwork(), lambda _: credentials.http_context(), SystemClock(), what=CONSOLE
-    )
+    needs_certificates = config.console_client_certificates == REQUIRED
+    context = partial(credentials.http_context, needs_certificates=needs_certificates)
+    return TlsNetwork(TcpNetwork(), lambda _: context(), SystemClock(), what=CONSOLE)
 
 
 def make_console(
@@ -508,8 +523,8 @@ def time_text(milliseconds: int) -> str:
 def reached_by(config: ServeConfig) -> str:
     """Return what limits access to the ports for clients and nodes, as one word for the log."""
     if config.tls_cert is not None:
-        is_open = bool(config.kafka_listen) and config.kafka_client_certificates != REQUIRED
-        return "passwords" if is_open or config.client_certificates != REQUIRED else "certificates"
+        is_closed = others_need_certificates(config) and not console_takes_passwords(config)
+        return "certificates" if is_closed else "passwords"
     interfaces = (config.listen, config.peer_listen, config.console_listen, *config.kafka_listen)
     is_here = all(address.is_loopback for address in interfaces if address)
     return "loopback" if is_here else "anybody"

@@ -52,8 +52,9 @@ class _TlsContexts:
     # Contexts for connections between nodes: for the accepting end, and for the dialling end.
     peer_listening: ssl.SSLContext
     peer_dialling: ssl.SSLContext
-    # Contexts for the monitoring port, and for the Kafka port with required and with optional certificates.
+    # Contexts for the HTTP ports and for the Kafka port, each with required and with optional certificates.
     http: ssl.SSLContext
+    http_optional: ssl.SSLContext
     kafka: ssl.SSLContext
     kafka_optional: ssl.SSLContext
 
@@ -218,12 +219,12 @@ class Credentials:
         """Return the TLS context for a connection between nodes."""
         return self._loaded.peer_dialling if is_dialling else self._loaded.peer_listening
 
-    def http_context(self) -> ssl.SSLContext:
-        """Return the TLS context for a connection to the monitoring port.
+    def http_context(self, *, needs_certificates: bool = False) -> ssl.SSLContext:
+        """Return the TLS context for a connection to the monitoring port or the console.
 
-        A client certificate is optional, because probes have none.  If a client shows one, it must be valid.
+        By default a client certificate is optional, because probes and browsers have none.  If a client shows one, it must be valid.
         """
-        return self._loaded.http
+        return self._loaded.http if needs_certificates else self._loaded.http_optional
 
     def kafka_context(self, *, needs_certificates: bool = True) -> ssl.SSLContext:
         """Return the TLS context for a connection of a Kafka client.
@@ -252,7 +253,10 @@ class Credentials:
             identity,
             peer_listening=self._context(ssl.PROTOCOL_TLS_SERVER, signers),
             peer_dialling=self._context(ssl.PROTOCOL_TLS_CLIENT, signers),
-            http=self._context(ssl.PROTOCOL_TLS_SERVER, identity.authorities, ssl.CERT_OPTIONAL),
+            http=self._context(ssl.PROTOCOL_TLS_SERVER, identity.authorities),
+            http_optional=self._context(
+                ssl.PROTOCOL_TLS_SERVER, identity.authorities, ssl.CERT_OPTIONAL
+            ),
             kafka=self._kafka_context(identity.authorities, ssl.CERT_REQUIRED),
             kafka_optional=self._kafka_context(identity.authorities, ssl.CERT_OPTIONAL),
         )

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from distlog.errors import NodeNotReady
+from distlog.node.config.variables import is_hidden
 
 # Imports distlog from the same place as this process, and nothing else from there, because the tests may have modules with any name beside
 # it.  Imports create no garbage, and collecting it would take a twentieth of a node's start.
@@ -133,7 +134,9 @@ class Supervisor:
 def _environment() -> dict[str, str]:
     """Return the environment of the supervisor."""
     kept = {
-        name: value for name, value in os.environ.items() if not name.startswith(VARIABLES_LEFT_OUT)
+        name: value
+        for name, value in os.environ.items()
+        if not (name.startswith(VARIABLES_LEFT_OUT) or is_hidden(name))
     }
     # numpy must not start threads, because the process could not fork then.  macOS must not abort a fork that uses its libraries.
     return {**kept, "OPENBLAS_NUM_THREADS": "1", "OBJC_DISABLE_INITIALIZE_FORK_SAFETY": "YES"}

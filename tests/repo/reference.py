@@ -20,6 +20,7 @@ from distlog.errors import (
     all_errors,
 )
 from distlog.node.config import SETTINGS, Setting
+from distlog.node.config.variables import LISTED
 from distlog.server.kafka import error_codes
 from tests.support.paths import ROOT
 
@@ -48,6 +49,14 @@ The flag gives the other two names: `--data-dir` is the variable `DISTLOG_DATA_D
 and a variable overrides the file. `make reference` writes this page from `distlog/node/config/table.py`.
 
 Sizes are bytes, or a number with `KiB`, `MiB` or `GiB`. Names that end with `-s` are seconds."""
+VARIABLES_HEAD = """
+## Other variables
+
+Beside the settings, only these variables change a node. It hides the other variables of its libraries, such as gRPC and NumPy,
+and logs their names. This does not apply to [a log inside your program](../use/client.md#without-a-server).
+
+| variable | is for |
+|---|---|"""
 ANSWERS_HEAD = """\
 # Errors
 
@@ -84,6 +93,9 @@ def settings_page() -> Iterator[str]:
                 "|---|---|---|",
             )
         yield setting_row(setting)
+    yield VARIABLES_HEAD
+    for patterns, meaning in LISTED.items():
+        yield f"| `{'`, `'.join(patterns.split())}` | {meaning} |"
 
 
 def setting_row(setting: Setting) -> str:

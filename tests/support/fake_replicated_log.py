@@ -457,13 +457,16 @@ class FakeReplicatedLog:
     async def add_partitions(self, name: str, partition_count: int) -> PartitionsAdded:
         self._ask("add_partitions")
         await self._prove()
+        self.check_partitions(name, partition_count)
+        self._fill(self._find(name), partition_count)
+        return PartitionsAdded(partition_count)
+
+    def check_partitions(self, name: str, partition_count: int) -> None:
         topic = self._find(name)
         if partition_count <= 1 + len(topic.partitions):
             raise InvalidRequest(
                 "partition_count", f"must be more than {len(topic.partitions) + 1}"
             )
-        self._fill(topic, partition_count)
-        return PartitionsAdded(partition_count)
 
     def _fill(self, topic: FakeTopic, partition_count: int) -> None:
         for partition in range(1 + len(topic.partitions), partition_count):

@@ -7,7 +7,11 @@ import json
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+import requests
+
 from distlog.cli.main import main
+from distlog.client import SyncClient
 from tests.support.console import Api, texts
 from tests.support.process_cluster import ProcessCluster, tls_flags, until
 from tests.system.conftest import MakeCluster
@@ -75,6 +79,40 @@ def test_callers_keep_their_own_rights_at_a_follower(
     check_rights(browser)
     check_audit(cluster, leader_id)
     check_ends_of_logins(browser, Api(url, verify=ca, auth=tuple(ALICE.values())), distlog)
+
+
+def test_console_can_require_certificates(
+    make_cluster: MakeCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    cluster, pki = make_cluster(), tmp_path / "pki"
+    names = "--nodes", "n1,n2,n3", "--clients", "admin", "--hosts", cluster["n1"].host
+    assert main(["certs", str(pki), *names]) == 0
+    cluster.secure(pki, "admin")
+    cluster.serve_console()
+    cluster["n2"].arguments += ["--console-client-certificates", "optional"]
+    cluster["n3"].arguments += ["--console-client-certificates", "required"]
+    cluster.start()
+    asyncio.run(cluster.leader())
+    doctor = ["doctor", "--json", "--server", cluster.addresses, *tls_flags(pki, "admin")]
+    assert main(doctor) == 0, "without users, no password works"
+    with SyncClient(cluster.addresses, credentials=cluster.credentials) as admin:
+        admin.set_user(*ALICE.values())
+    ca, certificate = str(pki / "ca.pem"), (pki / "admin.pem", pki / "admin.key")
+    for node in cluster:
+        # The read also makes the node catch up.
+        Api(node.console_url, verify=ca, cert=certificate).get("topics")
+        alice = Api(node.console_url, verify=ca, auth=tuple(ALICE.values()))
+        if node.node_id == "n3":
+            with pytest.raises(requests.ConnectionError):
+                alice.get("session")
+            alice = Api(node.console_url, verify=ca, auth=tuple(ALICE.values()), cert=certificate)
+        assert alice.get("session")["subject"] == "alice"
+        assert ("reached_by=certificates" in node.says()) == (node.node_id == "n3")
+        assert ("the password of a user is enough" in node.says()) == (node.node_id == "n1")
+    capsys.readouterr()
+    assert main(doctor) == 3
+    (finding,) = json.loads(capsys.readouterr().out)["findings"]
+    assert (finding["check"], finding["subject"]) == ("access", "n1")
 
 
 def check_rights(alice: Api) -> None:

@@ -31,7 +31,7 @@ from distlog.cli.console.units import (
     size_text,
     time_text,
 )
-from distlog.errors import ConfigurationInvalid, InvalidRequest
+from distlog.errors import ConfigurationInvalid, DistlogError, InvalidRequest, OutcomeUnknown
 from distlog.node.config import ALL, FOREVER
 
 if TYPE_CHECKING:
@@ -343,11 +343,12 @@ async def describe_topic(client: Client, namespace: argparse.Namespace) -> Actio
 
 
 async def configure_topic(client: Client, namespace: argparse.Namespace) -> ActionResult:
-    # Checked first, so that a refusal changes nothing.
+    # The leader checks this too, but its errors name no flags, and older versions change the settings first.
     grows = namespace.partitions and _grows(await client.describe_topic(namespace.name), namespace)
     if changed := _changed_settings(namespace):
-        await client.configure_topic(namespace.name, **changed)
-    if grows:
+        count = namespace.partitions if grows else None
+        await client.configure_topic(namespace.name, **changed, partition_count=count, force=True)
+    elif grows:
         await client.add_partitions(
             namespace.name, partition_count=namespace.partitions, force=True
         )
@@ -376,18 +377,27 @@ async def trim_topic(client: Client, namespace: argparse.Namespace) -> ActionRes
     partitions = chosen(topic, namespace.partition)
     if isinstance(before, int):
         require_one(topic, partitions, "--before")
-    lines = []
+    # All searches come first, so that one that fails leaves every partition as it is.
+    offsets = {}
     for each in partitions:
-        start_offset = before if isinstance(before, int) else each.high_watermark
+        offsets[each.partition] = before if isinstance(before, int) else each.high_watermark
         if isinstance(before, tuple):
             position = await client.offset_for_time(
                 searched_ms(*before), topic=topic.name, partition=each.partition
             )
-            start_offset = position.offset
-        start_offset = await client.trim_topic(
-            topic.name, start_offset=start_offset, partition=each.partition
-        )
-        lines.append((each.partition, start_offset))
+            offsets[each.partition] = position.offset
+    lines: list[tuple[int, int]] = []
+    for partition, offset in offsets.items():
+        try:
+            start_offset = await client.trim_topic(
+                topic.name, start_offset=offset, partition=partition
+            )
+        except DistlogError as error:
+            if not lines:
+                raise
+            cause = f"the partitions before {partition} were trimmed, but then this failed: {error}"
+            raise OutcomeUnknown(cause) from None
+        lines.append((partition, start_offset))
     if not topic.others:
         fields = {"name": topic.name, "start_offset": start_offset}
         return fields, f"{topic.name} now begins at offset {start_offset}"

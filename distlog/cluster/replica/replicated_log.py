@@ -394,6 +394,14 @@ class ReplicatedLog:
         )
         return added
 
+    def check_partitions(self, name: str, partition_count: int) -> None:
+        """Raise the error with which `add_partitions` would be refused now."""
+        self._require_leadership()
+        command = AddPartitions(self._topic(name).topic_id, partition_count)
+        refused = self._state.check(command) or self._replica.level.check(command)
+        if isinstance(refused, DistlogError):
+            raise refused
+
     async def configure_topic(
         self, name: str, *, retention_size: int | None, retention_age_ms: int | None
     ) -> TopicConfigured:

@@ -5,6 +5,7 @@
     kinds      the syntax of addresses, sizes, times and other values
     table      ServeConfig: each field has a kind, limits and a help text
     load       reads the three sources into one checked ServeConfig
+    variables  the other variables that change a node, and those that it hides from its libraries
 
 Invariants: `load` raises ConfigurationInvalid for an unknown flag or key, for a variable that looks like a misspelled setting, and for a
 value beyond its limits.  The error names the problem and the nearest known name.  A ServeConfig that `load` returned needs no further

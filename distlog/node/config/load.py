@@ -298,7 +298,12 @@ def _check_passwords(config: ServeConfig, given: Iterable[str]) -> None:
     if config.client_certificates != REQUIRED and config.leave_on_stop:
         problem = "does not go with --client-certificates none: a node that leaves needs a certificate to identify itself to the leader"
         raise ConfigurationInvalid("--leave-on-stop", problem)
-    for name in ("client_certificates", "kafka_client_certificates", "allow_anonymous"):
+    for name in (
+        "client_certificates",
+        "kafka_client_certificates",
+        "console_client_certificates",
+        "allow_anonymous",
+    ):
         if name in given and config.tls_cert is None:
             problem = "has no effect without --tls-cert"
             raise ConfigurationInvalid(f"--{name.replace('_', '-')}", problem)

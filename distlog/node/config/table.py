@@ -150,6 +150,12 @@ class ServeConfig:
         "the names in --advertise and --tls-cert always work",
         derived="none",
     )
+    console_client_certificates: str | None = setting(
+        one_of(REQUIRED, OPTIONAL),
+        None,
+        "with --tls-cert: whether browsers and scripts must show a certificate to the console. optional: a password is enough",
+        derived="optional, with a warning if the other ports require certificates",
+    )
     advertise: Address | None = setting(  # noqa: RUF009 (its values are immutable)
         ADDRESS, None, "address at which clients reach this node", derived="--listen"
     )

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 
 from distlog.cluster.replica.replicated_log import ReplicatedLog
@@ -38,6 +38,15 @@ async def write_deadline(timeout_s: float) -> AsyncIterator[None]:
             yield
     except TimeoutError:
         raise not_confirmed(timeout_s) from None
+
+
+@contextlib.contextmanager
+def after_change(done: str) -> Iterator[None]:
+    """Turn the errors of the body into OutcomeUnknown, because any other error says that nothing has changed.  done: what has changed."""
+    try:
+        yield
+    except DistlogError as error:
+        raise OutcomeUnknown(cause=f"{done}, but then this failed: {error}") from None
 
 
 def expire_now(scope: asyncio.Timeout) -> None:

@@ -117,7 +117,7 @@ def examine(
     ]
     for answer in survey.answers.values():
         found += (*_state(answer.status), *_disk(answer.status), *_certificates(answer.status))
-        found += _object_store(answer.status)
+        found += (*_object_store(answer.status), *_console(answer.status))
     found += (*_versions(survey), *_voters(survey), *_groups(groups), *_transactions(survey.status))
     return sorted(found, key=lambda each: (each.severity, each.check, each.subject))
 
@@ -259,6 +259,16 @@ def _certificates(status: log_pb2.StatusResponse) -> Iterator[Finding]:
             yield Finding(
                 "certificate", "warning", name, f"{what} expires in {_duration(left_ms)}.", remedy
             )
+
+
+def _console(status: log_pb2.StatusResponse) -> Iterator[Finding]:
+    if status.vitals.console_lacks_certificates:
+        problem = (
+            f"At the console of {status.node_id}, a password is enough to read, write and delete, although its other ports "
+            "require certificates."
+        )
+        remedy = "Restart it with `--console-client-certificates required`, or with `optional` if that is intended."
+        yield Finding("access", "warning", status.node_id, problem, remedy)
 
 
 def _versions(survey: Survey) -> Iterator[Finding]:

@@ -18,7 +18,7 @@ from distlog.cluster.replica.status import (
     TopicDescription,
 )
 from distlog.errors import InvalidRequest, NoLeader
-from distlog.server.common.deadlines import read_deadline, write_deadline
+from distlog.server.common.deadlines import after_change, confirm, read_deadline, write_deadline
 from distlog.server.common.gate import Access
 from distlog.server.common.limits import ServerLimits
 from distlog.server.common.topic_configs import facts_of, further_configs, with_configs
@@ -32,6 +32,7 @@ from distlog.state.settings import NO_CHANGE, SettingsChange, TopicConfiguration
 
 # Topics that are described in one step of the event loop.
 TOPICS_PER_STEP = 200
+COMPACTED = "the topic is compacted, and keys that move would keep old values in their old partitions: pass force to accept that"
 
 
 class ClusterService:
@@ -270,8 +271,7 @@ class ClusterService:
         check_topic(request.topic)
         is_compacted = self._log.settings(request.topic).compaction is not None
         if is_compacted and self._log.is_leader and not request.force:
-            problem = "the topic is compacted, and keys that move would keep old values in their old partitions: pass force to accept that"
-            raise InvalidRequest("partition_count", problem)
+            raise InvalidRequest("partition_count", COMPACTED)
         async with write_deadline(self._limits.write_timeout_s):
             added = await self._log.add_partitions(request.topic, request.partition_count)
         return log_pb2.AddPartitionsResponse(partition_count=added.partition_count)
@@ -279,7 +279,7 @@ class ClusterService:
     async def configure_topic(
         self, request: log_pb2.ConfigureTopicRequest, context: Any
     ) -> log_pb2.ConfigureTopicResponse:
-        """Change settings of a topic."""
+        """Change settings of a topic, and give it more partitions."""
         check_topic(request.topic)
         change = self._change_of(request)
         values: dict[str, str | None] = dict.fromkeys(request.reset_configs)
@@ -287,10 +287,11 @@ class ClusterService:
             raise InvalidRequest("reset_configs", "a setting is both set and reset")
         if values := {**values, **request.configs}:
             change = await self._with_configs(change, values, request.topic)
+        grows = request.partition_count > 0 and await self._grows(request, change)
         size, age_ms = change.retention_size, change.retention_age_ms
         async with write_deadline(self._limits.write_timeout_s):
-            if values and change == NO_CHANGE:
-                pass  # The settings to reset are not set.
+            if (values or request.partition_count) and change == NO_CHANGE:
+                pass  # The settings to reset are not set, or only the partitions change.
             elif change == SettingsChange(size, age_ms):
                 # Nodes of the first release know only this command.
                 await self._log.configure_topic(
@@ -298,6 +299,9 @@ class ClusterService:
                 )
             else:
                 await self._log.change_settings(request.topic, change)
+            if grows:
+                with after_change("the settings were changed"):
+                    await self._log.add_partitions(request.topic, request.partition_count)
         limits, retention, settings = self._log.configuration(request.topic)
         return log_pb2.ConfigureTopicResponse(
             retention_size=retention.size,
@@ -306,7 +310,19 @@ class ClusterService:
             segment_record_count_max=limits.row_count_max,
             record_size_max=settings.record_size_max,
             knows_configs=True,
+            partition_count=self._log.partition_count(request.topic),
         )
+
+    async def _grows(self, request: log_pb2.ConfigureTopicRequest, change: SettingsChange) -> bool:
+        """Tell whether a topic needs more partitions.  Raises the error with which they would be refused after `change`."""
+        await confirm(self._log, self._limits.read_timeout_s)
+        if request.partition_count == self._log.partition_count(request.topic):
+            return False
+        self._log.check_partitions(request.topic, request.partition_count)
+        after = change.applied_to(self._log.configuration(request.topic))
+        if after.settings.compaction is not None and not request.force:
+            raise InvalidRequest("partition_count", COMPACTED)
+        return True
 
     def _change_of(self, request: log_pb2.ConfigureTopicRequest) -> SettingsChange:
         """Return the change in a request.  Raises InvalidRequest."""

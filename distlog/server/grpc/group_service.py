@@ -215,9 +215,10 @@ class GroupService:
             ]
             if not request.dry_run:
                 new = [NewOffset(each.topic, each.partition, each.new_offset) for each in resets]
-                for error in await self._log.groups.commit(request.group, new):
-                    if error is not None:
-                        raise error
+                # A topic may have gone during the search for a time.  The commit would still move the other offsets.
+                for error in filter(None, self._log.groups.check_offsets(request.group, new)[0]):
+                    raise error
+                await self._log.groups.commit(request.group, new)
         return log_pb2.ResetOffsetsResponse(resets=resets)
 
     async def _to_reset(

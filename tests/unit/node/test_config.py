@@ -33,6 +33,7 @@ SAMPLES: dict[str, tuple[str, object]] = {
     "http_open": ("true", True),
     "console_listen": ("127.0.0.2:0", Address("127.0.0.2", 0)),
     "console_hosts": ("a.example,b.example", ("a.example", "b.example")),
+    "console_client_certificates": ("required", "required"),
     "advertise": ("n2.example:8410", Address("n2.example", 8410)),
     "kafka_listen": ("127.0.0.2:0", (Address("127.0.0.2", 0),)),
     "kafka_advertise": ("n2.example:9092", (Address("n2.example", 9092),)),
@@ -112,7 +113,7 @@ TLS = {f"DISTLOG_TLS_{name}": "a.pem" for name in ("CERT", "KEY", "CA")}
 for name in ("tls_cert", "tls_key", "tls_ca", "tls_peer_ca", "tls_peer_name"):
     BESIDE[name] = {key: value for key, value in TLS.items() if key != f"DISTLOG_{name.upper()}"}
 BESIDE["http_open"] = BESIDE["client_certificates"] = BESIDE["kafka_client_certificates"] = TLS
-BESIDE["allow_anonymous"] = TLS
+BESIDE["allow_anonymous"] = BESIDE["console_client_certificates"] = TLS
 BESIDE["acl_administrators_password_file"] = {**TLS, "DISTLOG_ACL_ADMINISTRATORS": "root"}
 rows = pytest.mark.parametrize("row", SETTINGS, ids=lambda row: row.name)
 

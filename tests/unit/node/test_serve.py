@@ -24,6 +24,7 @@ from distlog.records.block import Block
 from distlog.state.commands import ENTRY_HEADER, Append, ProducerStamp, command_size
 
 MIB = 1 << 20
+CONSOLE = {"tls_cert": "n1.pem", "console_listen": Address("127.0.0.1", 8405)}
 
 
 @pytest.mark.parametrize("record_size_max", [1, MIB, 7 * MIB, 32 * MIB])
@@ -50,6 +51,14 @@ def test_largest_record_fits_entry_and_frame(record_size_max: int) -> None:
         ),
         ({"kafka_listen": ()}, "loopback"),
         ({"tls_cert": "n1.pem", "listen": Address("10.0.0.1", 8400)}, "certificates"),
+        ({**CONSOLE, "console_listen": None}, "certificates"),
+        (CONSOLE, "passwords"),
+        ({**CONSOLE, "console_client_certificates": "optional"}, "passwords"),
+        ({**CONSOLE, "console_client_certificates": "required"}, "certificates"),
+        (
+            {**CONSOLE, "console_client_certificates": "required", "client_certificates": "none"},
+            "passwords",
+        ),
     ],
 )
 def test_log_says_who_can_reach_node(changed: dict[str, Any], expected: str) -> None:

@@ -564,7 +564,7 @@ class StatusResponse(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., cluster_id: _Optional[str] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_index: _Optional[int] = ..., checkpoint_index: _Optional[int] = ..., journal_size: _Optional[int] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., topics: _Optional[_Iterable[_Union[TopicStatus, _Mapping]]] = ..., version: _Optional[str] = ..., storage_full: _Optional[bool] = ..., stall_max_ms: _Optional[float] = ..., stall_count: _Optional[int] = ..., durability: _Optional[str] = ..., copy: _Optional[_Union[CopyStatus, _Mapping]] = ..., scrub: _Optional[_Union[ScrubStatus, _Mapping]] = ..., target: _Optional[int] = ..., planned: _Optional[_Iterable[_Union[PlannedChange, _Mapping]]] = ..., ready: _Optional[bool] = ..., state: _Optional[str] = ..., problem: _Optional[str] = ..., uptime_s: _Optional[float] = ..., disk_free: _Optional[int] = ..., reserve: _Optional[int] = ..., reserve_max: _Optional[int] = ..., last_problems: _Optional[_Iterable[_Union[LogLine, _Mapping]]] = ..., level: _Optional[int] = ..., group_count: _Optional[int] = ..., vitals: _Optional[_Union[Vitals, _Mapping]] = ...) -> None: ...
 
 class Vitals(_message.Message):
-    __slots__ = ("time_ms", "kafka_address", "disk_size", "certificate_expires_ms", "authority_expires_ms", "records_written", "bytes_written", "records_read", "bytes_read", "commit_bounds_s", "commit_counts", "commit_total_s", "transaction_age_ms", "object_store_problem")
+    __slots__ = ("time_ms", "kafka_address", "disk_size", "certificate_expires_ms", "authority_expires_ms", "records_written", "bytes_written", "records_read", "bytes_read", "commit_bounds_s", "commit_counts", "commit_total_s", "transaction_age_ms", "object_store_problem", "console_lacks_certificates")
     TIME_MS_FIELD_NUMBER: _ClassVar[int]
     KAFKA_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     DISK_SIZE_FIELD_NUMBER: _ClassVar[int]
@@ -579,6 +579,7 @@ class Vitals(_message.Message):
     COMMIT_TOTAL_S_FIELD_NUMBER: _ClassVar[int]
     TRANSACTION_AGE_MS_FIELD_NUMBER: _ClassVar[int]
     OBJECT_STORE_PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    CONSOLE_LACKS_CERTIFICATES_FIELD_NUMBER: _ClassVar[int]
     time_ms: int
     kafka_address: str
     disk_size: int
@@ -593,7 +594,8 @@ class Vitals(_message.Message):
     commit_total_s: float
     transaction_age_ms: int
     object_store_problem: str
-    def __init__(self, time_ms: _Optional[int] = ..., kafka_address: _Optional[str] = ..., disk_size: _Optional[int] = ..., certificate_expires_ms: _Optional[int] = ..., authority_expires_ms: _Optional[int] = ..., records_written: _Optional[int] = ..., bytes_written: _Optional[int] = ..., records_read: _Optional[int] = ..., bytes_read: _Optional[int] = ..., commit_bounds_s: _Optional[_Iterable[float]] = ..., commit_counts: _Optional[_Iterable[int]] = ..., commit_total_s: _Optional[float] = ..., transaction_age_ms: _Optional[int] = ..., object_store_problem: _Optional[str] = ...) -> None: ...
+    console_lacks_certificates: bool
+    def __init__(self, time_ms: _Optional[int] = ..., kafka_address: _Optional[str] = ..., disk_size: _Optional[int] = ..., certificate_expires_ms: _Optional[int] = ..., authority_expires_ms: _Optional[int] = ..., records_written: _Optional[int] = ..., bytes_written: _Optional[int] = ..., records_read: _Optional[int] = ..., bytes_read: _Optional[int] = ..., commit_bounds_s: _Optional[_Iterable[float]] = ..., commit_counts: _Optional[_Iterable[int]] = ..., commit_total_s: _Optional[float] = ..., transaction_age_ms: _Optional[int] = ..., object_store_problem: _Optional[str] = ..., console_lacks_certificates: _Optional[bool] = ...) -> None: ...
 
 class LogLine(_message.Message):
     __slots__ = ("time_ms", "level", "logger", "text")
@@ -812,7 +814,7 @@ class AddPartitionsResponse(_message.Message):
     def __init__(self, partition_count: _Optional[int] = ...) -> None: ...
 
 class ConfigureTopicRequest(_message.Message):
-    __slots__ = ("topic", "retention_size", "retention_age_ms", "segment_size_max", "segment_record_count_max", "record_size_max", "configs", "reset_configs")
+    __slots__ = ("topic", "retention_size", "retention_age_ms", "segment_size_max", "segment_record_count_max", "record_size_max", "configs", "reset_configs", "partition_count", "force")
     class ConfigsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -828,6 +830,8 @@ class ConfigureTopicRequest(_message.Message):
     RECORD_SIZE_MAX_FIELD_NUMBER: _ClassVar[int]
     CONFIGS_FIELD_NUMBER: _ClassVar[int]
     RESET_CONFIGS_FIELD_NUMBER: _ClassVar[int]
+    PARTITION_COUNT_FIELD_NUMBER: _ClassVar[int]
+    FORCE_FIELD_NUMBER: _ClassVar[int]
     topic: str
     retention_size: int
     retention_age_ms: int
@@ -836,23 +840,27 @@ class ConfigureTopicRequest(_message.Message):
     record_size_max: int
     configs: _containers.ScalarMap[str, str]
     reset_configs: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, topic: _Optional[str] = ..., retention_size: _Optional[int] = ..., retention_age_ms: _Optional[int] = ..., segment_size_max: _Optional[int] = ..., segment_record_count_max: _Optional[int] = ..., record_size_max: _Optional[int] = ..., configs: _Optional[_Mapping[str, str]] = ..., reset_configs: _Optional[_Iterable[str]] = ...) -> None: ...
+    partition_count: int
+    force: bool
+    def __init__(self, topic: _Optional[str] = ..., retention_size: _Optional[int] = ..., retention_age_ms: _Optional[int] = ..., segment_size_max: _Optional[int] = ..., segment_record_count_max: _Optional[int] = ..., record_size_max: _Optional[int] = ..., configs: _Optional[_Mapping[str, str]] = ..., reset_configs: _Optional[_Iterable[str]] = ..., partition_count: _Optional[int] = ..., force: _Optional[bool] = ...) -> None: ...
 
 class ConfigureTopicResponse(_message.Message):
-    __slots__ = ("retention_size", "retention_age_ms", "segment_size_max", "segment_record_count_max", "record_size_max", "knows_configs")
+    __slots__ = ("retention_size", "retention_age_ms", "segment_size_max", "segment_record_count_max", "record_size_max", "knows_configs", "partition_count")
     RETENTION_SIZE_FIELD_NUMBER: _ClassVar[int]
     RETENTION_AGE_MS_FIELD_NUMBER: _ClassVar[int]
     SEGMENT_SIZE_MAX_FIELD_NUMBER: _ClassVar[int]
     SEGMENT_RECORD_COUNT_MAX_FIELD_NUMBER: _ClassVar[int]
     RECORD_SIZE_MAX_FIELD_NUMBER: _ClassVar[int]
     KNOWS_CONFIGS_FIELD_NUMBER: _ClassVar[int]
+    PARTITION_COUNT_FIELD_NUMBER: _ClassVar[int]
     retention_size: int
     retention_age_ms: int
     segment_size_max: int
     segment_record_count_max: int
     record_size_max: int
     knows_configs: bool
-    def __init__(self, retention_size: _Optional[int] = ..., retention_age_ms: _Optional[int] = ..., segment_size_max: _Optional[int] = ..., segment_record_count_max: _Optional[int] = ..., record_size_max: _Optional[int] = ..., knows_configs: _Optional[bool] = ...) -> None: ...
+    partition_count: int
+    def __init__(self, retention_size: _Optional[int] = ..., retention_age_ms: _Optional[int] = ..., segment_size_max: _Optional[int] = ..., segment_record_count_max: _Optional[int] = ..., record_size_max: _Optional[int] = ..., knows_configs: _Optional[bool] = ..., partition_count: _Optional[int] = ...) -> None: ...
 
 class TrimTopicRequest(_message.Message):
     __slots__ = ("topic", "start_offset", "partition")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import nullcontext
 from typing import Any
 
 from msgspec import UNSET, UnsetType
@@ -11,12 +12,13 @@ from msgspec.structs import asdict
 from distlog.api.log.v1 import log_pb2
 from distlog.cluster.replica.status import TopicDescription
 from distlog.security.operations import Operation
+from distlog.server.common.deadlines import after_change, confirm
 from distlog.server.common.gate import QUESTIONS_PER_STEP
 from distlog.server.common.topic_configs import further_configs
 from distlog.server.grpc.cluster_service import TOPICS_PER_STEP
 from distlog.server.grpc.requests import check_topic
 from distlog.server.http import schemas
-from distlog.server.http.gateway import Gateway
+from distlog.server.http.gateway import LEADER_WAIT_S, Gateway
 from distlog.server.http.routing import Call, Route
 from distlog.server.http.schemas import int64
 
@@ -80,24 +82,35 @@ class TopicRoutes:
             **fields,
         )
         await self._gateway.call(call.caller, request)
-        return await self.describe_topic(call, body.name)
+        return await self._describe_changed(call, body.name)
 
     async def change_topic(
         self, call: Call, topic: str, body: schemas.TopicChange
     ) -> schemas.Topic:
-        """Change the settings of a topic, or give it more partitions."""
+        """Change the settings of a topic, or give it more partitions. A refusal of either changes nothing."""
+        count = 0 if body.partition_count is UNSET else body.partition_count
         if fields := _fields_of(body.settings):
-            await self._gateway.call(
-                call.caller, log_pb2.ConfigureTopicRequest(topic=topic, **fields)
+            request = log_pb2.ConfigureTopicRequest(
+                topic=topic, partition_count=count, force=body.force, **fields
             )
-        described = await self.describe_topic(call, topic)
-        if body.partition_count is UNSET or body.partition_count == described.partition_count:
-            return described
-        request = log_pb2.AddPartitionsRequest(
-            topic=topic, partition_count=body.partition_count, force=body.force
-        )
-        await self._gateway.call(call.caller, request)
-        return await self.describe_topic(call, topic)
+            # A leader of 0.3.0 ignores the partitions.
+            if (await self._gateway.call(call.caller, request)).partition_count or not count:
+                return await self._describe_changed(call, topic)
+        with after_change("the settings were changed") if fields else nullcontext():
+            described = await self.describe_topic(call, topic)
+            if count in (0, described.partition_count):
+                return described
+            more = log_pb2.AddPartitionsRequest(
+                topic=topic, partition_count=count, force=body.force
+            )
+            await self._gateway.call(call.caller, more)
+        return await self._describe_changed(call, topic)
+
+    async def _describe_changed(self, call: Call, topic: str) -> schemas.Topic:
+        """Describe a topic that the leader has just changed.  This node may be unable to apply the change."""
+        with after_change("the leader has made the change"):
+            await confirm(self._log, LEADER_WAIT_S)
+            return await self.describe_topic(call, topic)
 
     async def delete_topic(self, call: Call, topic: str, query: schemas.DeletionQuery) -> None:
         """Delete a topic and its records."""

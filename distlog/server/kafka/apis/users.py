@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import nullcontext
 
 from distlog.errors import DistlogError, InvalidRequest, UserNotFound
 from distlog.security.operations import Operation
 from distlog.security.passwords import Mechanism, credential_of
 from distlog.security.users import StoredUser
+from distlog.server.common.deadlines import after_change
 from distlog.server.common.gate import DONE, Access
 from distlog.server.kafka.administration import persist
 from distlog.server.kafka.context import KafkaContext
@@ -114,11 +116,16 @@ async def _alter(
     removed = tuple(Mechanism(each.mechanism) for each in deletions)
 
     async def alter() -> None:
+        user = context.log.users.find(name)
+        if any(user is None or user.credential(each) is None for each in removed):
+            # Before the new password is set, so that a refusal changes nothing.
+            raise UserNotFound(name)
         if credentials:
             await context.log.by_leader(SetUser(StoredUser(name, credentials)))
         if removed:
             # Second, because a user without credentials is deleted.
-            await context.log.by_leader(RemoveUser(name, removed))
+            with after_change("the password was set") if credentials else nullcontext():
+                await context.log.by_leader(RemoveUser(name, removed))
 
     def is_altered() -> bool:
         user = context.log.users.find(name)

@@ -102,3 +102,13 @@ def test_follower_redirects_to_leader() -> None:
         assert await altered(client, upsertion("bob", 1)) == {"bob": Code.NOT_CONTROLLER}
 
     serve(body)
+
+
+def test_refused_deletion_sets_no_password() -> None:
+    async def body(server: Serving) -> None:
+        client = await server.connect()
+        both = upsertion("alice", SHA_256), deletion("alice", SHA_512)
+        assert await altered(client, *both) == {"alice": Code.RESOURCE_NOT_FOUND}
+        assert await described(client) == {}
+
+    serve(body)

@@ -1,0 +1,104 @@
+"""The consoles of a simulated cluster with users and rules."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from base64 import b64encode
+from random import Random
+from types import SimpleNamespace
+from typing import Any
+
+from distlog.node.config import load
+from distlog.node.console_port import ConsoleInterfaces, ConsolePort
+from distlog.security.authorizer import Authorizer
+from distlog.security.logins import Logins
+from distlog.security.policy import Permission
+from distlog.server.common.authorization import follow_policy
+from distlog.server.common.gate import Gate
+from distlog.server.grpc.services import Services
+from tests.support.fake_users import user_with
+from tests.support.partitions import DEFAULT
+from tests.support.secured_server import RecordedAudit
+from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.stories import block, followers, led, log_of
+from tests.support.virtual_loop import VirtualClock
+from tests.unit.security.fake_worker import Worker
+
+RULES = [Permission(name, "*", "*") for name in ("alice", "bob", "rescue")]
+
+
+def basic(name: str) -> dict[str, str]:
+    return {"authorization": f"Basic {b64encode(f'{name}:a password'.encode()).decode()}"}
+
+
+class Console:
+    """The console of a machine, without a socket.  The user `rescue` is from the node's settings."""
+
+    def __init__(self, cluster: SimulatedCluster, machine: Machine) -> None:
+        log, authorizer, random_bytes = log_of(machine), Authorizer(), Random(1).randbytes
+        self._following = asyncio.create_task(
+            follow_policy(log.policy, authorizer, is_strict=False, users=log.users)
+        )
+        worker: Any = Worker()
+        local_users = [user_with("rescue", "a password")]
+        logins = Logins(
+            log.users, worker, random_bytes, takes_open_passwords=True, local_users=local_users
+        )
+        self.audit = RecordedAudit()
+        gate = Gate(authorizer, self.audit, random_bytes, logins=logins)
+        self.services = Services(log, random_bytes=random_bytes, now=cluster.loop.time, gate=gate)
+        config, node = load({"node_id": machine.name}, {}), machine.node
+        interfaces = ConsoleInterfaces(VirtualClock(cluster.loop), worker, worker)
+        assert node is not None
+        self._app = ConsolePort(config, node, gate, self.services, interfaces)._server.app
+        self.cookie: dict[str, str] = {}
+
+    async def ask(self, method: str, path: str, login: dict[str, str], body: Any = None) -> int:
+        """Return the status of a request, and keep the cookie that it sets."""
+        headers = {"host": "localhost", "content-type": "application/json", **login}
+        scope = {
+            "type": "http",
+            "method": method,
+            "path": path,
+            "raw_path": path.encode(),
+            "query_string": b"",
+            "headers": [(name.encode(), value.encode()) for name, value in headers.items()],
+            "state": {"tls": None, "connection": SimpleNamespace(trust=lambda: None)},
+        }
+        sent: list[Any] = []
+
+        async def receive() -> Any:
+            return {"type": "http.request", "body": json.dumps(body).encode()}
+
+        async def send(message: Any) -> None:
+            sent.append(message)
+
+        await self._app(scope, receive, send)
+        if cookie := dict(sent[0]["headers"]).get(b"set-cookie"):
+            self.cookie = {"cookie": cookie.decode().partition(";")[0]}
+        return int(sent[0]["status"])
+
+    async def log_in(self, name: str) -> int:
+        return await self.ask("POST", "/v1/session", {}, {"user": name, "password": "a password"})
+
+
+async def consoles_of(cluster: SimulatedCluster) -> tuple[dict[str, Console], Machine]:
+    """Add users and rules; return the consoles, and a follower at which alice has logged in."""
+    log = await led(cluster)
+    await log.policy.change(RULES, ())
+    for name in ("alice", "bob"):
+        await log.users.set(user_with(name, "a password"))
+    consoles = {name: Console(cluster, each) for name, each in cluster.machines.items()}
+    follower = followers(cluster)[0]
+    await asyncio.sleep(1)
+    for name in ("rescue", "bob", "alice"):
+        assert await consoles[follower.name].log_in(name) == 200
+    return consoles, follower
+
+
+async def fill(cluster: SimulatedCluster, machine: Machine) -> None:
+    """Fill a follower's disk, and return when it has stopped applying entries."""
+    machine.disk.capacity, log = machine.disk.used, await led(cluster)
+    while log.status().applied_index - log_of(machine).status().applied_index < 20:
+        await log.propose_append(DEFAULT, block(bytes(20_000)))
