@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from itertools import product
 from random import Random
 from typing import Any
 
@@ -11,17 +12,20 @@ import pytest
 
 from distlog.cluster.discovery.backend import Backend
 from distlog.errors import ConfigurationInvalid
+from distlog.node.membership.joining import SPARES_WAIT_S
 from distlog.node.settings import DiscoverySettings
 from distlog.storage.data_directory import DataDirectory
 from tests.simulation.member_changes import voters
 from tests.support.partitions import DEFAULT
 from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.simulated_disk import SimulatedDisk
 from tests.support.simulated_machine import CLIENT_PORT
 from tests.support.stories import block, led, records_of, simulated
 from tests.support.virtual_loop import VirtualLoop
 
 FIVE = ("n1", "n2", "n3", "n4", "n5")
 SIX = (*FIVE, "n6")
+BY_NAME = DiscoverySettings(Backend.DNS, "cluster", CLIENT_PORT)
 
 
 def unstarted(story: Any, seed: int, names: tuple[str, ...], **options: Any) -> None:
@@ -150,8 +154,121 @@ def test_second_wave_joins_and_forms_no_cluster(
         assert configuration is not None
         assert tuple(configuration.voters) == first
 
-    where = DiscoverySettings(Backend.DNS, "cluster", CLIENT_PORT) if by_name else None
-    unstarted(story, seed, SIX, **({"discovery": where} if where else {}))
+    unstarted(story, seed, SIX, **({"discovery": BY_NAME} if by_name else {}))
+
+
+async def found_alone(cluster: SimulatedCluster, name: str) -> str:
+    """Give one machine a cluster with a record, as a restore does.  Return the cluster's id."""
+    machine = cluster.machines[name]
+    way, machine.way = machine.way, "bootstrap"
+    await start(cluster, machine)
+    await (await led(cluster)).propose_append(DEFAULT, block(b"restored"))
+    machine.way = way
+    (cluster_id,) = cluster_ids(cluster) - {""}
+    return cluster_id
+
+
+@pytest.mark.seeds(12, sample=2)
+@pytest.mark.parametrize(
+    ("listed", "fault"), [*product(("three", "all"), ("late", "cut off")), ("by name", "cut off")]
+)
+def test_empty_machines_wait_for_the_one_with_data(listed: str, fault: str, seed: int) -> None:
+    random = Random(seed)
+    names = SIX[: random.randint(5 if listed == "all" else 4, 6)]
+    restored = random.choice(names)
+    empty = [name for name in names if name != restored]
+    way = "alone" if listed == "by name" else "join"
+
+    async def story(cluster: SimulatedCluster) -> None:
+        for machine in cluster.machines.values():
+            machine.way = way
+        if listed == "three":
+            cluster.join_names = (restored, *random.sample(empty, 2))
+        cluster_id = await found_alone(cluster, restored)
+        if fault == "late":
+            cluster.machines[restored].crash()
+        else:
+            cluster.network.partition([restored], empty)
+        for name in random.choices(empty, k=8) + empty:
+            if cluster.machines[name].node is not None and random.random() < 0.3:
+                cluster.machines[name].crash()
+            await start(cluster, cluster.machines[name])
+            await asyncio.sleep(random.random() ** 3)
+        await asyncio.sleep(2 * SPARES_WAIT_S)
+        assert cluster_ids(cluster) <= {"", cluster_id}
+        cluster.network.heal()
+        await start(cluster, cluster.machines[restored])
+        await all_belong(cluster)
+        assert cluster_ids(cluster) == {cluster_id}
+        assert await records_of(await led(cluster)) == [b"restored"]
+
+    unstarted(story, seed, names, **({"discovery": BY_NAME} if way == "alone" else {}))
+
+
+@pytest.mark.seeds(6, sample=1)
+@pytest.mark.parametrize("way", ["join", "alone"])
+def test_two_halves_of_empty_machines_form_one_cluster(way: str, seed: int) -> None:
+    names = Random(seed).sample(SIX, 6)
+
+    async def story(cluster: SimulatedCluster) -> None:
+        cluster.join_names = SIX[:3]
+        cluster.network.partition(names[:3], names[3:])
+        for machine in cluster.machines.values():
+            machine.way = way
+            await start(cluster, machine)
+        await asyncio.sleep(2 * SPARES_WAIT_S)
+        assert len(cluster_ids(cluster) - {""}) <= 1
+        cluster.network.heal()
+        await all_belong(cluster)
+
+    unstarted(story, seed, SIX, **({"discovery": BY_NAME} if way == "alone" else {}))
+
+
+@pytest.mark.parametrize("fault", ["late", "cut off"])
+def test_wiped_majority_of_fixed_set_forms_nothing(fault: str) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        await (await led(cluster)).propose_append(DEFAULT, block(b"first"))
+        await all_belong(cluster)
+        kept, *wiped = cluster.machines.values()
+        if fault == "late":
+            kept.crash()
+        else:
+            cluster.network.partition(["n1"], ["n2", "n3"])
+        for machine in wiped:
+            machine.crash()
+            machine.disk = SimulatedDisk()
+            await machine.start()
+        for _ in range(2):
+            await asyncio.sleep(10.0)
+            assert not any(machine.node.is_formed for machine in wiped)
+            cluster.network.heal()
+            await start(cluster, kept)
+
+    simulated(story)
+
+
+def test_longer_list_forms_after_a_wait_and_warns(caplog: pytest.LogCaptureFixture) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        for name in FIVE[:3]:
+            await start(cluster, cluster.machines[name])
+        await asyncio.sleep(SPARES_WAIT_S - 1)
+        assert cluster_ids(cluster) == {""}
+        await led(cluster)
+
+    unstarted(story, 1, FIVE)
+    assert caplog.text.count("second cluster addresses=n4:8400,n5:8400") == 3
+
+
+def test_namesake_with_data_prevents_agreement() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        cluster.machines["n4"].node_id = "n1"
+        cluster_id = await found_alone(cluster, "n4")
+        for name in FIVE[:3]:
+            await start(cluster, cluster.machines[name])
+        await asyncio.sleep(10.0)
+        assert cluster_ids(cluster) == {"", cluster_id}
+
+    unstarted(story, 1, FIVE[:4])
 
 
 def test_dns_discovery_needs_no_list() -> None:
@@ -162,8 +279,7 @@ def test_dns_discovery_needs_no_list() -> None:
         await all_belong(cluster)
         assert voters(cluster) == ["n1", "n2", "n3"]
 
-    by_name = DiscoverySettings(Backend.DNS, "cluster", CLIENT_PORT)
-    unstarted(story, 1, ("n1", "n2", "n3"), discovery=by_name)
+    unstarted(story, 1, ("n1", "n2", "n3"), discovery=BY_NAME)
 
 
 @pytest.mark.parametrize("way", ["bootstrap", "alone"])

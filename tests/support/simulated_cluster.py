@@ -33,6 +33,9 @@ __all__ = ["Machine", "PowerCut", "SimulatedCluster"]
 class SimulatedCluster:
     """The machines, their network, and the invariants."""
 
+    # The machines in everybody's --join; empty: all.
+    join_names: Sequence[str] = ()
+
     def __init__(
         self,
         loop: VirtualLoop,

@@ -187,7 +187,7 @@ class Machine:
         is_fixed = self.way == "fixed"
         members = cluster.names if is_fixed else (self.node_id,)
         # If all nodes have the same configuration, each also finds itself in the list.
-        others = [
+        others = cluster.join_names or [
             each.name for each in cluster.machines.values() if cluster.expect or each is not self
         ]
         return NodeSettings(

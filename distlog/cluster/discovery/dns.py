@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Protocol
 
+from distlog.base.addresses import address_text
 from distlog.base.runtime import Clock
 from distlog.cluster.discovery.gossip_table import check_readable
 from distlog.cluster.discovery.view import (
@@ -90,6 +91,7 @@ class DnsDiscovery(DiscoveryBase):
         # All other nodes that were ever found, and when each answered last.
         self._found: dict[str, Sighting] = {}
         self._answered_at: dict[str, float] = {}
+        self._unanswered = [name]
         self._task: asyncio.Task[None] | None = None
         # The last logged problem, so that it is not logged again.
         self._problem = ""
@@ -115,7 +117,9 @@ class DnsDiscovery(DiscoveryBase):
     async def _run_for_ever(self) -> None:
         while True:
             is_found = await self.refresh()
-            delay_s = self._settings.interval_s if is_found else self._settings.retry_s
+            # A node that is about to form a cluster waits for the silent addresses.
+            is_urgent = not is_found or (self._own.expect and self._unanswered)
+            delay_s = self._settings.retry_s if is_urgent else self._settings.interval_s
             await asyncio.sleep(delay_s * self._random.uniform(0.9, 1.1))
 
     # --- The view --------------------------------------------------------------------------------
@@ -156,19 +160,27 @@ class DnsDiscovery(DiscoveryBase):
             if len(hosts) > count_max
             else ""
         )
-        responses = await self._ask_all([(host, self._port) for host in hosts[:count_max]])
+        responses = await self._ask_all(hosts[:count_max])
+        # If only IPv4 or only IPv6 answers, the other addresses belong to the same nodes, which do not listen there.
+        families = {":" in host for host in responses or hosts}
+        silent = (host for host in hosts[:count_max] if host not in responses)
+        self._unanswered = [
+            address_text(host, self._port) for host in silent if (":" in host) in families
+        ]
         if not responses:
             return self._log_throttled(
                 f"none of its {len(hosts)} addresses answers at port {self._port}"
             )
-        self._take(responses)
+        self._take(list(responses.values()))
         self._view.confirm()
         return True
 
-    async def _ask_all(self, addresses: Sequence[Address]) -> list[Sighting]:
+    async def _ask_all(self, hosts: Sequence[str]) -> dict[str, Sighting]:
         slots = asyncio.Semaphore(self._settings.asked_at_once_max)
-        responses = await asyncio.gather(*(self._ask_one(each, slots) for each in addresses))
-        return [each for each in responses if each is not None]
+        responses = await asyncio.gather(
+            *(self._ask_one((host, self._port), slots) for host in hosts)
+        )
+        return {host: each for host, each in zip(hosts, responses, strict=True) if each is not None}
 
     async def _ask_one(self, address: Address, slots: asyncio.Semaphore) -> Sighting | None:
         async with slots:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Protocol
@@ -97,6 +97,9 @@ class Discovery(Protocol):
     def conflicts(self) -> Mapping[str, str]:
         """Return the node ids that more than one running node uses, each with a description of the problem."""
 
+    def unanswered(self) -> Sequence[str]:
+        """Return the names and addresses that the backend was given and has no answer from.  The view may lack the nodes there."""
+
     def announce(self, description: NodeDescription) -> None:
         """Tell the others the new description of this node."""
 
@@ -174,6 +177,7 @@ class DiscoveryBase:
         self.changed: Callable[[], None] = lambda: None
         self._clock = clock
         self._view = NodeTracker(clock, lambda: self.changed())
+        self._unanswered: Sequence[str] = ()
 
     def members(self) -> Mapping[str, DiscoveredNode]:
         return self._view.members
@@ -183,6 +187,9 @@ class DiscoveryBase:
 
     def conflicts(self) -> Mapping[str, str]:
         return self._view.conflicts
+
+    def unanswered(self) -> Sequence[str]:
+        return self._unanswered
 
 
 def _member(found: Sighting, before: DiscoveredNode | None, now: float) -> DiscoveredNode:

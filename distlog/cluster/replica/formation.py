@@ -15,7 +15,7 @@ it had acknowledged, not even together with a voter that never met it.  A remove
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass
 
 from distlog.cluster.transport.handshake import Hello
@@ -198,10 +198,11 @@ def _adopted(cluster_id: str, voters: Mapping[str, str]) -> Configuration | None
 # not agreed and never will, so the set can never form.  Thus all nodes of a formed set have agreed to it and never withdrawn, and none of
 # them agrees to another set.
 #
-# A node that knows of an existing cluster makes no new agreement, and waits to join that cluster.  So a node agrees only after it has asked
-# all known nodes once.
+# A node that knows of an existing cluster makes no new agreement, and waits to join that cluster.  A silent node may have a cluster, so a
+# node agrees only while its addresses answer (node/membership/joining.py says which must).  The answers also name the other empty nodes,
+# so all nodes with the same addresses choose the same set.
 #
-# Limit: two groups of nodes that never hear of each other form two clusters (docs/decisions/0024-how-empty-nodes-agree.md).
+# Limit: an empty node cannot know of a node that none of its addresses leads to (docs/decisions/0024-how-empty-nodes-agree.md).
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,8 +244,8 @@ class Agreement:
         self._heard = {**proposal.voters, node_id: directory_id}
         # Node id -> the directory id and the proposal in that node's latest hello.
         self._said: dict[str, tuple[str, FormationProposal]] = {}
-        # Whether this node has asked all known nodes since it started.  Until then it may have missed an existing cluster.
-        self._has_polled = False
+        # The addresses that did not answer in the last search; None before the first one.  Each of them may have a cluster.
+        self._silent: tuple[str, ...] | None = None
         # The id of an existing cluster; "" if none is known.
         self._cluster_id = ""
         self._advance()
@@ -258,10 +259,15 @@ class Agreement:
         finally:
             self._forget_the_others()
 
-    def discovery_finished(self) -> bool:
-        """Record that all known nodes were asked.  Return True the first time: the caller must then repeat `hear` for each peer."""
-        had_polled, self._has_polled = self._has_polled, True
-        return not had_polled
+    def searched(self, empty: Mapping[str, str], silent: Sequence[str] = ()) -> bool:
+        """Record the result of a search.  Return True if it is the first without silence: the caller must then repeat `hear` for each peer.
+
+        empty: node id -> directory id of the nodes that answered with the same --expect.  silent: the addresses that did not answer.
+        """
+        self._heard = {**empty, **self._heard}
+        self._forget_the_others()
+        before, self._silent = self._silent, tuple(silent)
+        return before != () and not silent
 
     def found(self, cluster_id: str) -> None:
         """Record that a cluster exists.  This node will join it, and not agree to form another."""
@@ -284,6 +290,11 @@ class Agreement:
         if not self.proposal.voters:
             names = ", ".join(sorted(self._heard))
             return f"{self.expect} nodes, of which it knows {names}"
+        if self._silent and not self.proposal.is_agreed:
+            return (
+                f"an answer from {', '.join(self._silent)}, where a cluster may exist already (start each node there; if it is gone for "
+                "good, remove it from --join, --serf-join or DNS)"
+            )
         if self._node_id not in self.proposal.voters:
             return f"{', '.join(self.proposal.names)} to form the cluster, which it then joins"
         waiting = [
@@ -304,7 +315,7 @@ class Agreement:
                 return
             if smallest != self.proposal.voters:
                 self._propose(FormationProposal(smallest))
-            if self._has_polled and not self._cluster_id and self._all_propose_it():
+            if self._silent == () and not self._cluster_id and self._all_propose_it():
                 self._propose(FormationProposal(smallest, is_agreed=True))
 
     def _forget_the_others(self) -> None:

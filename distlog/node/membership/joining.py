@@ -16,14 +16,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections import Counter
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
 from random import Random
 from typing import Any
 
 from distlog.base.addresses import address_text, host_and_port
 from distlog.cluster.discovery.dns import AskNode
-from distlog.cluster.discovery.view import NodeDescription
+from distlog.cluster.discovery.view import Liveness, NodeDescription
 from distlog.cluster.replica.formation import Agreement, Formation, FormationProposal
 from distlog.cluster.transport.network import PeerNetwork
 from distlog.errors import DistlogError
@@ -45,6 +46,8 @@ GREETING_DELAY_S = 1.0
 FINDING_DELAY_S = 0.5
 SEARCH_DELAY_MIN_S = 0.1
 SEARCH_DELAY_MAX_S = 3.0
+# How long the expected nodes wait for the others of a longer list.
+SPARES_WAIT_S = 20.0
 # The log reports a node after this many unanswered questions, which takes about three seconds.
 SILENCES_MAX = 6
 # A member asks the addresses in --join for their cluster: soon after its start, and then less and less often.
@@ -84,6 +87,9 @@ class JoinProcess:
         self._tasks: list[asyncio.Task[None]] = []
         # The missing nodes in the last log entry.
         self._missing = ""
+        # Monotonic time from which spare addresses need not answer; None while too few empty nodes are known.
+        self._excuse_at: float | None = None
+        self._has_excused = False
 
     def start(self) -> None:
         """Start to search for other nodes if any are missing."""
@@ -162,17 +168,58 @@ class JoinProcess:
             discovery_finished=self._discovery_finished,
         )
 
-    def _discovery_finished(self, found: Sequence[NodeDescription]) -> None:
+    def _discovery_finished(self, answers: Mapping[tuple[str, int], NodeDescription]) -> None:
         agreement = self._formation.agreement
         if agreement is None or self._formation.configuration is not None:
             return
-        for each in found:
+        # A member that has failed still proves that its cluster exists.
+        seen = (
+            each for each in self._discovery.members().values() if each.status is not Liveness.LEFT
+        )
+        for each in (*answers.values(), *(each.description for each in seen)):
             if each.cluster_id:
                 agreement.found(each.cluster_id)
-        if agreement.discovery_finished():
+        empty = {
+            each.node_id: each.directory_id
+            for each in answers.values()
+            if each.expect == agreement.expect
+        }
+        if agreement.searched(empty, self._silent(answers, len({*empty, self._settings.node_id}))):
             # This node may now agree to a proposal that it received earlier.
             self._known_peers.peers.restart_connections()
         self._say_what_is_missing()
+
+    def _silent(self, answered: Collection[tuple[str, int]], empty_count: int) -> list[str]:
+        """Return the silent addresses that must answer before this node agrees to form a cluster.
+
+        A list with more addresses than --expect may name spares that start much later.  Their silence cannot be told from that of nodes
+        with data, so it is excused only if exactly the expected nodes have been alone for a while.
+        """
+        settings, now = self._settings, self._interfaces.clock.monotonic()
+        # A node need not reach its own advertised address, which may be behind a NAT.
+        own = host_and_port(self._known_peers.client_address)
+        unreached = [address_text(*each) for each in settings.join if each not in (*answered, own)]
+        required: list[str] = []
+        spare: list[str] = []
+        for given, silent in (
+            (settings.join, unreached),
+            (settings.discovery.serf.join, self._discovery.unanswered()),
+        ):
+            (spare if len(given) > settings.expect else required).extend(silent)
+        if empty_count > settings.expect:
+            self._excuse_at = math.inf
+        elif empty_count == settings.expect and self._excuse_at is None:
+            self._excuse_at = now + SPARES_WAIT_S
+        if required or self._excuse_at is None or now < self._excuse_at:
+            return [*required, *spare]
+        if spare and not self._has_excused:
+            self._has_excused = True
+            logger.warning(
+                "taking silent addresses for spares: if a node there has data, stop the new nodes before clients write to a second cluster "
+                "addresses=%s",
+                ",".join(spare),
+            )
+        return []
 
     def _say_what_is_missing(self) -> None:
         missing = ", ".join(self.waiting_for())
@@ -286,12 +333,12 @@ class NodeFinder:
         *,
         judge: Callable[[NodeDescription], str | None],
         is_finished: Callable[[], bool],
-        discovery_finished: Callable[[Sequence[NodeDescription]], None],
+        discovery_finished: Callable[[Mapping[tuple[str, int], NodeDescription]], None],
     ) -> None:
         """addresses(): client addresses of nodes, perhaps including this one.
 
         judge(): None for a node that belongs together with this one; otherwise the reason, or "" if it may belong later.
-        is_finished(): whether no node is missing.  looked_around(): called after each round, with the nodes that belong.
+        is_finished(): whether no node is missing.  discovery_finished(): called with the answers after a round that asked all addresses.
         """
         self._own_id = own_id
         self._addresses = addresses
@@ -303,6 +350,8 @@ class NodeFinder:
         self._discovery_finished = discovery_finished
         # Client addresses of the nodes that belong to a cluster already.
         self.members: tuple[tuple[str, int], ...] = ()
+        # All answers of the present round, including those of nodes that do not belong.
+        self._answers: dict[tuple[str, int], NodeDescription] = {}
         # The last logged problem of each address, and its number of unanswered questions in a row.
         self._problems: dict[tuple[str, int], str] = {}
         self._silences: Counter[tuple[str, int]] = Counter()
@@ -312,14 +361,15 @@ class NodeFinder:
         delay_s = SEARCH_DELAY_MIN_S
         while not self._is_finished():
             addresses = self._addresses()
+            self._answers = {}
             responses = await asyncio.gather(*(self._meet(each) for each in addresses))
             self.members = tuple(
                 address
                 for address, each in zip(addresses, responses, strict=True)
                 if each is not None and each.cluster_id
             )
-            if addresses:
-                self._discovery_finished([each for each in responses if each is not None])
+            if addresses and set(addresses) >= set(self._addresses()):
+                self._discovery_finished(self._answers)
             await asyncio.sleep(delay_s * self._random.uniform(0.75, 1.0))
             delay_s = min(2 * delay_s, SEARCH_DELAY_MAX_S)
 
@@ -347,6 +397,7 @@ class NodeFinder:
             problem = "no answer in time"
         else:
             self._silences[address] = SILENCES_MAX
+            self._answers[address] = found
             if found.node_id == self._own_id:
                 return None
             problem = self._judge(found)

@@ -235,6 +235,11 @@ class NodeDiscovery:
         found = (host_and_port(each.description.client_address) for each in seen)
         return list(dict.fromkeys((*self._settings.join, *(each for each in found if each))))
 
+    def unanswered(self) -> Sequence[str]:
+        """Return the places at which the backend may have missed a node.  Call it after the start."""
+        assert self._backend is not None
+        return self._backend.unanswered()
+
     def itself(self) -> DiscoveredNode | None:
         """Return this node as discovery shows it; None before the start."""
         return self.members().get(self._settings.node_id)

@@ -87,6 +87,9 @@ class SerfDiscovery(DiscoveryBase):
         check_room(self._own)
         self._agent = agent
         self._join = tuple(join)
+        # The seeds that the agent has joined, or has seen alive, at any time.
+        self._reached: set[str] = set()
+        self._unanswered = self._join
         self._network = network
         self._settings = settings
         # The result of the last poll, and the nodes in it.
@@ -242,7 +245,14 @@ class SerfDiscovery(DiscoveryBase):
         while True:
             # Cleared before the poll: a change during the poll needs another one.
             self._check_soon.clear()
+            # Only a poll that begins after a join shows the members of that seed.
+            unreached = set(self._join) - self._reached
             members = await client.members()
+            alive = _alive(members)
+            self._reached.update(each for each in self._join if host_and_port(each) in alive)
+            self._unanswered = sorted(
+                each for each in unreached if host_and_port(each) not in alive
+            )
             self._view.confirm()
             self._take(members)
             self._errands_soon.set()
@@ -309,15 +319,12 @@ class SerfDiscovery(DiscoveryBase):
             self._check_soon.set()
 
     async def _rejoin(self, client: SerfClient) -> None:
-        """Join the seeds that are not alive, one after the other; more often while no other member is alive."""
-        alive = {
-            (member.host, member.port)
-            for member in self._members
-            if member.status is AgentStatus.ALIVE
-        }
+        """Join the seeds that are not alive, one after the other; more often while this node waits for them."""
+        alive = _alive(self._members)
         missing = [each for each in self._join if host_and_port(each) not in alive]
         settings, now = self._settings, self._clock.monotonic()
-        interval_s = settings.rejoin_interval_s if len(alive) > 1 else settings.interval_s
+        is_urgent = len(alive) <= 1 or (self._own.description.expect and self._unanswered)
+        interval_s = settings.interval_s if is_urgent else settings.rejoin_interval_s
         is_due = self._joined_at is None or now - self._joined_at >= interval_s
         if not missing or not is_due:
             return
@@ -325,6 +332,7 @@ class SerfDiscovery(DiscoveryBase):
         for each in missing:
             try:
                 await client.join([each])
+                self._reached.add(each)
                 self._check_soon.set()
             except (AgentRefused, AgentSilent) as refused:
                 problem = refused
@@ -332,6 +340,11 @@ class SerfDiscovery(DiscoveryBase):
         # Missing seeds are no problem while other members are alive.
         if problem is not None and len(alive) <= 1:
             raise problem
+
+
+def _alive(members: Sequence[AgentMember]) -> set[tuple[str, int]]:
+    """Return the gossip addresses of the live members."""
+    return {(each.host, each.port) for each in members if each.status is AgentStatus.ALIVE}
 
 
 async def _set_within(event: asyncio.Event, timeout_s: float) -> None:

@@ -176,6 +176,20 @@ def test_unlisted_or_silent_node_is_failed() -> None:
     told(story, DnsSettings(forget_after_s=3_000.0))
 
 
+def test_silent_addresses_are_unanswered() -> None:
+    async def story(names: Names, backend: DnsDiscovery) -> None:
+        assert backend.unanswered() == ["distlog.example"]
+        names.put("n1", "n2")
+        names.hosts += ["n3", "::1"]
+        await backend.refresh()
+        assert backend.unanswered() == ["n3:8400"], "no node listens on IPv6"
+        names.put("n1", "n2", "n3")
+        await backend.refresh()
+        assert backend.unanswered() == []
+
+    told(story)
+
+
 def test_a_node_at_a_new_address_is_seen_there() -> None:
     async def story(names: Names, backend: DnsDiscovery) -> None:
         names.put("n1", "n2")

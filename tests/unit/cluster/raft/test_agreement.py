@@ -14,7 +14,7 @@ from distlog.errors import StorageFull
 
 def agreement(name: str, expect: int = 3, proposal: FormationProposal = NOTHING) -> Agreement:
     made = Agreement(name, f"{name}-1", expect, proposal, lambda _proposal: None)
-    made.discovery_finished()
+    made.searched({})
     return made
 
 
@@ -105,10 +105,21 @@ def test_no_agreement_before_probing_peers() -> None:
     node = Agreement("a", "a-1", 2, NOTHING, lambda _proposal: None)
     tell("b", node, those("ab"))
     assert node.proposal == those("ab")
-    assert node.discovery_finished()
+    assert node.searched({})
     tell("b", node, those("ab"))
     assert node.proposal == those("ab", agreed=True)
-    assert not node.discovery_finished()
+    assert not node.searched({})
+
+
+def test_silent_address_prevents_agreement() -> None:
+    node = agreement("a", 2)
+    assert not node.searched({}, ["c:8400"])
+    tell("b", node, those("ab"))
+    assert node.proposal == those("ab")
+    assert node.missing().startswith("an answer from c:8400, where a cluster may exist")
+    assert node.searched({})
+    tell("b", node, those("ab"))
+    assert node.proposal == those("ab", agreed=True)
 
 
 def test_found_cluster_prevents_agreement() -> None:
@@ -203,7 +214,7 @@ class Nodes:
                 process.stored = proposal
 
         process.run = Agreement(name, process.directory_id, self.expect, process.stored, write)
-        process.run.discovery_finished()
+        process.run.searched({})
 
     def crash(self, name: str, *, wipe: bool) -> None:
         process = self.processes[name]

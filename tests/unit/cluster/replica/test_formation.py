@@ -199,7 +199,7 @@ def test_stranger_needs_more_than_cluster_name() -> None:
 
 def expecting(name: str, directory: str, expect: int = 3) -> Formation:
     agreement = Agreement(name, directory, expect, NOTHING, lambda _proposal: None)
-    agreement.discovery_finished()
+    agreement.searched({})
     return Formation(name, directory, set(), None, agreement)
 
 

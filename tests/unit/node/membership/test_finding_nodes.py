@@ -69,7 +69,9 @@ def met(
             Random(1),
             judge=judge,
             is_finished=lambda: len(peers.connected_ids) > 5,
-            discovery_finished=lambda found: looked.append([each.node_id for each in found]),
+            discovery_finished=lambda found: looked.append(
+                sorted(each.node_id for each in found.values())
+            ),
         )
 
     meetings = [made()]
@@ -96,13 +98,13 @@ def test_silent_address_delays_no_other() -> None:
     assert peers.located == {"n3": ("n3", 8401)}
 
 
-def test_complete_round_reports_found_nodes() -> None:
+def test_complete_round_reports_all_answers() -> None:
     looked: list[list[str]] = []
     answers = {"a": node("n1"), "b": node("n2", "f00"), "c": None, "d": node("later")}
     met(answers, seconds=RESPONSE_TIMEOUT_S - 0.1, looked=looked)
     assert not looked, "one has not answered yet"
     met(answers, seconds=RESPONSE_TIMEOUT_S + 0.1, looked=looked)
-    assert looked == [["n2"]]
+    assert looked == [["later", "n1", "n2"]]
 
 
 def test_no_addresses_means_no_complete_round() -> None:

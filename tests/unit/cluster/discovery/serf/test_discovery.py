@@ -24,6 +24,8 @@ class Gossip:
         self.others: list[dict[str, Any]] = []
         self.forced: list[str] = []
         self.guess_count = 0
+        # The seeds that a join reaches.
+        self.reachable: set[str] = set()
 
     def add(self, node_id: str, run: int, status: str) -> None:
         tags = tags_of(TaggedNode(description_of(node_id), run))
@@ -41,6 +43,9 @@ class Gossip:
                 return header(seq) + packed({"Members": [own, *self.others]})
             case "tags":
                 self.own = {**self.own, **body["Tags"]}
+            case "join":
+                count = len(self.reachable.intersection(body["Existing"]))
+                return header(seq, "" if count else "no route") + packed({"Num": count})
             case "force-leave":
                 # The request is recorded and has no effect.
                 self.forced.append(body["Node"])
@@ -51,15 +56,16 @@ def member(name: str, number: int) -> dict[str, Any]:
     return {"Name": name, "Addr": bytes([10, 0, 0, number]), "Port": 7946, "Status": "alive"}
 
 
-def discovery_at(agent: FakeAgent) -> SerfDiscovery:
+def discovery_at(agent: FakeAgent, *seeds: str) -> SerfDiscovery:
     network = TcpNetwork()
     return SerfDiscovery(
         description_of("n1"),
         ExternalAgent(agent.address, network),
+        join=seeds,
         network=network,
         clock=SystemClock(),
         run=10,
-        settings=SerfSettings(stop_timeout_s=0.2),
+        settings=SerfSettings(stop_timeout_s=0.2, interval_s=0.2),
     )
 
 
@@ -85,6 +91,19 @@ def test_polling_is_rate_limited() -> None:
         assert gossip.guess_count <= 2 + took_s / 0.05
         assert set(gossip.forced) == {"n2.1"}
         assert n1.members()["n2"].status is Liveness.ALIVE
+        await n1.close()
+
+    with_gossip(story)
+
+
+def test_seed_is_unanswered_until_alive_or_joined() -> None:
+    async def story(agent: FakeAgent, gossip: Gossip, _: SerfDiscovery) -> None:
+        n1 = discovery_at(agent, "10.0.0.1:7946", "late:7946")
+        assert len(n1.unanswered()) == 2
+        await n1.start()
+        await until(lambda: n1.unanswered() == ["late:7946"], "its own agent is alive")
+        gossip.reachable.add("late:7946")
+        await until(lambda: not n1.unanswered(), "the seed is joined")
         await n1.close()
 
     with_gossip(story)
