@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 from collections.abc import Callable, Iterable, Iterator
 from typing import TypeVar
 
@@ -24,6 +25,10 @@ PARTIAL = ".partial-"
 PARTIALS_MAX = 1000
 # On a network mount, closing a file can fail, too.  `Disk` does not translate that.
 DISK_ERRORS = (DiskFailed, DescriptorsExhausted, StorageFull, OSError)
+READ_ONLY = (
+    "the directory is read-only for this process: under systemd, add it to ReadWritePaths= of the unit, because of ProtectSystem=strict; "
+    "otherwise mount it for writing"
+)
 
 
 class DirectoryStore:
@@ -142,4 +147,7 @@ class DirectoryStore:
                 self.url, UNAVAILABLE, "its file system is full: free space there"
             ) from error
         except DISK_ERRORS as error:
-            raise ObjectStoreFailed(self.url, UNAVAILABLE, str(error)) from error
+            problem = (
+                READ_ONLY if getattr(error.__cause__, "errno", 0) == errno.EROFS else str(error)
+            )
+            raise ObjectStoreFailed(self.url, UNAVAILABLE, problem) from error

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Iterator
 from pathlib import Path
@@ -165,3 +166,13 @@ def test_faults_differ_in_their_effect() -> None:
     assert [each.key for each in store.inner.list("")] == ["lose"]
     store.release()
     assert [each.key for each in store.inner.list("")] == ["lose", "stall"]
+
+
+def test_read_only_directory_names_systemd(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> int:
+        raise OSError(errno.EROFS, os.strerror(errno.EROFS))
+
+    monkeypatch.setattr(os, "mkdir", refuse)
+    with pytest.raises(ObjectStoreFailed, match=r"read-only.*ReadWritePaths=") as caught:
+        DirectoryStore(RealDisk(), str(tmp_path)).put("a/b", [b"c"])
+    assert "dmesg" not in str(caught.value)
