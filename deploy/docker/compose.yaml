@@ -25,8 +25,6 @@ x-node: &node
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  ulimits:
-    nofile: 65536
 
 x-settings: &settings
   DISTLOG_JOIN: n1:8400,n2:8400,n3:8400
