@@ -36,7 +36,15 @@ PLACES = {
 }
 PLACE = re.compile(r"\b[A-Z_]{3,}\b(?!\.)|\.\.\.|…")
 # Flags of our test and benchmark commands, and of Helm.
-OTHERS_FLAGS = {"--calls", "--full-counts", "--only", "--quick", "--rewrite", "--set"}
+OTHERS_FLAGS = {
+    "--calls",
+    "--full-counts",
+    "--only",
+    "--quick",
+    "--reuse-values",
+    "--rewrite",
+    "--set",
+}
 
 
 @cache

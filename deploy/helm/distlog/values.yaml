@@ -11,8 +11,12 @@ imagePullSecrets: []
 # The number of nodes.
 replicas: 3
 # The number of empty nodes that form the cluster, and its first target number of voters.  Later only `distlog cluster target` changes the
-# target, so leave this value unchanged when you add replicas.
+# target, so leave this value unchanged when you add replicas, or set it to 0: empty nodes then never form a cluster, and only join one.
+# Use 0 for a restore, and once a cluster has more replicas than this number.
 expect: 3
+# The pause between two pods of a rolling update.  A new pod has a new address, so this must exceed the time for which DNS answers are
+# cached: 30 s with CoreDNS's usual settings.
+minReadySeconds: 35
 
 # Set either tls.secretName or insecure.  Without one of them, a node listens only on loopback.
 tls:

@@ -113,6 +113,7 @@ STORE_CASES = (
         "stores-directories",
         (
             "insecure=true",
+            "expect=0",
             "objectStore.url=/history",
             "objectStore.claimName=history",
             *BACKUP_DIRECTORY,
@@ -159,11 +160,16 @@ def _documents(case: Case) -> list[Any]:
     return list(read_documents(read_rendered(case)))
 
 
-def render(helm: str, case: Case) -> str:
-    """Render a case with Helm, including its notes.  Fails if Helm accepts or refuses it unexpectedly."""
+def render(helm: str, case: Case, defaults: str = "") -> str:
+    """Render a case with Helm, including its notes.  Fails if Helm accepts or refuses it unexpectedly.
+
+    defaults: replaces values.yaml, as `helm upgrade --reuse-values` does.
+    """
     with tempfile.TemporaryDirectory() as directory:
         chart = Path(directory, "distlog")
         shutil.copytree(CHART, chart)
+        if defaults:
+            (chart / "values.yaml").write_text(defaults, "utf-8")
         # `helm template` omits the notes, and only an install into a cluster prints them.
         shutil.copy(chart / "templates" / "NOTES.txt", chart)
         text = f'{NOTES}: |\n  {{{{- tpl (.Files.Get "NOTES.txt") . | nindent 2 }}}}\n'

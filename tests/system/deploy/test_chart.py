@@ -6,6 +6,7 @@ import copy
 import json
 import re
 import shutil
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -16,6 +17,7 @@ from distlog.node.config import ServeConfig
 from distlog.node.config.table import VOTER_COUNT_MAX
 from distlog.state.configuration import MEMBER_COUNT_MAX
 from tests.support.command_lines import check_command, read_settings
+from tests.support.released import RELEASES
 from tests.system.deploy.charts import (
     CASES,
     CHART,
@@ -29,7 +31,12 @@ from tests.system.deploy.charts import (
     stamp,
 )
 from tests.system.deploy.containers import DEPLOY, pod_runs, read_image
-from tests.system.deploy.schemas import kubernetes_problems, read_yaml, values_problems
+from tests.system.deploy.schemas import (
+    kubernetes_problems,
+    read_documents,
+    read_yaml,
+    values_problems,
+)
 
 IMAGE = read_image()
 TAKEN = [case for case in CASES if not case.is_refused]
@@ -84,11 +91,40 @@ def test_default_values_match_schema() -> None:
     assert values_problems(schema(), values()) == []
 
 
+def released_values(version: str) -> str:
+    return (Path(__file__).with_name("released_values") / f"{version}.yaml").read_text("utf-8")
+
+
+def filled(given: Any, defaults: Any) -> Any:
+    if not isinstance(given, dict):
+        return given
+    return defaults | {key: filled(each, defaults.get(key, {})) for key, each in given.items()}
+
+
+@pytest.mark.parametrize("version", RELEASES)
+def test_template_has_defaults_that_a_release_lacks(version: str) -> None:
+    template = (CHART / "templates" / "_defaults.tpl").read_text("utf-8")
+    (later,) = re.findall(r'"distlog.laterValues" -}}(.*?){{', template, re.S)
+    released = read_yaml(released_values(version))
+    assert values_problems(schema(), released) == []
+    assert filled(released, read_yaml(later)) == values()
+
+
+@pytest.mark.parametrize("version", RELEASES)
+def test_helm_takes_values_of_a_release(version: str) -> None:
+    helm = shutil.which("helm")
+    if helm is None:
+        pytest.skip("there is no helm here: the template's defaults are tested")
+    for case in (*TAKEN, *STORE_CASES):
+        assert render(helm, case, released_values(version)) == read_rendered(case)
+
+
 @pytest.mark.parametrize(
     ("name", "value"),
     [
         ("replicas", 1),
         ("expect", 16),
+        ("expect", 1),
         ("replica", 3),
         ("insecure", "yes"),
         ("extraArgs", ["serve"]),
@@ -319,6 +355,20 @@ def test_extra_variable_reaches_every_node(case: Case) -> None:
         for wanted in [tracing_settings(run.variables)]
     }
     assert found == {("otlp", "headers=secret") if case.name == "everything" else ("none", None)}
+
+
+def test_pods_only_join_if_expect_is_zero() -> None:
+    found = {(each.expect, len(each.join or ())) for each in settings_of(STORE_CASES[1]).values()}
+    assert found == {(None, 3)}
+
+
+def test_restore_job_fills_the_first_pods_claim() -> None:
+    claim, job = read_documents((CHART.with_name("restore.yaml")).read_text("utf-8"))
+    (template,) = stateful_set(TAKEN[0])["spec"]["volumeClaimTemplates"]
+    assert claim["metadata"] == {**template["metadata"], "name": "data-distlog-0"}
+    (container,) = job["spec"]["template"]["spec"]["containers"]
+    assert container["image"] == f"REGISTRY/distlog:{__version__}"
+    check_command(container["args"], IMAGE.variables)
 
 
 def test_chart_version_matches_package() -> None:

@@ -12,10 +12,13 @@
 {{ include "distlog.name" . }}-nodes
 {{- end -}}
 
-{{/* The client addresses of the founding nodes.  They use pod names, because certificates contain no IP addresses. */}}
+{{/*
+The client addresses of the first pods, by name, because certificates contain no IP addresses.  There are exactly as many as `expect`: no
+cluster forms then until all of them answer, including a restored one.
+*/}}
 {{- define "distlog.members" -}}
 {{- $domain := printf "%s.%s.svc" (include "distlog.nodes" .) .Release.Namespace -}}
-{{- range $ordinal := until (int .Values.expect) -}}
+{{- range $ordinal := until (int (.Values.expect | default (min 3 .Values.replicas))) -}}
 {{- if $ordinal }},{{ end -}}
 {{ include "distlog.name" $ }}-{{ $ordinal }}.{{ $domain }}:8400
 {{- end -}}

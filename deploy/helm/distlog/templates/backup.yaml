@@ -1,3 +1,4 @@
+{{- include "distlog.defaults" . -}}
 {{- if .Values.backup.url -}}
 {{- $url := .Values.backup.url -}}
 apiVersion: batch/v1

@@ -1,3 +1,4 @@
+{{- include "distlog.defaults" . -}}
 {{- include "distlog.checked" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -13,7 +14,7 @@ spec:
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
-  minReadySeconds: 5
+  minReadySeconds: {{ .Values.minReadySeconds }}
   selector:
     matchLabels:
       {{- include "distlog.selector" . | nindent 6 }}
@@ -90,7 +91,9 @@ spec:
             - --peer-advertise=$(NODE_ID).{{ include "distlog.nodes" . }}.{{ .Release.Namespace }}.svc:8401
             # The same for every pod and every start: the nodes form a cluster once, and rejoin it afterwards.
             - --join={{ include "distlog.members" . }}
-            - --expect={{ .Values.expect }}
+            {{- with .Values.expect }}
+            - --expect={{ . }}
+            {{- end }}
             {{- if .Values.insecure }}
             - --insecure
             {{- else }}

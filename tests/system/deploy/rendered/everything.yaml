@@ -1,4 +1,4 @@
-# By Helm from the chart with the digest 02ff15012c3eda0ce6eeb894e12bde17545df5f27146ae154098710603ba39c2
+# By Helm from the chart with the digest b924b6f4ff6fc095b5bdee173fe3c6f352a619550b6f79996be46fa047d58d03
 ---
 # Source: distlog/templates/disruption-budget.yaml
 apiVersion: policy/v1
@@ -10,7 +10,7 @@ metadata:
     app.kubernetes.io/instance: distlog
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.1.0
+    helm.sh/chart: distlog-0.4.0
 spec:
   maxUnavailable: 1
   selector:
@@ -29,7 +29,7 @@ metadata:
     app.kubernetes.io/instance: distlog
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.1.0
+    helm.sh/chart: distlog-0.4.0
 spec:
   clusterIP: None
   # Nodes must find each other before they can become ready.
@@ -60,7 +60,7 @@ metadata:
     app.kubernetes.io/instance: distlog
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.1.0
+    helm.sh/chart: distlog-0.4.0
     app.kubernetes.io/component: client
 spec:
   selector:
@@ -85,7 +85,7 @@ metadata:
     app.kubernetes.io/instance: distlog
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.1.0
+    helm.sh/chart: distlog-0.4.0
     app.kubernetes.io/component: http
 spec:
   clusterIP: None
@@ -108,7 +108,7 @@ metadata:
     app.kubernetes.io/instance: distlog
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.1.0
+    helm.sh/chart: distlog-0.4.0
 spec:
   serviceName: distlog-nodes
   replicas: 5
@@ -117,7 +117,7 @@ spec:
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
-  minReadySeconds: 5
+  minReadySeconds: 35
   selector:
     matchLabels:
       app.kubernetes.io/name: distlog
@@ -129,7 +129,7 @@ spec:
         app.kubernetes.io/instance: distlog
         app.kubernetes.io/version: "0.4.0"
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: distlog-0.1.0
+        helm.sh/chart: distlog-0.4.0
         team: logs
       annotations:
         owner: logs
@@ -289,6 +289,7 @@ notes: |
   
   Clients in the cluster connect to distlog.default.svc:8400, and Kafka clients to port 9092 there.
   For the console, forward port 8405 of distlog-0 with `kubectl port-forward`.
+  Once the cluster runs, upgrade with --set expect=0.  Otherwise the first 3 pods may form a second cluster if they all lose their volumes.
 ---
 # Source: distlog/templates/service-monitor.yaml
 apiVersion: monitoring.coreos.com/v1
@@ -300,7 +301,7 @@ metadata:
     app.kubernetes.io/instance: distlog
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.1.0
+    helm.sh/chart: distlog-0.4.0
     release: prometheus
 spec:
   # The alert rules select job="distlog".  By default the job would be the name of the service.

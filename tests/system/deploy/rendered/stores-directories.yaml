@@ -1,4 +1,4 @@
-# By Helm from the chart with the digest 02ff15012c3eda0ce6eeb894e12bde17545df5f27146ae154098710603ba39c2
+# By Helm from the chart with the digest b924b6f4ff6fc095b5bdee173fe3c6f352a619550b6f79996be46fa047d58d03
 ---
 # Source: distlog/templates/disruption-budget.yaml
 apiVersion: policy/v1
@@ -10,7 +10,7 @@ metadata:
     app.kubernetes.io/instance: distlog
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.1.0
+    helm.sh/chart: distlog-0.4.0
 spec:
   maxUnavailable: 1
   selector:
@@ -29,7 +29,7 @@ metadata:
     app.kubernetes.io/instance: distlog
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.1.0
+    helm.sh/chart: distlog-0.4.0
 spec:
   clusterIP: None
   # Nodes must find each other before they can become ready.
@@ -60,7 +60,7 @@ metadata:
     app.kubernetes.io/instance: distlog
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.1.0
+    helm.sh/chart: distlog-0.4.0
     app.kubernetes.io/component: client
 spec:
   selector:
@@ -85,7 +85,7 @@ metadata:
     app.kubernetes.io/instance: distlog
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.1.0
+    helm.sh/chart: distlog-0.4.0
     app.kubernetes.io/component: http
 spec:
   clusterIP: None
@@ -108,7 +108,7 @@ metadata:
     app.kubernetes.io/instance: distlog
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.1.0
+    helm.sh/chart: distlog-0.4.0
 spec:
   serviceName: distlog-nodes
   replicas: 3
@@ -117,7 +117,7 @@ spec:
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
-  minReadySeconds: 5
+  minReadySeconds: 35
   selector:
     matchLabels:
       app.kubernetes.io/name: distlog
@@ -129,7 +129,7 @@ spec:
         app.kubernetes.io/instance: distlog
         app.kubernetes.io/version: "0.4.0"
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: distlog-0.1.0
+        helm.sh/chart: distlog-0.4.0
     spec:
       automountServiceAccountToken: false
       # Service variables would begin with DISTLOG_, and a node could mistake them for its settings.
@@ -170,7 +170,6 @@ spec:
             - --peer-advertise=$(NODE_ID).distlog-nodes.default.svc:8401
             # The same for every pod and every start: the nodes form a cluster once, and rejoin it afterwards.
             - --join=distlog-0.distlog-nodes.default.svc:8400,distlog-1.distlog-nodes.default.svc:8400,distlog-2.distlog-nodes.default.svc:8400
-            - --expect=3
             - --insecure
             - "--object-store=/history"
           env:
@@ -258,7 +257,7 @@ metadata:
     app.kubernetes.io/instance: distlog
     app.kubernetes.io/version: "0.4.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.1.0
+    helm.sh/chart: distlog-0.4.0
 spec:
   schedule: "17 3 * * *"
   concurrencyPolicy: Forbid
@@ -334,7 +333,7 @@ spec:
 ---
 # Source: distlog/templates/notes.yaml
 notes: |
-  3 empty nodes form a cluster and then take records:
+  Empty nodes only join the cluster that exists, because expect is 0:
   
     kubectl --namespace default rollout status statefulset/distlog
     kubectl --namespace default exec distlog-0 -- distlog cluster status --server distlog.default.svc:8400

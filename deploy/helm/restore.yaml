@@ -1,0 +1,50 @@
+# Restores a backup into the volume of the chart's first pod (docs/operate/backup.md#restore-on-kubernetes).
+#
+# Set the image, the size and class of the volume, and the backup's URL.  The names are those of the release `distlog`.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: data-distlog-0
+  labels:
+    app.kubernetes.io/name: distlog
+    app.kubernetes.io/instance: distlog
+spec:
+  accessModes: [ReadWriteOnce]
+  resources:
+    requests:
+      storage: 10Gi
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: distlog-restore
+spec:
+  # Each attempt keeps the downloads of the one before.
+  backoffLimit: 3
+  template:
+    spec:
+      restartPolicy: Never
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: restore
+          image: REGISTRY/distlog:0.4.0
+          args: [restore, /backups, --node-id=distlog-0, --data-dir=/var/lib/distlog]
+          # For S3, remove the volume `backups`, and name the secret with the keys:
+          # envFrom: [{secretRef: {name: SECRET}}]
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop: [ALL]
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/distlog}
+            - {name: backups, mountPath: /backups}
+      volumes:
+        - {name: data, persistentVolumeClaim: {claimName: data-distlog-0}}
+        - {name: backups, persistentVolumeClaim: {claimName: backups}}
