@@ -41,7 +41,7 @@ export PYTHONUNBUFFERED := 1
 # Always cache bytecode.  Without it, test collection takes three times as long, and every process starts more slowly.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help up up-serf up-tls n1 n2 n3 n1-tls n2-tls n3-tls test test-fast test-full test-clients test-applications test-s3 test-newest check check-page fix lock upgrade metrics reference proto chart kafka-tools kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
+.PHONY: help up up-serf up-tls n1 n2 n3 n1-tls n2-tls n3-tls test test-fast test-full test-clients test-applications test-s3 test-deploy test-newest check check-page fix lock upgrade metrics reference proto chart kafka-tools kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
 
 help:
 	@sed -n 's/^\([a-z0-9 -]*\):.*## /\1: /p' $(MAKEFILE_LIST)
@@ -78,6 +78,9 @@ test-clients: $(VENV)/installed-dev ## install seven other Kafka clients and run
 
 test-s3: $(VENV)/installed-dev ## run the tests of backups and archives against a real S3 server; needs SeaweedFS, and says how to install it
 	@exec python -m tests.support.s3_server $(TESTS)
+
+test-deploy: $(BIN)/python ## run the manual's commands on Docker, systemd and Kubernetes; SCENARIOS=compose selects; needs root, and names what else
+	@PYTHON=$(CURDIR)/$(BIN)/python exec tests/system/deploy/engines/run.sh $(VENV)/engines $(SCENARIOS)
 
 test-applications: $(VENV)/installed-dev kafka-broker ## install Streams, Flink, Connect, MirrorMaker, Debezium, Quix and Faust, and run each; needs Java, Maven and PostgreSQL
 	@exec python -m pytest $(or $(TESTS),tests/applications) --timeout 1800

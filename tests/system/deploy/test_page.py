@@ -5,14 +5,17 @@ from __future__ import annotations
 import json
 import re
 import shlex
+from pathlib import Path
 
 import pytest
 
+from distlog import __version__
 from tests.support.command_lines import check_command
 from tests.system.deploy.charts import CHART
 from tests.system.deploy.containers import DEPLOY
 
 PAGE = DEPLOY.parent / "docs" / "operate" / "deploy.md"
+ENGINES = Path(__file__).with_name("engines")
 TEXT = PAGE.read_text("utf-8")
 BLOCKS = "\n".join(re.findall(r"^```\n(.*?)^```$", TEXT, re.M | re.S))
 # Commands in code blocks, and complete commands in the text.
@@ -49,6 +52,16 @@ def test_files_and_links_exist() -> None:
     named = re.findall(r"`(deploy/[\w./@-]+)`", TEXT)
     assert len(named) >= 4
     assert [each for each in named if not (DEPLOY.parent / each).exists()] == []
+
+
+def test_engines_run_the_manuals_commands() -> None:
+    sources = (PAGE, PAGE.with_name("backup.md"), DEPLOY / "docker" / "compose.yaml")
+    manual = "".join(each.read_text("utf-8") for each in sources)
+    scripts = "".join(each.read_text("utf-8") for each in ENGINES.rglob("*.sh"))
+    quoted = re.findall(r"""^[^#\n]*\bmanual ('[^']*'|"(?:\\.|[^"])*")""", scripts, re.M)
+    commands = [shlex.split(each)[0].replace("$VERSION", __version__) for each in quoted]
+    assert len(commands) > 20
+    assert [each for each in commands if each not in manual] == []
 
 
 def test_page_mentions_every_deploy_file() -> None:

@@ -1,0 +1,39 @@
+# Install the last release's chart.  Upgrade it, add nodes and remove one, while a client writes.
+. "$SCRIPTS/kubernetes.sh"
+
+helm install distlog /engines/old/deploy/helm/distlog --set image.repository=registry.test/distlog --set insecure=true "${SMALL[@]}"
+ready
+kubectl run client --image "$IMAGE" --env DISTLOG_SERVER=distlog.default.svc:8400 --overrides '{"spec": {"enableServiceLinks": false}}' \
+  --command -- sleep infinity
+kubectl wait --for condition=Ready pod/client --timeout 60s
+
+# under_load NAME: run the function NAME while writer.py writes.
+under_load() {
+  local input output result
+  coproc kubectl exec -i client -- python -c "$(cat "$SCRIPTS/writer.py")" "$1"
+  local writer=$COPROC_PID; input=${COPROC[1]}; exec {output}<&"${COPROC[0]}"
+  read -r -u "$output"
+  "$1"
+  echo >&"$input"; read -r -u "$output" result; say "$1: $result"
+  wait "$writer"
+}
+
+upgrade() {
+  manual 'helm upgrade distlog deploy/helm/distlog --reuse-values'
+  ready
+  [ "$(kubectl get pods distlog-{0,1,2} -o jsonpath='{.items[*].spec.containers[0].image}')" = "$IMAGE $IMAGE $IMAGE" ]
+  has_voters 3
+}
+under_load upgrade
+
+scale() {
+  manual 'helm upgrade distlog deploy/helm/distlog --reuse-values --set replicas=5 --set expect=0'
+  ready
+  manual 'distlog cluster target 5'
+  within 90 has_voters 5
+  manual 'distlog cluster remove distlog-4'
+  manual 'helm upgrade distlog deploy/helm/distlog --reuse-values --set replicas=4'
+  manual 'kubectl delete pvc data-distlog-4'
+  has_voters 4
+}
+under_load scale
