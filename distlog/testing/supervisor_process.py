@@ -116,7 +116,9 @@ class ForkedNodes:
         os.close(output)
 
         def announce(_line: str) -> None:
-            os.write(ready, READY)
+            # A node with a console announces twice, and the test stops listening after the first time.
+            with suppress(BrokenPipeError):
+                os.write(ready, READY)
 
         try:
             run_node(load({"data_dir": path, **settings}, {}), announce)
