@@ -533,3 +533,21 @@ def test_wiped_and_late_node_wait_for_node_with_data() -> None:
         assert log_of(n2).status().role == "forming", "the wiped node is no voter"
 
     simulated(story)
+
+
+def test_elections_and_new_leaders_are_logged(caplog: pytest.LogCaptureFixture) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        await led(cluster)
+        await asyncio.sleep(1.0)
+        old, term = cluster.leader(), log_of(cluster.leader()).status().term
+        caplog.clear()
+        old.crash()
+        status = (await led(cluster)).status()
+        await asyncio.sleep(1.0)
+        assert caplog.messages.count(f"leader lost leader={old.name} term={term}") == 2
+        assert f"election started term={status.term} reason=no_leader" in caplog.messages
+        new = f"new leader leader={cluster.leader().name} term={status.term}"
+        assert caplog.messages.count(new) == 2
+
+    caplog.set_level("INFO", "distlog.consensus")
+    simulated(story)

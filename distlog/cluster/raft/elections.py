@@ -12,6 +12,7 @@ which counts a stall of this process as `RaftSettings.step_time_max_s` at most.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from random import Random
 
@@ -20,6 +21,8 @@ from distlog.cluster.raft.progress import Replicas
 from distlog.cluster.raft.pysyncobj_adapter import Library, Owner, RaftSettings
 from distlog.cluster.raft.rules import PreVote
 from distlog.storage.journal.journal import Journal
+
+logger = logging.getLogger("distlog.consensus.elections")
 
 # A lost connection usually means that the leader died, and all followers notice at the same moment.  Each waits a random time up to this
 # limit before its pre-vote.  A follower that grants another's request meanwhile postpones its own.
@@ -79,6 +82,9 @@ class Elections:
         if self._must_campaign and self._can_campaign:
             self._pre_vote.abandon()
             self.campaign_count += 1
+            term = self._voter.term
+            reason = "transfer" if 0 < self._told_in == term else "no_leader"
+            logger.info("election started term=%d reason=%s", term + 1, reason)
             self._library.campaign()
 
     @property

@@ -192,6 +192,8 @@ class Replica:
         self.leader_change_count = 0
         # (leader id, term, whether this node is a ready leader) as last announced.
         self._announced: tuple[str | None, int, bool] = (None, 0, False)
+        # The last term whose leader this node has logged.
+        self._logged_term = 0
 
     def _sync_journal(self) -> JournalSync:
         return JournalSync(
@@ -519,6 +521,11 @@ class Replica:
             # Wait until the new leader is known, so that the refusals of waiting proposals can name it.
             return
         self.leader_change_count += state[0] is not None and state[:2] != self._announced[:2]
+        if state[0] is not None and state[1] != self._logged_term:
+            self._logged_term = state[1]
+            logger.info("new leader leader=%s term=%d", *state[:2])
+        elif state[0] is None and self._announced[0] is not None:
+            logger.info("leader lost leader=%s term=%d", *self._announced[:2])
         self._announced = state
         if self.service is not None:
             self.service.leadership_changed()
