@@ -97,6 +97,12 @@ def run(body: Callable[[Node], Awaitable[None]]) -> None:
     simulated(story, ("n1",))
 
 
+async def settle(*members: Member) -> None:
+    for member in members * 3:
+        await member.beat()
+        await asyncio.sleep(0.1)
+
+
 async def after_a_move(node: Node) -> tuple[Member, int]:
     """Let a member lose partition 1 and keep 0; return it with its epoch from before."""
     a = await node.join("a", "t")
@@ -161,6 +167,40 @@ def test_member_that_does_not_release_is_removed() -> None:
         await asyncio.sleep(2)
         assert await b.beat() == ["t0", "t1"]
         assert await a.commit(0, a.epoch) == Code.UNKNOWN_MEMBER_ID
+
+    run(body)
+
+
+def test_member_gets_nothing_while_it_must_release() -> None:
+    async def body(node: Node) -> None:
+        await node.create("u", 6)
+        a, b = [await node.join(each, "u", server_assignor="range") for each in "ab"]
+        await settle(a, b)
+        c, unreported = await node.join("c", "u"), {"topic_partitions": None}
+        assert await b.beat() == ["u3"]
+        await settle(a)
+        assert await b.beat(**unreported) == ["u3"], "u2 is free, but must wait"
+        await c.beat(member_epoch=-1)
+        await settle(a)
+        assert await b.beat(**unreported) == ["u3"], "the release is not called off"
+        await settle(a, b)
+        await asyncio.sleep(12)
+        assert (await a.beat(), await b.beat()) == (["u0", "u1", "u2"], ["u3", "u4", "u5"])
+        assert (a.code, b.code) == (Code.NONE, Code.NONE)
+
+    run(body)
+
+
+@pytest.mark.parametrize("patterns", [["t.*"] * 2, ["t.*", "t|t-.*"]])
+def test_new_matching_topic_moves_no_partition(patterns: list[str]) -> None:
+    async def body(node: Node) -> None:
+        a = await node.join("a", subscribed_topic_regex=patterns[0])
+        b = await node.join("b", subscribed_topic_regex=patterns[1])
+        await settle(a, b)
+        await node.create("t-new", 4)
+        await settle(a)
+        assert a.partitions == ["t-new0", "t-new2", "t0"]
+        assert await b.beat() == ["t-new1", "t-new3", "t1"]
 
     run(body)
 

@@ -325,6 +325,13 @@ class GroupCoordinator:
         member = group.consumers.get(member_id) if isinstance(group, ConsumerGroup) else None
         return Resolved() if member is None else member.resolved
 
+    def patterns_of(self, name: str) -> list[str]:
+        """Return the regular expressions of a group's members, the most frequent first.  Raises as `join` does."""
+        running = self._find(name)
+        return (
+            running.group.patterns if running and isinstance(running.group, ConsumerGroup) else []
+        )
+
     async def consumer_heartbeat(self, name: str, request: ConsumerHeartbeat) -> ConsumerResponse:
         """Join a group, stay in it, or leave it.  Raises as `member_heartbeat` does, except for TopicNotFound."""
         known = self.subscription_of(name, request.member_id)

@@ -13,6 +13,8 @@ from distlog.state.groups.consumer import Resolved, Subscription
 
 # How many searches a port keeps for other members.
 SEARCH_COUNT_MAX = 64
+# How many expressions of other members one heartbeat matches.
+OTHER_PATTERN_COUNT_MAX = 8
 
 
 async def resolve(
@@ -29,6 +31,18 @@ async def resolve(
     pattern = subscription.pattern
     matches = await _matches(context, access, pattern, basis) if pattern else ()
     return Resolved(subscription._replace(names=names), tuple(sorted({*names, *matches})), basis)
+
+
+async def other_matches(
+    context: KafkaContext, access: Access | None, group: str, resolved: Resolved
+) -> dict[str, Sequence[str]]:
+    """Return the topics that the other regular expressions of a group match, among those that the caller may read."""
+    own = resolved.subscription.pattern
+    patterns = [each for each in context.log.groups.patterns_of(group) if each != own]
+    return {
+        each: await _matches(context, access, each, resolved.basis)
+        for each in patterns[:OTHER_PATTERN_COUNT_MAX]
+    }
 
 
 async def _matches(

@@ -7,13 +7,17 @@ Sessions, assignment, the three steps of a move and storage are those of `cooper
 - Each member has its own epoch (`epochs.py`).
 - A member cannot notice that a single partition was taken from it.  So it keeps each one until it reports the release, even if the topic
   is deleted or created again, and the group removes a member that takes too long.
+- A member that must release partitions gets none until it has reported the release.  Clients report only lists that differ from their
+  last one, so they might never report a partition that came and went meanwhile.
+- A new topic that matches regular expressions is assigned to all their members at once, before each has checked its permission.  A member
+  learns of the topic only after that check.
 - A static member that leaves keeps its partitions for one session, and its successor takes them over.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Collection, Hashable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple, cast
 
@@ -107,6 +111,8 @@ class ConsumerHeartbeat:
     client_host: str = ""
     # The member repeats all fields, as it does after an error, and expects the same of the response.
     is_full: bool = False
+    # The topics that other regular expressions of the group match, if the member's own matches have grown.
+    matches: Mapping[str, Collection[str]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -283,7 +289,10 @@ class ConsumerGroup(CooperativeGroup):
         member.confirmed_epoch = request.epoch
         if request.release_s is not None:
             member.release_s = request.release_s
-        self._is_changed |= request.resolved[:2] != member.resolved[:2]
+        if request.resolved is not member.resolved:
+            self._spread_matches(member, request)
+        before = member.resolved.subscription, member.topics
+        self._is_changed |= request.resolved[:2] != before
         member.resolved, member.topics = request.resolved, request.resolved.topics
         if request.held is None:
             return
@@ -296,6 +305,28 @@ class ConsumerGroup(CooperativeGroup):
                 for each in told.partitions
                 if each in grants and grants[each].epoch <= request.epoch
             }
+
+    def _spread_matches(self, member: ConsumerMember, request: ConsumerHeartbeat) -> None:
+        """Add the member's new topics to the others whose expressions match them.  Their next heartbeats confirm or undo that.
+
+        Otherwise this member would get all new partitions, and give old ones away to make up for them.
+        """
+        wishes, topics, _ = request.resolved
+        new = set(topics).difference(member.topics, wishes.names)
+        for pattern, matches in {**request.matches, wishes.pattern: new}.items() if new else ():
+            others = [
+                each
+                for each in self.consumers.values()
+                if each is not member and each.resolved.subscription.pattern == pattern
+            ]
+            # If one of them has a topic, the others have had their chance.
+            added = new.intersection(matches).difference(*(each.topics for each in others))
+            if (
+                added
+                and self.size + len(others) * sum(map(len, added)) <= self.limits.group_size_max
+            ):
+                for other in others:
+                    other.topics = tuple(sorted({*other.topics, *added}))
 
     def remove(self, member_id: str, instance_id: str, now_s: float) -> GroupProblem:
         """Remove a member at the request of a tool, which may name only its instance id."""
@@ -356,7 +387,15 @@ class ConsumerGroup(CooperativeGroup):
 
     @property
     def size(self) -> int:
-        return sum(member.resolved.size for member in self.consumers.values())
+        return sum(
+            each.resolved._replace(topics=each.topics).size for each in self.consumers.values()
+        )
+
+    @property
+    def patterns(self) -> list[str]:
+        """The regular expressions of the members, the most frequent first."""
+        counts = Counter(each.resolved.subscription.pattern for each in self.consumers.values())
+        return [pattern for pattern, _ in counts.most_common() if pattern]
 
     @property
     def protocol(self) -> str:
@@ -397,9 +436,11 @@ class ConsumerGroup(CooperativeGroup):
         )
 
     def _stays(self, member: ConsumerMember, partition: TopicPartition) -> bool:
-        """Tell whether a member should continue to read one of its partitions."""
+        """Tell whether a member should continue to read one of its partitions.  A release that it was told of is never called off."""
+        told = member.told
         return (
             self._wanted.get(partition) == member.member_id
+            and (told is None or partition in told.partitions or partition not in member.held)
             and member.state.grants[partition].topic_id == self._topics[partition.topic][0]
         )
 
@@ -483,6 +524,11 @@ class ConsumerGroup(CooperativeGroup):
             return
         state = member.state
         partitions = frozenset(each for each in member.owned if self._stays(member, each))
+        if not member.held <= partitions:
+            partitions &= member.held
+        if member.topics is not member.resolved.topics:
+            confirmed = set(member.resolved.topics)
+            partitions = frozenset(each for each in partitions if each.topic in confirmed)
         told = HeartbeatResponse(state.epoch, partitions)
         is_news = member.needs_assignment or told != member.told
         member.told, member.needs_assignment = told, False

@@ -20,7 +20,7 @@ from distlog.server.kafka.messages.consumer_group_heartbeat import (
 )
 from distlog.server.kafka.permission import check_group
 from distlog.server.kafka.request import Api, Request
-from distlog.server.kafka.subscriptions import resolve
+from distlog.server.kafka.subscriptions import other_matches, resolve
 from distlog.server.kafka.topic_ids import number_of, uuid_of_number
 from distlog.state.groups.classic import GroupProblem
 from distlog.state.groups.consumer import ConsumerHeartbeat, PartitionIds, Resolved, Subscription
@@ -93,7 +93,10 @@ async def _heartbeat(
     access: Access | None,
 ) -> ConsumerGroupHeartbeatResponse:
     groups, session_s = context.log.groups, context.limits.group_session_s
-    resolved = await _resolved(context, body, access)
+    known = groups.subscription_of(body.group_id, body.member_id)
+    resolved, matches = await _resolved(context, body, access, known), {}
+    if resolved is not known and resolved.subscription.pattern and resolved.topics != known.topics:
+        matches = await other_matches(context, access, body.group_id, resolved)
     client_id = request.client_id.decode(errors="replace")[:NAME_SIZE_MAX]
     has_timeout, held = body.rebalance_timeout_ms != UNCHANGED, None
     if body.topic_partitions is not None:
@@ -110,6 +113,7 @@ async def _heartbeat(
         client_id,
         "/" + request.caller.address.rpartition(":")[0],
         is_full=has_timeout and held is not None and _subscribes(body),
+        matches=matches,
     )
     response = await groups.consumer_heartbeat(body.group_id, heartbeat)
     if code := await member_code(context, body.group_id, response.problem):
@@ -125,11 +129,13 @@ async def _heartbeat(
 
 
 async def _resolved(
-    context: KafkaContext, body: ConsumerGroupHeartbeatRequest, access: Access | None
+    context: KafkaContext,
+    body: ConsumerGroupHeartbeatRequest,
+    access: Access | None,
+    known: Resolved,
 ) -> Resolved:
     """Return the member's subscription.  Find its topics again if it has changed, or the topics or the permissions have."""
     groups = context.log.groups
-    known = groups.subscription_of(body.group_id, body.member_id)
     if body.member_epoch < JOINING:
         return known
     old = Subscription() if body.member_epoch == JOINING else known.subscription
