@@ -25,7 +25,6 @@ from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.cluster.replica.read_replicas import ReadOffer
 from distlog.cluster.replica.replica import ReplicaSettings
 from distlog.cluster.snapshot.scrub import ScrubSettings
-from distlog.cluster.transport.limits import ChannelLimits, PeerLimits
 from distlog.errors import ConfigurationInvalid, InvalidRequest, ObjectStoreFailed
 from distlog.node.cleaner_process import CleanerProcess, can_start_python
 from distlog.node.config import ServeConfig
@@ -114,8 +113,6 @@ def node_settings(config: ServeConfig) -> NodeSettings:
     """Return the settings of the node from the configuration."""
     peers = config.peers or {config.node_id: config.peer_listen}
     entry_size_max = max(8 * MIB, config.record_size_max + MIB)
-    # A message has at least one entry, whatever its size.
-    frame_size_max = max(32 * MIB, entry_size_max + MIB)
     return NodeSettings(
         reserve_size=_reserve_size(config.disk_reserve_size, entry_size_max),
         durability=Durability(config.durability),
@@ -159,7 +156,6 @@ def node_settings(config: ServeConfig) -> NodeSettings:
         ),
         copy_rate_max=config.copy_rate_max,
         scrub=ScrubSettings(config.scrub_interval_s, config.scrub_rate_max),
-        peer_limits=PeerLimits(raft=ChannelLimits(frame_size_max, frame_size_max)),
     )
 
 

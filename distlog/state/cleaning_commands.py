@@ -13,6 +13,10 @@ CLEANING_KINDS = BEGIN_CLEANING, APPEND_CLEANED, FINISH_CLEANING, ABANDON_CLEANI
 TWO_NUMBERS = struct.Struct("<QQ")
 APPEND_HEAD = struct.Struct("<QQQqQ")
 FINISH_BODY = struct.Struct("<QQQQ")
+# The largest entry with the output of a pass, whatever limit records have now: a record that the cluster once took must fit.  Nodes below
+# the level may refuse a message with more than the old size.
+CLEANED_ENTRY_SIZE_MAX = 48 << 20
+LARGE_OUTPUT_LEVEL, OLD_OUTPUT_SIZE_MAX = 5, 31 << 20
 
 
 @dataclass(frozen=True, slots=True)

@@ -43,6 +43,7 @@ from distlog.cluster.raft.pysyncobj_adapter import (
 )
 from distlog.cluster.raft.rules import AppendFilter, ConsensusViolated, Rules
 from distlog.cluster.raft.space import Space
+from distlog.state.cleaning_commands import CLEANED_ENTRY_SIZE_MAX
 from distlog.state.commands import NO_OP
 from distlog.state.configuration import (
     CONFIGURATION_START,
@@ -328,8 +329,17 @@ class Raft:
         The library calls done(result of apply, 0) when it has applied the entry, and done(None, reason) when the entry will certainly
         never be applied.  It does not call `done` if the outcome is unknown.
         """
-        assert len(payload) <= self._settings.entry_size_max, "the entry is larger than its limit"
+        size_max = max(self._settings.entry_size_max, CLEANED_ENTRY_SIZE_MAX)
+        assert len(payload) <= size_max, "the entry is larger than its limit"
         self._proposals.append((payload, done))
+
+    def propose_roll(self) -> None:
+        """Make every member begin a new journal file, with the two entries that a checkpoint needs.  Then all older files can go.
+
+        The entries are no-ops, which every release can apply.  Unlike the no-op of an election, they follow an entry of their own term.
+        """
+        for _ in range(2):
+            self.propose(NO_OP, lambda _result, _failure: None)
 
     def _append_proposed(self) -> None:
         if not self._proposals:

@@ -27,7 +27,7 @@ from distlog.records.kafka import BatchRefused
 from distlog.records.kafka.fetching import native_keyed_records
 from distlog.records.kafka.header import CODEC_MASK, HEADER
 from distlog.records.kafka.reading import KeyedRecords, kafka_batches, keyed_records
-from distlog.records.kafka.sparse import SparseBatches
+from distlog.records.kafka.sparse import LARGE_SIZE, SparseBatches
 from distlog.state.transactions.aborted import Aborted, AbortedRanges, split_rows
 from distlog.storage.segment import Segment, SegmentCache
 from distlog.storage.segment_files import Extent
@@ -226,8 +226,14 @@ class _Pass:
                 (each for each in found if each < self._end_offset - 1), None
             )
         codec = HEADER.unpack_from(frame.kafka)[5] & CODEC_MASK if frame.kafka else 0
-        times = list(compress(records.times, flags))
-        yield from self._output(self._batches.add(offsets, times, records.fields(flags), codec))
+        times, fields = list(compress(records.times, flags)), records.fields(flags)
+        is_one_large = codec and len(flags) == 1 and len(fields[0]) > LARGE_SIZE
+        if frame.kafka and is_one_large and frame.base_offset >= self._job.start_offset:
+            # Compressing it in every pass would take long.
+            batches = self._batches.copy(frame.kafka, frame.base_offset)
+        else:
+            batches = self._batches.add(offsets, times, fields, codec, len(frame.kafka or b""))
+        yield from self._output(batches)
 
     def _output(self, batches: Iterable[bytes]) -> Iterator[CleanBatch]:
         for batch in batches:

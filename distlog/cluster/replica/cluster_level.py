@@ -17,6 +17,7 @@ from typing import NamedTuple
 from distlog.errors import UpgradeNeeded
 from distlog.records.block import ATTRIBUTE_KAFKA
 from distlog.security.policy import TRANSACTION, Action, Permission, Rule
+from distlog.state.cleaning_commands import LARGE_OUTPUT_LEVEL, OLD_OUTPUT_SIZE_MAX, AppendCleaned
 from distlog.state.commands import (
     ATOMIC_KAFKA_LEVEL,
     FIRST_LEVEL,
@@ -73,6 +74,7 @@ ATOMIC_WRITES = Need(TRANSACTIONS_LEVEL, "Transactions")
 ATOMIC_KAFKA = Need(ATOMIC_KAFKA_LEVEL, "Batches for several partitions with an idempotency key")
 USERS = Need(3, "Users with passwords")
 SHORT_SALTS = Need(SHORT_SALTS_LEVEL, f"SCRAM salts of fewer than {OLD_SALT_SIZE_MIN} bytes")
+LARGE_OUTPUT = Need(LARGE_OUTPUT_LEVEL, "Compacted records of more than 31 MiB")
 GROUP_LIFETIME = Need(GROUP_LIFETIME_LEVEL, "Changes to the lifetime of committed offsets")
 TRANSACTIONS = Need(TRANSACTIONS_LEVEL, "Kafka's transactions")
 MEMBER_EPOCHS = Need(MEMBER_EPOCHS_LEVEL, "Groups with group.protocol=consumer")
@@ -118,6 +120,8 @@ def need_of(command: Command) -> Need:
             return GROUPS
         case ExpireGroups() | SetOffsetLifetime():
             return GROUP_LIFETIME
+        case AppendCleaned(block=block) if block.size > OLD_OUTPUT_SIZE_MAX:
+            return LARGE_OUTPUT
         case SetUser(user) if any(len(each.salt) < OLD_SALT_SIZE_MIN for each in user.credentials):
             return SHORT_SALTS
         case SetUser() | RemoveUser():

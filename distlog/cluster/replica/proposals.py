@@ -56,7 +56,13 @@ from distlog.errors import (
 )
 from distlog.records.partitions import TopicPartition
 from distlog.state.archive import ArchiveSegment, TrimLocal
-from distlog.state.cleaning_commands import AbandonCleaning, CleaningCommand, FinishCleaning
+from distlog.state.cleaning_commands import (
+    CLEANED_ENTRY_SIZE_MAX,
+    AbandonCleaning,
+    AppendCleaned,
+    CleaningCommand,
+    FinishCleaning,
+)
 from distlog.state.commands import (
     COMMAND_COUNT_MAX,
     ENTRY_HEADER,
@@ -232,6 +238,11 @@ class Proposals:
         except struct.error:
             raise InvalidRequest("request", "a name or a number is too large") from None
         if size <= self._command_size_max:
+            return size
+        if (
+            isinstance(command, AppendCleaned)
+            and ENTRY_HEADER.size + size <= CLEANED_ENTRY_SIZE_MAX
+        ):
             return size
         if isinstance(command, Append):
             raise RecordTooLarge(size, self._command_size_max)

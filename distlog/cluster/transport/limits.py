@@ -38,7 +38,8 @@ class ChannelLimits:
 class PeerLimits:
     """Limits of a PeerNetwork: sizes in bytes, times in seconds."""
 
-    raft: ChannelLimits = ChannelLimits(frame_size_max=32 * MIB, queue_size_max=32 * MIB)
+    # A message has at least one entry, whatever its size.  The largest is the output of a compaction.
+    raft: ChannelLimits = ChannelLimits(frame_size_max=49 * MIB, queue_size_max=49 * MIB)
     gossip: ChannelLimits = ChannelLimits(frame_size_max=64 * KIB, queue_size_max=4 * MIB)
     files: ChannelLimits = ChannelLimits(frame_size_max=4 * MIB, queue_size_max=8 * MIB)
     calls: ChannelLimits = ChannelLimits(frame_size_max=CALL_SIZE_MAX, queue_size_max=CALL_SIZE_MAX)

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import struct
 import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
+from typing import Literal
 
 import cramjam
 
@@ -21,7 +22,15 @@ from distlog.records.kafka.header import (
     HEADER,
     HEADER_SIZE,
 )
-from distlog.records.kafka.unpacking import CODEC_NAMES, GZIP_WINDOW
+from distlog.records.kafka.unpacking import (
+    CODEC_NAMES,
+    GZIP,
+    GZIP_WINDOW,
+    LZ4_MAGIC,
+    SNAPPY,
+    U32_LITTLE,
+    ZSTD,
+)
 
 # The records have no time.  The leader adds it.
 NO_TIME = -1
@@ -29,19 +38,31 @@ TIMESTAMPS = struct.Struct(">qq")
 TIMESTAMP = struct.Struct(">q")
 # The end of the year 9999.  Differences of times up to it fit the timestamp delta of a record.
 TIME_MAX_MS = 253_402_300_799_999
+# The codecs that distlog's own producers offer.
+PACKERS = ("zstd", "gzip", "snappy")
+# An LZ4 frame as Java writes it: independent blocks of 64 KiB without checksums.  The library's own frames have linked blocks, which Java
+# cannot read.
+LZ4_HEADER, LZ4_BLOCK_SIZE, LZ4_STORED = LZ4_MAGIC + b"\x60\x40\x82", 64 << 10, 1 << 31
 
 
-def _gzip(data: bytes) -> bytes:
-    packer = zlib.compressobj(wbits=GZIP_WINDOW)
-    return packer.compress(data) + packer.flush()
-
-
-# There is no LZ4: the library makes blocks that depend on each other, and Java clients cannot read them.
-PACKERS: dict[str, Callable[[bytes], bytes]] = {
-    "zstd": lambda data: bytes(cramjam.zstd.compress(data)),
-    "gzip": _gzip,
-    "snappy": lambda data: bytes(cramjam.snappy.compress_raw(data)),
-}
+def pack(codec: int, data: bytes, *, is_strong: bool = False) -> bytes:
+    """Compress records.  is_strong: as well as any producer can, however long that takes."""
+    if codec == GZIP:
+        packer = zlib.compressobj(9 if is_strong else -1, wbits=GZIP_WINDOW)
+        return packer.compress(data) + packer.flush()
+    if codec == SNAPPY:
+        return bytes(cramjam.snappy.compress_raw(data))
+    if codec == ZSTD:
+        # Level 21 is the lowest whose window covers the largest batch.
+        return bytes(cramjam.zstd.compress(data, 21 if is_strong else None))
+    mode: Literal["high_compression"] | None = "high_compression" if is_strong else None
+    parts = [LZ4_HEADER]
+    for start in range(0, len(data), LZ4_BLOCK_SIZE):
+        plain = data[start : start + LZ4_BLOCK_SIZE]
+        block = bytes(cramjam.lz4.compress_block(plain, mode=mode, store_size=False))
+        block, flag = (block, 0) if len(block) < len(plain) else (plain, LZ4_STORED)
+        parts += U32_LITTLE.pack(len(block) | flag), block
+    return b"".join([*parts, U32_LITTLE.pack(0)])
 
 
 def loose_record(
@@ -74,10 +95,10 @@ def packed(block: Block, codec: str) -> Block:
         records = bytes(block.frames[PREFIX_SIZE + HEADER_SIZE :])
     else:
         records = encoded_records(block.frames, block.record_count, block.attributes)
-    data = PACKERS[codec](records)
+    attributes = CODEC_NAMES.index(codec)
+    data = pack(attributes, records)
     if PREFIX_SIZE + HEADER_SIZE + len(data) >= block.size:
         return block
-    attributes = CODEC_NAMES.index(codec)
     return Block.from_kafka(
         encode_batch(data, block.record_count, 0, 0, first, attributes, greatest - first)
     )

@@ -10,20 +10,19 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from itertools import accumulate
 
-import cramjam
 import numpy as np
 
 from distlog.records.kafka.control import control_batch
 from distlog.records.kafka.encoding import encode_all_placed, encode_batch
-from distlog.records.kafka.header import OFFSET_COUNT_MAX
-from distlog.records.kafka.packing import PACKERS
-from distlog.records.kafka.unpacking import CODEC_NAMES, LZ4, NONE, SNAPPY, ZSTD
+from distlog.records.kafka.header import CODEC_MASK, HEADER, HEADER_SIZE, OFFSET_COUNT_MAX
+from distlog.records.kafka.packing import pack
+from distlog.records.kafka.unpacking import NONE
 
 # The times in one batch differ by less than this from its first, so that every timestamp delta fits in 8 bytes.
 TIME_DISTANCE_MAX_MS = 1 << 53
-# A batch of this size fits an entry of every cluster.  A producer may have compressed one large record better than `PACKERS` do, and
-# every pass would fail on it.  So a larger batch is compressed again, with these levels.
-PACKED_SIZE_MAX, ZSTD_LEVELS = 7 << 20, (3, 19)
+# A batch of this size fits the usual entry.  A larger one must not grow much beyond the batch that its records came from: a producer may
+# have made 64 MiB fit with a strong compression.
+LARGE_SIZE, GROWTH_MAX = 7 << 20, 1.25
 
 
 class SparseBatches:
@@ -40,11 +39,21 @@ class SparseBatches:
         self._fields: list[bytes] = []
         self._size = 0
         self._codec = NONE
+        # The size of the batch that the last of them came from.
+        self._source_size = 0
 
     def add(
-        self, offsets: Sequence[int], times: Sequence[int], fields: Sequence[bytes], codec: int
+        self,
+        offsets: Sequence[int],
+        times: Sequence[int],
+        fields: Sequence[bytes],
+        codec: int,
+        source_size: int = 0,
     ) -> Iterator[bytes]:
-        """Add records that were compressed with `codec`, and yield the batches that are full.  fields: as `encode_fields` returns."""
+        """Add records that were compressed with `codec`, and yield the batches that are full.
+
+        fields: as `encode_fields` returns.  source_size: the bytes of the batch that they came from.
+        """
         ends, first = list(accumulate(map(len, fields), initial=0)), 0
         while first < len(offsets):
             room = self._batch_size - self._size
@@ -56,7 +65,7 @@ class SparseBatches:
                 self._times += times[first:end]
                 self._fields += fields[first:end]
                 self._size += ends[end] - ends[first]
-                self._codec = codec or self._codec
+                self._codec, self._source_size = codec or self._codec, source_size
                 first = end
             elif self._offsets:
                 yield from self.flush()
@@ -64,6 +73,17 @@ class SparseBatches:
                 # The gap is too wide for one batch.
                 self.next_offset += OFFSET_COUNT_MAX
                 yield control_batch(OFFSET_COUNT_MAX)
+
+    def copy(self, batch: bytes, base_offset: int) -> Iterator[bytes]:
+        """Yield the records so far, and then a whole batch without its producer.  Its records are not compressed again."""
+        yield from self.flush()
+        while gap := min(base_offset - self.next_offset, OFFSET_COUNT_MAX):
+            self.next_offset += gap
+            yield control_batch(gap)
+        header = HEADER.unpack_from(batch)
+        codec, count, (first, last) = header[5] & CODEC_MASK, header[6] + 1, header[7:9]
+        self.next_offset += count
+        yield encode_batch(batch[HEADER_SIZE:], header[12], 0, 0, first, codec, last - first, count)
 
     def _near_count(self, times: Sequence[int]) -> int:
         """Return how many of these times, from the first on, the next batch can hold."""
@@ -84,21 +104,17 @@ class SparseBatches:
         data = encode_all_placed(
             np.array(offsets) - base_offset, self._fields, np.array(self._times) - first
         )
-        data, codec = (data, NONE) if self._codec == NONE else _packed(data, self._codec)
+        if codec := self._codec:
+            data = _packed(data, codec, self._source_size)
         self.next_offset = offsets[-1] + 1
         self._offsets, self._times, self._fields, self._size, self._codec = [], [], [], 0, NONE
         count = self.next_offset - base_offset
         yield encode_batch(data, len(offsets), 0, 0, first, codec, last - first, count)
 
 
-def _packed(data: bytes, codec: int) -> tuple[bytes, int]:
-    """Return compressed records and their codec: the producer's, if that is possible and leaves them small enough."""
-    # See PACKERS for why not LZ4.
-    codec = SNAPPY if codec == LZ4 else codec
-    packed = PACKERS[CODEC_NAMES[codec]](data)
-    for level in ZSTD_LEVELS:
-        if len(packed) > PACKED_SIZE_MAX:
-            stronger = bytes(cramjam.zstd.compress(data, level))
-            if len(stronger) < len(packed):
-                packed, codec = stronger, ZSTD
-    return packed, codec
+def _packed(data: bytes, codec: int, source_size: int) -> bytes:
+    """Compress records with the codec of their producer: consumers may have no other."""
+    packed = pack(codec, data)
+    if len(packed) > max(LARGE_SIZE, GROWTH_MAX * source_size):
+        return min(packed, pack(codec, data, is_strong=True), key=len)
+    return packed

@@ -21,6 +21,7 @@ from distlog.node.config.kinds import Address
 from distlog.node.real import node_settings, server_limits
 from distlog.node.serve import client_address, reached_by
 from distlog.records.block import Block
+from distlog.state.cleaning_commands import CLEANED_ENTRY_SIZE_MAX
 from distlog.state.commands import ENTRY_HEADER, Append, ProducerStamp, command_size
 
 MIB = 1 << 20
@@ -33,7 +34,7 @@ def test_largest_record_fits_entry_and_frame(record_size_max: int) -> None:
     block = Block.from_records([b"x" * record_size_max])
     entry_size = ENTRY_HEADER.size + command_size(Append(1, block, ProducerStamp(1, 0, 0)))
     assert entry_size <= settings.replica.raft.entry_size_max
-    entries = [(bytes(settings.replica.raft.entry_size_max), 2, 1)]
+    entries = [(bytes(max(settings.replica.raft.entry_size_max, CLEANED_ENTRY_SIZE_MAX)), 2, 1)]
     message = messages.encode(AppendEntries(1, 1, 1, 1, 1, 1, entries))
     assert len(message) <= settings.peer_limits.raft.frame_size_max
 

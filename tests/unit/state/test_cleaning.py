@@ -8,15 +8,17 @@ from random import Random
 import pytest
 from aiokafka.record.memory_records import MemoryRecords
 
-from distlog.cluster.raft.pysyncobj_adapter import RaftSettings
+from distlog.cluster.replica import cleaner
 from distlog.errors import InvalidRequest, OffsetMismatch, TopicNotFound
-from distlog.records.block import ATTRIBUTE_KAFKA, Block
+from distlog.records.block import ATTRIBUTE_KAFKA, PREFIX_SIZE, Block
+from distlog.records.kafka import sparse
 from distlog.records.kafka.encoding import encode_fields
 from distlog.records.kafka.fetching import kafka_frames
 from distlog.records.kafka.header import CODEC_MASK, HEADER, OFFSET_COUNT_MAX
+from distlog.records.kafka.packing import pack
 from distlog.records.kafka.reading import records_of
 from distlog.records.kafka.sparse import SparseBatches
-from distlog.records.kafka.unpacking import GZIP, LZ4, NONE, SNAPPY, ZSTD
+from distlog.records.kafka.unpacking import GZIP, LZ4, NONE, SNAPPY, ZSTD, unpack
 from distlog.state.cleaning_commands import (
     AbandonCleaning,
     AppendCleaned,
@@ -28,7 +30,7 @@ from distlog.state.results import Cleaned
 from distlog.state.tombstones import NO_TOMBSTONES, PASS_COUNT_MAX
 from distlog.storage.segment_files import SegmentLimits
 from distlog.storage.stored_batch import StoredBatch
-from tests.support.compacted import compacted, kafka_block, keyed, pass_commands
+from tests.support.compacted import compacted, kafka_block, keyed, pass_commands, records_in
 from tests.support.gaps import sparse_batch
 from tests.support.states import Replica
 
@@ -70,10 +72,8 @@ def test_command_that_does_not_fit_is_refused(command: Command, error: type) -> 
     assert (after.partitions, after.hidden_logs) == (before.partitions, before.hidden_logs)
 
 
-@pytest.mark.parametrize(
-    ("codec", "written"), [(NONE, NONE), (GZIP, GZIP), (LZ4, SNAPPY), (ZSTD, ZSTD)]
-)
-def test_client_reads_the_output(codec: int, written: int) -> None:
+@pytest.mark.parametrize("codec", [NONE, GZIP, SNAPPY, LZ4, ZSTD])
+def test_client_reads_the_output(codec: int) -> None:
     replica = with_records(codec)
     partition = replica.partition("t")
     for command in pass_commands(replica, partition):
@@ -82,7 +82,7 @@ def test_client_reads_the_output(codec: int, written: int) -> None:
     assert (stored.timestamp_ms, stored.term) == (77, 2)
     batch = MemoryRecords(b"".join(kafka_frames(stored, 0, 1 << 20))).next_batch()
     assert batch.validate_crc()
-    assert (batch.compression_type, batch.producer_id, batch.next_offset) == (written, -1, 5)
+    assert (batch.compression_type, batch.producer_id, batch.next_offset) == (codec, -1, 5)
     found = [(each.offset, each.key, each.timestamp) for each in batch]
     assert found == [(1, b"a", 903), (3, b"c", 901), (4, b"b", 902)]
 
@@ -103,18 +103,38 @@ def test_wide_gaps_and_distant_times_split_batches() -> None:
     assert (found, offset) == (records, 10**10 + 1)
 
 
-@pytest.mark.parametrize(("codec", "period"), [(LZ4, 6000), (ZSTD, 3_000_000)])
-def test_large_compressed_record_still_fits_an_entry(codec: int, period: int) -> None:
-    # Producers with LZ4, and with a high level of zstd, fit these values into 4 MB.
-    random = Random(1)
-    repeat_count = 10 if codec == LZ4 else 4
-    parts = range(500 if codec == LZ4 else 1)
-    value = b"".join(random.randbytes(period) * repeat_count for _ in parts)
-    batches = SparseBatches(0, 1 << 20)
-    (batch,) = *batches.add([0], [1], [encode_fields(value, b"k", ())], codec), *batches.flush()
-    assert len(batch) < RaftSettings().entry_size_max - 1000
+@pytest.mark.parametrize("is_strong", [False, True])
+@pytest.mark.parametrize("codec", [GZIP, SNAPPY, LZ4, ZSTD])
+def test_packed_records_unpack(codec: int, is_strong: bool) -> None:
+    data = Random(1).randbytes(100_000) + bytes(100_000)
+    assert unpack(codec, pack(codec, data, is_strong=is_strong), len(data)) == data
+
+
+@pytest.mark.slow
+def test_strongly_compressed_record_stays_small(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sparse, "LARGE_SIZE", 1 << 20)
+    # The usual level of zstd does not look back this far.
+    value, batches = Random(1).randbytes(2_200_000) * 2, SparseBatches(0, 1 << 20)
+    fields = [encode_fields(value, b"k", ())]
+    (batch,) = *batches.add([0], [1], fields, ZSTD, 2_200_000), *batches.flush()
+    assert (len(batch) < 2_300_000, HEADER.unpack_from(batch)[5]) == (True, ZSTD)
     stored = StoredBatch(0, 1, ATTRIBUTE_KAFKA, 0, 0, 0, 0, Block.from_kafka(batch).frames)
     assert [each.value == value for each in records_of(stored)] == [True]
+
+
+def test_large_record_is_not_compressed_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cleaner, "LARGE_SIZE", 1000)
+    replica, large = with_records(), keyed(b"large", bytes(2000), 55)
+    block = kafka_block([large], GZIP)
+    partition = replica.partition("t")
+    for blocks in ([kafka_block([keyed(b"c", b"")]), block], [kafka_block([keyed(b"c", b"")])]):
+        replica.apply(*(Append(TOPIC_ID, each) for each in blocks), term=3)
+        for command in pass_commands(replica, partition):
+            replica.apply(command, term=3)
+        stored = partition.log_at(0).read(0, 1 << 20)
+        assert large._replace(offset=6) in records_in(stored, 0)
+        assert any(block.frames[PREFIX_SIZE + HEADER.size :] in each.frames for each in stored)
+    assert [each.offset for each in records_in(stored, 0)] == [1, 4, 6, 7]
 
 
 def test_forgotten_pass_only_delays_tombstones() -> None:

@@ -18,6 +18,7 @@ from distlog.records.block import Block
 from distlog.security.passwords import Mechanism, credential_of
 from distlog.security.policy import Permission, RoleMembership
 from distlog.security.users import StoredUser
+from distlog.state.cleaning_commands import AppendCleaned
 from distlog.state.commands import (
     Append,
     ChangePolicy,
@@ -106,6 +107,17 @@ def test_rule_for_a_transactional_id_needs_level_4() -> None:
 def test_short_salt_needs_level_5(size: int, level: int) -> None:
     credential = credential_of(Mechanism.SCRAM_SHA_256, 4096, bytes(size), bytes(32))
     assert need_of(SetUser(StoredUser("jane", (credential,)))).level == level
+
+
+@pytest.mark.parametrize(("size", "level"), [(9 << 20, 1), (32 << 20, 5)])
+def test_output_of_a_pass_may_exceed_the_usual_entry(size: int, level: int) -> None:
+    command = AppendCleaned(1, 2, 0, 0, 1, Block.from_records([bytes(size)]))
+    assert need_of(command).level == level
+
+    def body(leader: Leader) -> None:
+        assert leader.proposals._size_of(command) > size
+
+    story(body)
 
 
 def test_consumer_group_rule_needs_level_3() -> None:

@@ -213,9 +213,9 @@ def test_stalled_peer_costs_only_its_queue() -> None:
             accepted += first.send("n2", chunk)
             await world.loop.pass_time(0.001)
         # The queue's limit plus the kernel's buffers.
-        assert accepted == 32
-        assert 31 * MIB < first.peers.waiting_size("n2") <= 32 * MIB
-        assert first.peers.counters["frames_turned_away"] == 68
+        assert accepted == 49
+        assert 48 * MIB < first.peers.waiting_size("n2") <= 49 * MIB
+        assert first.peers.counters["frames_turned_away"] == 51
         assert first.peers.send("n2", Channel.RAFT, 0, b"small")
         assert not first.peers.send("n2", Channel.FILES, 0, b"small"), "bulk gives way to Raft"
         assert not first.peers.send("n2", Channel.GOSSIP, 0, b"small")
