@@ -8,17 +8,24 @@ from contextlib import suppress
 
 import pytest
 
+from distlog.cluster.replica.cluster_level import TIME_LEFT
 from distlog.cluster.replica.replica import Replica
-from distlog.errors import LeadershipNotTransferred, OutcomeUnknown, UpgradeNeeded
+from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.errors import LeadershipNotTransferred, NoLeader, OutcomeUnknown, UpgradeNeeded
 from distlog.records.block import Block
+from distlog.security.authorizer import Authorizer
 from distlog.security.policy import Permission, Policy
 from distlog.state.checkpoint import read_checkpoint
 from distlog.state.commands import Append, Command, RaiseLevel, decode_entry
 from distlog.state.configuration import Addresses
 from distlog.storage.segment_files import SegmentLimits
+from tests.compat.kafka_parity.conversation import SCHEMAS
+from tests.compat.kafka_parity.scenarios import configured_topic
+from tests.compat.kafka_parity.wire import encoded
 from tests.simulation.load import Load
 from tests.simulation.member_changes import upgrade
 from tests.support.kafka_batches import kafka_batch
+from tests.support.kafka_recorder import Port
 from tests.support.partitions import DEFAULT, partition_named
 from tests.support.released import RELEASES
 from tests.support.simulated_cluster import Machine, SimulatedCluster
@@ -278,14 +285,7 @@ def test_absent_older_member_blocks_level_raise() -> None:
 
 def test_member_of_unknown_version_blocks_level_raise() -> None:
     async def story(cluster: SimulatedCluster) -> None:
-        await led(cluster)
-        await asyncio.sleep(1.0)
-        away, *others = cluster.machines.values()
-        for machine in (away, *others):
-            machine.crash()
-        for machine in others:
-            await machine.start()
-        log = await led(cluster)
+        log, away = await restart_without_one(cluster)
         with pytest.raises(UpgradeNeeded) as refused:
             await log.propose_append(DEFAULT, new_block())
         assert refused.value.nodes == f"{away.name} (not connected)"
@@ -293,6 +293,69 @@ def test_member_of_unknown_version_blocks_level_raise() -> None:
         await away.start()
         await everybody_is_there(cluster)
         await log.propose_append(DEFAULT, new_block())
+
+    simulated(story)
+
+
+async def restart_without_one(cluster: SimulatedCluster) -> tuple[ReplicatedLog, Machine]:
+    """Return a leader that has never heard of one member, and that member."""
+    await led(cluster)
+    await asyncio.sleep(1.0)
+    away, *others = cluster.machines.values()
+    for machine in (away, *others):
+        machine.crash()
+    for machine in others:
+        await machine.start()
+    return await led(cluster), away
+
+
+def test_feature_waits_for_a_member_that_connects() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log, away = await restart_without_one(cluster)
+        with pytest.raises(UpgradeNeeded) as refused:
+            await log.propose_append(DEFAULT, new_block())
+        append = asyncio.ensure_future(log.confirmed_refusal(refused.value))
+        created = asyncio.ensure_future(log.create_topic("t", SegmentLimits(), partition_count=2))
+        await asyncio.sleep(3.0)
+        assert (created.done(), append.done(), level_of(cluster.leader())) == (False, False, 1)
+        await away.start()
+        await created
+        assert isinstance(await append, NoLeader), "clients send it again"
+
+    simulated(story)
+
+
+@pytest.mark.parametrize(
+    ("left_s", "error", "wait_s"),
+    [(None, UpgradeNeeded, 8.0), (2.0, UpgradeNeeded, 1.5), (30.0, NoLeader, 8.0)],
+)
+def test_wait_for_a_member_ends_within_the_request(
+    left_s: float | None, error: type[Exception], wait_s: float
+) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log, away = await restart_without_one(cluster)
+        began_s = cluster.loop.time()
+        TIME_LEFT.set(lambda: left_s)
+        with pytest.raises(error, match=rf"{away.name} \(not connected\)"):
+            await log.create_topic("t", SegmentLimits(), partition_count=2)
+        assert cluster.loop.time() - began_s == pytest.approx(wait_s, abs=0.2)
+
+    simulated(story)
+
+
+def test_kafka_topic_keeps_its_settings_while_a_member_connects() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log, away = await restart_without_one(cluster)
+        port = Port(cluster.leader(), Authorizer.open_to_all())
+        await port.start()
+        topic = configured_topic("t", {"cleanup.policy": "compact"})
+        request = encoded(SCHEMAS["CreateTopics"], 4, {"topics": [topic], "timeout_ms": 30_000})
+        answer = asyncio.ensure_future((await port.connect()).call(request))
+        await asyncio.sleep(12.0)
+        await away.start()
+        await answer
+        assert log.settings("t").compaction is not None
+        await port.listener.stop(0)
 
     simulated(story)
 

@@ -503,6 +503,9 @@ class FakeReplicatedLog:
     def lacking(self, level: int) -> str:
         return ""
 
+    async def await_reports(self, nodes: str) -> bool:
+        return False
+
     def configuration(self, topic: str) -> TopicConfiguration:
         found = self._find(topic)
         return TopicConfiguration(found.limits, found.retention, found.settings)

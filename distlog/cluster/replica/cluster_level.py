@@ -5,15 +5,19 @@ member has reported support for it, and proposes `RaiseLevel` first.  The level 
 feature.  Until then every node can be downgraded.  Consumer groups work at level 3, but lose their offsets early there.  So their commands
 raise the level to 4 as soon as all members support it.
 
-    command -> check: a member is too old or not connected -> UpgradeNeeded
-                      all members support it               -> RaiseLevel, then the command
+    command -> check: a member is too old       -> UpgradeNeeded
+                      a member has not reported -> wait for it and check again; UpgradeNeeded when the request's time is over
+                      all members support it    -> RaiseLevel, then the command
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Sequence
+from contextvars import ContextVar
 from typing import NamedTuple
 
+from distlog.cluster.raft.read_index import no_leader
 from distlog.errors import UpgradeNeeded
 from distlog.records.block import ATTRIBUTE_KAFKA
 from distlog.security.policy import TRANSACTION, Action, Permission, Rule
@@ -49,6 +53,13 @@ from distlog.state.commands import (
 from distlog.state.machine import StateMachine
 from distlog.state.settings import NO_SETTINGS
 from distlog.state.transaction_commands import TransactionCommand
+
+# A request waits this long for members that have not reported, which is less than the ports' timeouts, and looks again at this interval.
+REPORT_WAIT_S, REPORT_POLL_S = 8.0, 0.05
+# The wait ends this long before the client gives up, so that the client learns which members are missing.
+ANSWER_TIME_S = 0.5
+# Returns the seconds until the client of the running request gives up; None if they are unknown.
+TIME_LEFT: ContextVar[Callable[[], float | None] | None] = ContextVar("time_left", default=None)
 
 
 class Need(NamedTuple):
@@ -178,6 +189,23 @@ class ClusterLevel:
         """Return the members that block `level`, each with the reason in parentheses; "" if there are none."""
         return ", ".join(self._lacking(level))
 
+    async def await_reports(self, nodes: str) -> bool:
+        """Wait for the members in a result of `lacking`, within the time of the running request.  Tell whether they have reported.
+
+        Returns False at once if one of them is known to be too old.  Raises NoLeader if the client has time to ask again.
+        """
+        # Every release supports the first level, so only members that have not reported lack it.
+        if nodes != self.lacking(FIRST_LEVEL):
+            return False
+        loop, left_s = asyncio.get_running_loop(), _time_left_s()
+        end_s = loop.time() + (REPORT_WAIT_S if left_s is None else min(left_s, REPORT_WAIT_S))
+        while nodes and loop.time() < end_s:
+            await asyncio.sleep(REPORT_POLL_S)
+            nodes = self.lacking(FIRST_LEVEL)
+        if nodes and left_s is not None and left_s > REPORT_WAIT_S + 2 * ANSWER_TIME_S:
+            raise no_leader(f"the first use of a feature waits for {nodes}")
+        return not nodes
+
     def proposed(self, level: int) -> None:
         """Record that this node has proposed `RaiseLevel`, ahead of all waiting commands."""
         self._proposed = level
@@ -185,3 +213,10 @@ class ClusterLevel:
     def abandon(self) -> None:
         """Forget the proposed level: this node has lost leadership, so the proposal may be lost."""
         self._proposed = FIRST_LEVEL
+
+
+def _time_left_s() -> float | None:
+    """Return how long the running request may still wait; None if its client has named no limit."""
+    time_left = TIME_LEFT.get()
+    left_s = None if time_left is None else time_left()
+    return None if left_s is None else left_s - ANSWER_TIME_S

@@ -57,6 +57,7 @@ from distlog.cluster.replica.transaction_coordinator import TransactionCoordinat
 from distlog.errors import (
     DistlogError,
     InvalidRequest,
+    NoLeader,
     NotLeader,
     OffsetOutOfRange,
     Overloaded,
@@ -64,6 +65,7 @@ from distlog.errors import (
     ProducerUnknown,
     ShuttingDown,
     TopicNotFound,
+    UpgradeNeeded,
 )
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
@@ -514,8 +516,12 @@ class ReplicatedLog:
         self._require_leadership()
         try:
             proposed = self._propose(command())
+        except UpgradeNeeded as error:
+            if await self.await_reports(error.nodes):
+                return await self._settled(command)
+            raise await self._confirmed(error) from None
         except DistlogError as error:
-            raise await self.confirmed_refusal(error) from None
+            raise await self._confirmed(error) from None
         return await proposed
 
     async def confirmed_refusal(self, refusal: DistlogError) -> DistlogError:
@@ -523,8 +529,17 @@ class ReplicatedLog:
 
         A leader that is cut off does not know which writes its successor has accepted.  So a refusal that depends on its topics or
         producers stands only if a read index confirms that it still leads.  Otherwise this returns NoLeader or NotLeader.  The caller must
-        set a timeout.
+        set a timeout.  If the write needs members that have not reported their level yet, wait for them, and return NoLeader: clients
+        send it again.
         """
+        try:
+            if isinstance(refusal, UpgradeNeeded) and await self.await_reports(refusal.nodes):
+                return no_leader("the members have only just connected")
+        except NoLeader as error:
+            return error
+        return await self._confirmed(refusal)
+
+    async def _confirmed(self, refusal: DistlogError) -> DistlogError:
         if not isinstance(refusal, STALE_IF_DEPOSED):
             return refusal
         raft = self._replica.raft
@@ -639,6 +654,10 @@ class ReplicatedLog:
         cluster_level = self._replica.level
         return "" if cluster_level.reached >= level else cluster_level.lacking(level)
 
+    async def await_reports(self, nodes: str) -> bool:
+        """As `ClusterLevel.await_reports`."""
+        return await self._replica.level.await_reports(nodes)
+
     def configuration(self, topic: str) -> TopicConfiguration:
         """Return all settings of a topic, as this node has applied them.  Raises TopicNotFound."""
         return self._topic(topic).configuration
@@ -695,34 +714,6 @@ class ReplicatedLog:
     async def confirm(self) -> None:
         """Wait until this node has applied all writes acknowledged before the call.  Raises NoLeader."""
         await self._replica.reads.wait()
-
-    async def offset_for_time(
-        self,
-        partition: TopicPartition,
-        timestamp_ms: int,
-        *,
-        consistency: Consistency = Consistency.LINEARIZABLE,
-    ) -> OffsetAtTime:
-        """Find the first record whose timestamp is `timestamp_ms` or later.
-
-        Unless `consistency` is LOCAL, a read index confirms a result of "not found".  Raises TopicNotFound, CorruptBatch, and NoLeader if
-        no leader can confirm the read.  The caller must set a timeout.
-        """
-        if self._state.partition_by_name(partition) is not None:
-            # The first local match is the first on every node: a lagging log lacks only later records.
-            position = await self._searches.first_at(self._partition(partition), timestamp_ms)
-            if position.found or consistency is Consistency.LOCAL:
-                return position
-        if consistency is Consistency.LINEARIZABLE:
-            await self._replica.reads.wait()
-        return await self._searches.first_at(self._partition(partition), timestamp_ms)
-
-    async def latest_record(self, partition: TopicPartition) -> OffsetAtTime:
-        """Find the record with the highest timestamp among those that this node has applied.
-
-        Raises TopicNotFound, CorruptBatch.  The caller must set a timeout: the search may cover days of records with old timestamps.
-        """
-        return await self._searches.latest(self._partition(partition))
 
     async def read(
         self,

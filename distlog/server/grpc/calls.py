@@ -27,6 +27,7 @@ from google.protobuf.message_factory import GetMessageClass
 from distlog.api.status import CODES, status_of
 from distlog.base.histogram import DURATIONS_S, Histogram
 from distlog.base.tracing.spans import NO_TRACER, Tracer
+from distlog.cluster.replica.cluster_level import TIME_LEFT
 from distlog.cluster.replica.replicated_log import STOP_RETRY_DELAY_S
 from distlog.errors import (
     DistlogError,
@@ -196,6 +197,8 @@ class Calls:
             # The code is for metrics, the outcome for the audit log.
             began_at, code = self._now(), CODE_CANCELLED
             access, outcome = None, CANCELLED
+            # Calls of the HTTP API and of `distlog.open` have no deadline here.
+            TIME_LEFT.set(getattr(context, "time_remaining", None))
             try:
                 if self.stopping and not while_stopping:
                     raise ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S)

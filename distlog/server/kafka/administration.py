@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
+from distlog.cluster.replica.cluster_level import TIME_LEFT
 from distlog.errors import DistlogError, NoLeader, OutcomeUnknown
 from distlog.server.common.deadlines import catch_up, confirm_if_possible, write_deadline
 from distlog.server.common.gate import Access
@@ -46,7 +47,9 @@ async def persist(
     is_done(): tells from this node's state whether an attempt with an unknown outcome has succeeded.
     """
     unknown: OutcomeUnknown | None = None
+    loop = asyncio.get_running_loop()
     while True:
+        token = TIME_LEFT.set(lambda: request.retries_until_s - loop.time())
         try:
             async with write_deadline(context.limits.write_timeout_s):
                 await attempt()
@@ -55,6 +58,8 @@ async def persist(
             unknown = error if isinstance(error, OutcomeUnknown) else unknown
             if not await _pause(context, request):
                 raise unknown or error from None
+        finally:
+            TIME_LEFT.reset(token)
         try:
             await request.caller.catch_up(_catch_up(context, request))
             if unknown is not None and is_done():

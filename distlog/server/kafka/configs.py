@@ -130,12 +130,14 @@ def replacement_of(
     return change_of([*changes, *others], topic, cluster)
 
 
-def storable(context: KafkaContext, topic: str, change: SettingsChange) -> SettingsChange:
+async def storable(context: KafkaContext, topic: str, change: SettingsChange) -> SettingsChange:
     """Return the part of a change that the cluster can store.  Raises UpgradeNeeded for a cleanup policy that it cannot.
 
     Version 0.2 accepts and drops most settings.  A program that sets one must keep working during the upgrade.
     """
     lacking = context.log.lacking(TOPIC_CONFIGS_LEVEL) if change.configs else ""
+    if lacking and await context.log.await_reports(lacking):
+        lacking = context.log.lacking(TOPIC_CONFIGS_LEVEL)
     if not lacking:
         return change
     names = [name for name, _ in change.configs]

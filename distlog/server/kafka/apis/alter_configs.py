@@ -78,7 +78,7 @@ async def _alter(
 
     async def apply(topic: Resource) -> None:
         before = context.log.configuration(topic.resource_name)
-        wanted = storable(context, topic.resource_name, change(topic, before, cluster))
+        wanted = await storable(context, topic.resource_name, change(topic, before, cluster))
         if not validate_only and wanted != NO_CHANGE:
             await context.log.change_settings_by_leader(topic.resource_name, wanted)
 

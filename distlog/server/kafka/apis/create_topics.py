@@ -71,7 +71,7 @@ async def create_topics(
             _check_assignments(context, topic)
             _check_numbers(topic, count, member_count)
             changes = [ConfigChange(c.name, ConfigOperation.SET, c.value) for c in topic.configs]
-            change = storable(context, topic.name, change_of(changes, configuration, cluster))
+            change = await storable(context, topic.name, change_of(changes, configuration, cluster))
             configuration = change.applied_to(configuration)
             if body.validate_only:
                 _check_absent(context, topic.name)
