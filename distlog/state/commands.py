@@ -416,6 +416,11 @@ def encode_entry(commands: Sequence[Command], timestamp_ms: int) -> bytes:
     return b"".join(parts)
 
 
+def entry_time_ms(payload: bytes) -> int | None:
+    """Return the leader's time in an entry; None for a no-op."""
+    return None if payload == NO_OP else int(ENTRY_HEADER.unpack_from(payload)[-1])
+
+
 def _encode_commands(commands: Sequence[Command], parts: list[bytes | memoryview]) -> int:
     """Add the encoded commands to `parts`, and return their number with the parts of atomic ones."""
     count = len(commands)

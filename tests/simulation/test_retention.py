@@ -102,6 +102,8 @@ def test_size_retention_leaves_identical_files() -> None:
             "all nodes trim",
         )
         assert KEPT_SIZE <= log.topic("events").size < KEPT_SIZE + LIMITS.store_size_max
+        # The leader rolls the journals once more.
+        await asyncio.sleep(cluster.checkpoint_interval_s)
         entries = log.status().last_index
         await asyncio.sleep(10)
         assert log.status().last_index == entries, "nothing more is proposed"

@@ -19,7 +19,7 @@ from distlog.errors import OutcomeUnknown
 from distlog.node.embedded.channel import InProcessChannel
 from distlog.server.grpc.services import Services
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.simulated_machine import Machine
+from tests.support.simulated_machine import Machine, PowerCut
 
 KINDS = ("unary_unary", "unary_stream", "stream_stream")
 
@@ -82,7 +82,7 @@ class MachineServices:
                 context.write = write_online
             try:
                 return await self._machine.ask(answer)
-            except (ConnectionRefusedError, OutcomeUnknown) as error:
+            except (ConnectionRefusedError, OutcomeUnknown, PowerCut) as error:
                 await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
 
         return handle

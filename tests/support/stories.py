@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from distlog.cluster.replica.replicated_log import ReplicatedLog
+from distlog.errors import NoLeader
 from distlog.records.block import Block
 from tests.support.partitions import DEFAULT, partition_named
 from tests.support.simulated_cluster import Machine, SimulatedCluster
@@ -72,6 +73,10 @@ async def settled(cluster: SimulatedCluster, end: int) -> None:
 
     def applied() -> bool:
         logs = [machine.log for machine in cluster.machines.values() if machine.log is not None]
-        return all(log.extent(DEFAULT).high_watermark >= end for log in logs)
+        try:
+            return all(log.extent(DEFAULT).high_watermark >= end for log in logs)
+        except NoLeader:
+            # A node is installing a copied checkpoint.
+            return False
 
     assert await cluster.wait_until(applied, f"all have {end} records")

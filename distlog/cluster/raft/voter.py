@@ -124,6 +124,8 @@ class Raft:
         self.checkpoint_needed: Callable[[int], None] = lambda _first_index: None
         # Every voter has acknowledged every entry below this one, as far as this node knows.  Never falls.
         self.retain_from = 1
+        # The last entry that this process appended was one of `propose_roll`.
+        self.has_rolled = False
         # The commit index when this node first heard a leader or became one (0 until then), and whether it has applied that far.
         self.catch_up_target = 0
         self.has_caught_up = False
@@ -355,6 +357,10 @@ class Raft:
 
     def append(self, payload: bytes, raft_index: int, term: int) -> None:
         """Put an entry at the end of the journal: one that this leader proposes, or one that its leader sent."""
+        is_roll = payload == NO_OP and self.journal.term_at(raft_index - 1) == term
+        if is_roll and not self.has_rolled:
+            self.journal.roll()
+        self.has_rolled = is_roll
         self.journal.append(payload, raft_index, term)
         self._space.taken(raft_index, payload)
         if payload.startswith(CONFIGURATION_START):

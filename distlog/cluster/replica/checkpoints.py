@@ -4,6 +4,9 @@
         -> compact the journal, unlink obsolete files (worker)
 
 None of this runs inside a Raft tick, and only one checkpoint is in progress at a time.
+
+Deleted records must leave the journal too, which removes only whole files.  So the leader rolls the journals of all members within half an
+interval of any entry, and each member's next checkpoint frees the older files (docs/decisions/0053-the-leader-rolls-the-journals.md).
 """
 
 from __future__ import annotations
@@ -11,14 +14,16 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
 from distlog.base.disk import Disk
-from distlog.base.runtime import Clock, Worker
+from distlog.base.runtime import Worker
 from distlog.cluster.raft.space import Space
 from distlog.cluster.raft.voter import Raft
+from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.errors import (
     CorruptBatch,
     CorruptCheckpoint,
@@ -27,6 +32,7 @@ from distlog.errors import (
     StorageFull,
 )
 from distlog.state.checkpoint import CheckpointImage, read_checkpoint, write_checkpoint
+from distlog.state.commands import NO_OP, entry_time_ms
 from distlog.state.machine import StateMachine
 from distlog.storage.journal.durability import Durability
 from distlog.storage.journal.journal import FILE_SIZE_MAX, Journal, JournalEntry
@@ -37,6 +43,8 @@ logger = logging.getLogger("distlog.consensus.checkpoints")
 RELIEF_INTERVAL_S = 5.0
 # The number of log syncs started in one step of the event loop.  Starting them takes about 2 ms, because each writes its log's buffer.
 SYNCS_PER_STEP = 64
+# The journal keeps entries for an absent member this long.  They may hold records that were deleted meanwhile.
+KEPT_AGE_MS_MAX = 24 * 3600 * 1000
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +53,7 @@ class CheckpointInterfaces:
 
     disk: Disk
     path: str
-    clock: Clock
+    clock: LeaderClock
     # Syncs logs, writes checkpoints, and unlinks obsolete files.  It is not the journal's worker, because an unlink can take 250 ms.
     worker: Worker
     # Waits until all entries that this node may acknowledge are durable.
@@ -89,6 +97,10 @@ class Checkpoints:
         # The latest checkpoint or cleanup task; it may still be running.
         self._task: asyncio.Task[None] | None = None
         self._begun_at = interfaces.clock.monotonic()
+        # When this node last proposed a roll, and when it last looked for expired entries.
+        self._rolled_at = self._aged_at = self._begun_at
+        # The entries below this one are too old to be kept for an absent member.
+        self._young_from = 0
         # The size of the journal after the last checkpoint.
         self._journal_size_then = raft.journal.size
         # The newest durable checkpoint, without its large fields.  Set only while readers hold obsolete files open.
@@ -111,6 +123,14 @@ class Checkpoints:
             self._state_machine.write_buffers.tick(may_buffer=self._space.can_write_later)
         self.compact()
         self.write_if_due()
+
+    def roll_if_due(self) -> None:
+        """As leader, roll the journals of all members if that is due.  Call it on timer ticks, while this node may propose."""
+        raft, now = self._raft, self._interfaces.clock.monotonic()
+        is_due = not raft.has_rolled and now - self._rolled_at >= self._interval_s / 2
+        if is_due and raft.is_ready_leader and not self._space.is_full:
+            self._rolled_at = now
+            raft.propose_roll()
 
     def write_if_due(self) -> None:
         """Start a checkpoint if one is due."""
@@ -211,7 +231,7 @@ class Checkpoints:
             await self._let_go(image)
 
     def compact(self) -> None:
-        """Drop the journal entries that no voter needs.  If the journal is too large, also drop the oldest that other voters need.
+        """Drop the journal entries that no voter needs.  Also drop those that others need, if they are too many or too old.
 
         Call it regularly, not only after a checkpoint: a voter for which the entries were kept may have caught up.
         """
@@ -220,6 +240,8 @@ class Checkpoints:
         if self._journal.size > self._journal_kept_size:
             # A member that lags further must fetch a snapshot: an absent member must not block the others.
             kept = max(kept, self._journal.index_within(self._journal_kept_size))
+        if kept < self.index - 1:
+            kept = max(kept, self._first_young(kept))
         first_kept = min(self.index - 1, kept)
         if first_kept <= self._journal.first_index:
             return
@@ -227,6 +249,29 @@ class Checkpoints:
         if remove_files is not None:
             removed = self._interfaces.worker.submit(remove_files)
             removed.add_done_callback(lambda done: self._interfaces.guarded(lambda: _removed(done)))
+
+    def _first_young(self, start: int) -> int:
+        """Return the first entry that has not expired, from `start` up to the checkpoint.  Look at most twice in an interval."""
+        clock = self._interfaces.clock
+        if clock.monotonic() - self._aged_at < self._interval_s / 2:
+            return self._young_from
+        self._aged_at, cutoff_ms = clock.monotonic(), clock.cutoff_ms(KEPT_AGE_MS_MAX)
+        indexes = range(max(start, self._journal.first_index), self.index)
+        # Usually nothing has expired, and one read shows that.
+        if cutoff_ms is not None and indexes and not self._is_young(indexes[0], cutoff_ms):
+            is_young = partial(self._is_young, cutoff_ms=cutoff_ms)
+            self._young_from = indexes[0] + bisect_left(indexes, True, key=is_young)
+        return self._young_from
+
+    def _is_young(self, raft_index: int, cutoff_ms: int) -> bool:
+        """A no-op has no time, and counts as the next entry that has one.  A damaged entry is of no use to anybody."""
+        try:
+            for each in range(raft_index, self.index + 1):
+                if (time_ms := entry_time_ms(self._journal.entry(each).payload)) is not None:
+                    return time_ms >= cutoff_ms
+        except (CorruptJournal, DescriptorsExhausted) as error:
+            return isinstance(error, DescriptorsExhausted)
+        return True
 
     def request(self, raft_index: int) -> None:
         """Request a checkpoint at or after `raft_index`, as soon as possible."""
@@ -352,8 +397,11 @@ def _begin_anew_unless_fit(journal: Journal, image: CheckpointImage) -> None:
     if image.term > journal.term:
         # This node cannot have voted in a term that it has not seen.
         journal.set_term_vote(image.term, None)
-    for entry in (image.previous, image.last):
-        journal.append(*entry)
+    journal.append(*image.previous)
+    if image.last.payload == NO_OP:
+        # It may be the first entry of a roll.
+        journal.roll()
+    journal.append(*image.last)
     ticket = journal.begin_sync()
     assert ticket is not None, "two entries wait for it"
     ticket.run()

@@ -267,7 +267,7 @@ class Replica:
             interfaces=CheckpointInterfaces(
                 disk=interfaces.disk,
                 path=path,
-                clock=interfaces.clock,
+                clock=interfaces.leader_clock,
                 worker=interfaces.checkpoint_worker,
                 flush_journal=self.journal_sync.flush,
                 guarded=self._guarded,
@@ -546,6 +546,8 @@ class Replica:
     def _maintain(self) -> None:
         self._interfaces.leader_clock.tick()
         self.checkpoints.tick()
+        if self._transfer.under_way is None and not self._draining:
+            self.checkpoints.roll_if_due()
         if self.service is not None:
             self.service.ticked()
         self.membership.step()

@@ -20,9 +20,9 @@ A background flush syncs the other writes:
 
 Only one sync may run at a time, because the kernel reports a failed write only once, to one of the syncs.
 
-Files: a new file begins when the last has `file_size_max` bytes, and with the first operation after `open`, so that a torn tail stays
-untouched.  Before the journal writes to a new file, it syncs the old file and the directory.  Each file begins with the term and vote,
-so that `compact` can delete older files.
+Files: a new file begins when the last has `file_size_max` bytes, after `roll`, and with the first operation after `open`, so that a torn
+tail stays untouched.  Before the journal writes to a new file, it syncs the old file and the directory.  Each file begins with the term and
+vote, so that `compact` can delete older files.
 
 If `ticket.run()` (or `write`) raises StorageFull or DescriptorsExhausted, nothing is lost.  Run it again later, and it resumes where it
 stopped.  If it raises DiskFailed, stop the process, because the contents of the disk are unknown.  Until the ticket succeeds, its
@@ -148,7 +148,7 @@ class Journal:
         self._table = EntryTable()
         # Oldest first.  Invariant: each file is durable before anything is written to the next.
         self._files: deque[JournalFile] = deque()
-        # The file that operations are queued for; None until the first one after `open`.
+        # The file that operations are queued for; None until the first one after `open` or `roll`.
         self._tail: JournalFile | None = None
         # Operations that no ticket has taken yet.
         self.queue: list[PendingWrite] = []
@@ -290,6 +290,10 @@ class Journal:
         self._table.append(JournalEntry(payload, raft_index, term), place)
         self.first_index = self.first_index or raft_index
         self.last_index = raft_index
+
+    def roll(self) -> None:
+        """Begin a new file with the next operation, so that `compact` can delete the present one."""
+        self._tail = None
 
     def truncate_from(self, raft_index: int) -> None:
         """Remove the entries from `raft_index`, which the journal holds, to the last."""
