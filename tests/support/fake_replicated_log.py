@@ -86,6 +86,7 @@ from distlog.state.transaction_commands import (
     TransactionalProducer,
 )
 from distlog.state.transactions.table import TransactionTable
+from distlog.storage.read_plan import first_not_before
 from distlog.storage.stored_batch import StoredBatch
 from tests.support.fake_groups import FakeGroups
 from tests.support.fake_users import FakeUsers
@@ -549,17 +550,20 @@ class FakeReplicatedLog:
         timestamp_ms: int,
         *,
         consistency: Consistency = Consistency.LINEARIZABLE,
+        uncommitted: bool = False,
     ) -> OffsetAtTime:
         self._ask("offset_for_time")
         found = self._partition(partition)
         for batch in found.batches:
-            if batch.timestamp_ms >= timestamp_ms:
-                return OffsetAtTime(max(found.start_offset, batch.base_offset), True)
+            if record := first_not_before(timestamp_ms, batch, found.start_offset, "fake"):
+                return OffsetAtTime(record.offset, True, record.timestamp_ms)
         if consistency is Consistency.LINEARIZABLE:
             await self._prove()
         return OffsetAtTime(found.high_watermark, False)
 
-    async def latest_record(self, partition: TopicPartition) -> OffsetAtTime:
+    async def latest_record(
+        self, partition: TopicPartition, *, uncommitted: bool = False
+    ) -> OffsetAtTime:
         self._ask("latest_record")
         found = self._partition(partition)
         latest = OffsetAtTime(found.high_watermark, False)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import heapq
 import logging
 import math
 import sys
@@ -215,13 +216,12 @@ async def last_of(
     topic = await client.describe_topic(namespace.topic)
     partitions = chosen(topic, namespace.partition)
     ends = {each.partition: each.stable_offset for each in partitions}
-    found: list[tuple[int, bytes]] = []
-    for each in await asyncio.gather(
+    found = await asyncio.gather(
         *(last_in(client, namespace, each, lines_of) for each in partitions)
-    ):
-        found += each
-    found.sort(key=lambda timed: timed[0])
-    lines = [line for _, line in found[-namespace.last :]] if namespace.last else []
+    )
+    # Producers choose the times, so they may be out of order.  Unlike a sort, a merge keeps the order of each partition.
+    newest = heapq.merge(*map(reversed, reversed(found)), key=lambda timed: timed[0], reverse=True)
+    lines = [line for _, line in newest][: namespace.last][::-1]
     return lines, ends, None if namespace.follow else ends
 
 
@@ -242,7 +242,9 @@ async def last_in(
         )
         async with consumer, aclosing(consumer.batches()) as batches:
             async for batch in batches:
-                earlier += [(batch.timestamp_ms, line) for line in lines_of(batch)]
+                # Not the time of the batch: compaction joins batches.
+                times = [record.timestamp_ms for record in batch.records()]
+                earlier += zip(times, lines_of(batch), strict=True)
         found[:0] = earlier
         end, step = start, 4 * step
     return found

@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any, NamedTuple
 
 from distlog.base.runtime import Clock, Worker
@@ -44,7 +45,6 @@ from distlog.cluster.replica.status import (
     KnownNode,
     LogExtent,
     NodeReport,
-    OffsetAtTime,
     Readiness,
     TopicDescription,
     describe,
@@ -198,7 +198,9 @@ class ReplicatedLog:
         self.has_object_store = interfaces.store is not None
         self.remote = RemoteReads(interfaces.store, interfaces.make_worker, self.clock)
         self._spills = Spills(self._read_worker, self.remote)
-        self._searches = Searches(self._read_worker, self.remote)
+        read = partial(self._read, uncommitted=False, has_open=True)
+        searches = Searches(self._read_worker, self.remote, self._partition, read, self.confirm)
+        self.offset_for_time, self.latest_record = searches.offset_for_time, searches.latest_record
         intervals_s = self._settings.retention_interval_s, self._settings.sweep_interval_s
         self.archiver = Archiver(interfaces, self.clock, self._propose_as_leader, *intervals_s)
 
@@ -748,11 +750,16 @@ class ReplicatedLog:
                 await downloading.wait()
 
     async def _read(
-        self, partition: TopicPartition, offset: int, size_max: int, uncommitted: bool
+        self,
+        partition: TopicPartition,
+        offset: int,
+        size_max: int,
+        uncommitted: bool,
+        has_open: bool = False,
     ) -> list[StoredBatch]:
-        """Return nothing if the read must be repeated."""
+        """Return nothing if the read must be repeated.  has_open: go on beyond the first record of an open transaction."""
         found = self._partition(partition)
-        end = self._end(found, uncommitted)
+        end = self._end(found, uncommitted or has_open)
         if offset < found.start_offset or offset >= end:
             raise OffsetOutOfRange(offset, found.start_offset, end)
         # Take the ranges before the read: a trim or a compaction may drop them while it waits.

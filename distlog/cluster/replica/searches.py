@@ -5,13 +5,16 @@ Each search takes all its parts at the start.  Compaction or a local trim may mo
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from operator import methodcaller
 from typing import TypeVar
 
 from distlog.base.runtime import Worker
 from distlog.cluster.replica.remote_reads import Downloading, RemoteReads
-from distlog.cluster.replica.status import OffsetAtTime
+from distlog.cluster.replica.status import Consistency, OffsetAtTime
+from distlog.errors import TopicNotFound
+from distlog.records.partitions import TopicPartition
 from distlog.state.archive import ArchivedSegment
 from distlog.state.topics import Partition
 from distlog.storage.read_plan import FoundRecord, first_not_before
@@ -19,19 +22,98 @@ from distlog.storage.segment import Segment
 from distlog.storage.stored_batch import StoredBatch
 
 Result = TypeVar("Result")
-# The bytes of an archived segment that one step reads on the event loop.
+# The bytes that one step reads on the event loop.
 STEP_SIZE = 1 << 20
 
 
 class Searches:
-    """The searches of one node.  They raise CorruptBatch and ObjectStoreFailed."""
+    """The searches of one node, for all protocols.  They raise TopicNotFound, CorruptBatch and ObjectStoreFailed.
 
-    def __init__(self, worker: Worker, remote: RemoteReads) -> None:
+    The caller must set a timeout: a search may cover days of records with old timestamps.
+    """
+
+    def __init__(
+        self,
+        worker: Worker,
+        remote: RemoteReads,
+        find: Callable[[TopicPartition], Partition],
+        read: Callable[[TopicPartition, int, int], Awaitable[list[StoredBatch]]],
+        confirm: Callable[[], Awaitable[None]],
+    ) -> None:
+        """find(name): raises TopicNotFound.  confirm(): waits for a read index.
+
+        read(name, offset, size_max): returns batches without aborted records, also behind an open transaction; nothing if it must be
+        repeated.  Raises Downloading.
+        """
         self._worker = worker
         self._remote = remote
+        self._find = find
+        self._read = read
+        self._confirm = confirm
 
-    async def first_at(self, partition: Partition, timestamp_ms: int) -> OffsetAtTime:
-        """Find the first record whose timestamp is `timestamp_ms` or later."""
+    async def offset_for_time(
+        self,
+        partition: TopicPartition,
+        timestamp_ms: int,
+        *,
+        consistency: Consistency = Consistency.LINEARIZABLE,
+        uncommitted: bool = False,
+    ) -> OffsetAtTime:
+        """Find the first record whose timestamp is `timestamp_ms` or later.
+
+        Records of open transactions count, and aborted ones only if `uncommitted` is set.  Unless `consistency` is LOCAL, a read index
+        confirms a result of "not found".  Raises NoLeader if no leader can confirm the read.
+        """
+        if consistency is Consistency.LINEARIZABLE:
+            with suppress(TopicNotFound):
+                # The first local match is the first on every node: a lagging log lacks only later records.
+                position = await self._first_at(partition, timestamp_ms, uncommitted)
+                if position.found:
+                    return position
+            await self._confirm()
+        return await self._first_at(partition, timestamp_ms, uncommitted)
+
+    async def latest_record(
+        self, partition: TopicPartition, *, uncommitted: bool = False
+    ) -> OffsetAtTime:
+        """Find the first record with the highest timestamp, among those that this node has applied and `offset_for_time` counts."""
+        latest = await self._latest_stored(self._find(partition))
+        best, lowest_ms = OffsetAtTime(-1, False), -1
+        wanted_ms = highest_ms = -1 if latest.timestamp_ms is None else latest.timestamp_ms
+        # If only aborted records have that time, bisect the earlier times.
+        while lowest_ms < highest_ms:
+            found = await self._first_at(partition, wanted_ms, uncommitted)
+            if found.timestamp_ms is None:
+                highest_ms = wanted_ms - 1
+            else:
+                best, lowest_ms = found, found.timestamp_ms
+            wanted_ms = (lowest_ms + highest_ms + 1) // 2
+        return best
+
+    async def _first_at(
+        self, name: TopicPartition, timestamp_ms: int, uncommitted: bool
+    ) -> OffsetAtTime:
+        first = await self._first_stored(self._find(name), timestamp_ms)
+        if uncommitted or not first.found:
+            return first
+        # The logs know nothing of transactions.  Usually the first read confirms their result.
+        offset, size_max = first.offset, 1
+        while True:
+            partition = self._find(name)
+            offset = max(offset, partition.start_offset)
+            if offset >= partition.log.next_offset:
+                return OffsetAtTime(partition.log.next_offset, False)
+            try:
+                batches = await self._read(name, offset, size_max)
+            except Downloading as downloading:
+                await downloading.wait()
+                continue
+            if found := await self._worker.submit(_first_of, batches, timestamp_ms, offset):
+                return OffsetAtTime(found.offset, True, found.timestamp_ms)
+            offset, size_max = batches[-1].next_offset if batches else offset, STEP_SIZE
+
+    async def _first_stored(self, partition: Partition, timestamp_ms: int) -> OffsetAtTime:
+        """Find the first record whose timestamp is `timestamp_ms` or later, even an aborted one."""
         searches = [log.plan_time_search(timestamp_ms) for log in partition.logs]
         try:
             for archived in _remote_segments(partition):
@@ -49,8 +131,8 @@ class Searches:
             for search in searches:
                 search.release()
 
-    async def latest(self, partition: Partition) -> OffsetAtTime:
-        """Find the record with the highest timestamp."""
+    async def _latest_stored(self, partition: Partition) -> OffsetAtTime:
+        """Find a record with the highest timestamp, even an aborted one."""
         searches = [log.plan_latest_search() for log in partition.logs]
         remote = _remote_segments(partition)
         local = [await self._finish(search.step, blocking=True) for search in searches]
@@ -117,5 +199,5 @@ def _remote_segments(partition: Partition) -> list[ArchivedSegment]:
 
 
 def _first_of(batches: list[StoredBatch], timestamp_ms: int, start: int) -> FoundRecord | None:
-    found = (first_not_before(timestamp_ms, each, start, "an archived segment") for each in batches)
+    found = (first_not_before(timestamp_ms, each, start, "a search by time") for each in batches)
     return next(filter(None, found), None)

@@ -3,7 +3,6 @@
     check_batch          validates every record of a producer's batch, so that no consumer can fail on it
     kafka_frames         converts a stored batch for Kafka consumers, even if it arrived by gRPC (`fetching`)
     records_of           the records of a stored batch, for all other readers; they may leave gaps (`reading`)
-    first_at_or_after    the search by time inside a stored batch
 
     header      the 61 bytes before the records        refusals    why a batch is refused, each with Kafka's error code
     records     the format of a record, one by one     columns     the same for many records at once
@@ -22,7 +21,7 @@ Deliberately absent: the formats of Kafka before 0.11.
 """
 
 from distlog.records.kafka.checking import CheckedBatch, check_batch, is_large
-from distlog.records.kafka.reading import first_at_or_after, records_of
+from distlog.records.kafka.reading import records_of
 from distlog.records.kafka.records import KafkaRecord
 from distlog.records.kafka.refusals import BatchRefused
 
@@ -31,7 +30,6 @@ __all__ = [
     "CheckedBatch",
     "KafkaRecord",
     "check_batch",
-    "first_at_or_after",
     "is_large",
     "records_of",
 ]

@@ -22,7 +22,6 @@ from distlog.records.block import (
     PREFIX,
     PREFIX_SIZE,
     kafka_offset_count,
-    kafka_timestamp_ms,
 )
 from distlog.records.kafka.columns import COLUMNS_COUNT_MIN, ColumnReader, Columns, Malformed
 from distlog.records.kafka.encoding import encode_fields
@@ -206,22 +205,6 @@ def records_if(
             )
             return chain.from_iterable(found), len(data)
     return _records(unpacked, base_offset), len(data)
-
-
-def first_at_or_after(stored: StoredRecords, timestamp_ms: int) -> tuple[int, int] | None:
-    """Return offset and timestamp of the first record of `stored` that is not older than `timestamp_ms`, or None.
-
-    Records that no Kafka client wrote have the time of the stored batch.  Raises BatchRefused as `records_of` does.
-    """
-    if not stored.attributes & ATTRIBUTE_KAFKA:
-        is_found = stored.timestamp_ms >= timestamp_ms
-        return (stored.base_offset, stored.timestamp_ms) if is_found else None
-    for first, _, start, stop in kafka_batches(stored):
-        if kafka_timestamp_ms(stored.frames, start - PREFIX_SIZE) >= timestamp_ms:
-            for record in _records(_unpacked(bytes(stored.frames[start:stop])), first):
-                if record.timestamp_ms >= timestamp_ms:
-                    return record.offset, record.timestamp_ms
-    return None
 
 
 class _Unpacked(NamedTuple):

@@ -26,7 +26,6 @@ from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
-from functools import partial
 from itertools import chain, takewhile
 from operator import attrgetter
 from typing import Any, NamedTuple, NoReturn
@@ -38,7 +37,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.base.runtime import Worker
 from distlog.cluster.replica.remote_reads import Downloading
 from distlog.cluster.replica.replicated_log import ReplicatedLog, not_found
-from distlog.cluster.replica.status import Consistency, OffsetAtTime
+from distlog.cluster.replica.status import Consistency
 from distlog.errors import InvalidRequest, OffsetInGap, OffsetOutOfRange, TopicNotFound
 from distlog.records.block import (
     ATTRIBUTE_KAFKA,
@@ -57,7 +56,6 @@ from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.calls import OpenStreams
 from distlog.server.grpc.read_budget import ReadBudget, Reader
 from distlog.server.grpc.requests import partition_of
-from distlog.storage.read_plan import FoundRecord, first_not_before
 from distlog.storage.stored_batch import StoredBatch, StoredFrame
 
 CONSISTENCIES = {
@@ -132,30 +130,6 @@ class ConsumeCalls:
                 return record.offset
             offset = batch.next_offset
         return offset
-
-    async def skip_aborted(
-        self, name: TopicPartition, offset: int, timestamp_ms: int, consistency: Consistency
-    ) -> OffsetAtTime:
-        """Continue a search by time from the record at `offset` to one that was not aborted.  It stops at an open transaction."""
-        size_max = ONE_BATCH
-        while True:
-            extent = self._log.extent(name)
-            offset = max(offset, extent.start_offset)
-            if offset < extent.stable_offset:
-                batches = await self._log.read(
-                    name, offset, size_max=size_max, consistency=Consistency.LOCAL
-                )
-                for batch in batches:
-                    if record := await self._kafka.first_not_before(timestamp_ms, batch, offset):
-                        return OffsetAtTime(record.offset, True, record.timestamp_ms)
-                offset, size_max = end_of(batches), READ_SIZE
-                await asyncio.sleep(0)
-            elif offset < extent.high_watermark or consistency is Consistency.LOCAL:
-                return OffsetAtTime(offset, offset < extent.high_watermark)
-            else:
-                # The leader may have more records.
-                await self._log.confirm()
-                consistency = Consistency.LOCAL
 
     async def consume_stream(self, request: log_pb2.ConsumeRequest, context: Any) -> None:
         """Send all records from an offset on."""
@@ -552,15 +526,6 @@ class KafkaRecords:
         if self._worker is None or not _is_slow(batch):
             return records_from(batch, offset, READ_SIZE)
         return await self._worker.submit(records_from, batch, offset, READ_SIZE)
-
-    async def first_not_before(
-        self, timestamp_ms: int, batch: StoredBatch, offset: int
-    ) -> FoundRecord | None:
-        """Return the first record of `batch` from `offset` on with this time or a later one, if it has one."""
-        search = partial(first_not_before, timestamp_ms, batch, offset, "a search by time")
-        if self._worker is None or not batch.attributes & ATTRIBUTE_KAFKA or not _is_slow(batch):
-            return search()
-        return await self._worker.submit(search)
 
     async def first_from(
         self, name: TopicPartition, batch: StoredBatch, offset: int

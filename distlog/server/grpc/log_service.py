@@ -88,10 +88,6 @@ class LogService:
             position = await self._log.offset_for_time(
                 partition, request.timestamp_ms, consistency=consistency
             )
-            if position.found:
-                position = await self._consume.skip_aborted(
-                    partition, position.offset, request.timestamp_ms, consistency
-                )
         return log_pb2.OffsetForTimeResponse(
             offset=position.offset, found=position.found, partition=request.partition
         )

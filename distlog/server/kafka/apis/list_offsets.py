@@ -6,7 +6,6 @@ from collections import Counter
 
 from distlog.cluster.replica.status import Consistency
 from distlog.errors import DistlogError
-from distlog.records.kafka import first_at_or_after
 from distlog.records.partitions import TopicPartition
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import RefusalConfirmer
@@ -31,8 +30,6 @@ END, START, LATEST, LOCAL_START = -1, -2, -3, -4
 LAST_ARCHIVED, FIRST_UNARCHIVED = -5, -6
 UNKNOWN = -1
 READ_COMMITTED = 1
-# Enough for one batch: a read returns at least one.
-ONE_BATCH = 1
 
 
 async def list_offsets(
@@ -94,32 +91,16 @@ async def _find(
         is_tiered = context.log.settings(topic).tiering is not None
         return 0, UNKNOWN, max(extent.archived_end, extent.start_offset) if is_tiered else UNKNOWN
     if timestamp == LATEST:
-        latest = await context.log.latest_record(log)
-        if latest.timestamp_ms is None or (not uncommitted and latest.offset >= end):
-            return 0, UNKNOWN, UNKNOWN
-        return 0, latest.timestamp_ms, latest.offset
-    if timestamp < 0:
+        found = await context.log.latest_record(log, uncommitted=uncommitted)
+    elif timestamp < 0:
         return Code.UNSUPPORTED_VERSION, UNKNOWN, UNKNOWN
-    return 0, *await _first_record_at(context, log, timestamp, end, uncommitted=uncommitted)
-
-
-async def _first_record_at(
-    context: KafkaContext, log: TopicPartition, timestamp_ms: int, end: int, *, uncommitted: bool
-) -> tuple[int, int]:
-    """Return time and offset of the first record before `end` with this time or a later one; -1, -1 if there is none."""
-    position = await context.log.offset_for_time(log, timestamp_ms, consistency=Consistency.LOCAL)
-    offset = position.offset
-    while offset < end:
-        batches = await context.log.read(
-            log, offset, size_max=ONE_BATCH, consistency=Consistency.LOCAL, uncommitted=uncommitted
+    else:
+        found = await context.log.offset_for_time(
+            log, timestamp, consistency=Consistency.LOCAL, uncommitted=uncommitted
         )
-        for batch in batches:
-            found = await context.worker.submit(first_at_or_after, batch, timestamp_ms)
-            if found is not None:
-                # The log may have been trimmed within the batch.
-                return found[1], max(found[0], offset)
-            offset = batch.base_offset + batch.record_count
-    return UNKNOWN, UNKNOWN
+    if found.timestamp_ms is None or (not uncommitted and found.offset >= end):
+        return 0, UNKNOWN, UNKNOWN
+    return 0, found.timestamp_ms, found.offset
 
 
 APIS = (Api(LIST_OFFSETS, 1, 11, Operation.DESCRIBE_TOPIC, list_offsets, is_traced=True),)

@@ -12,7 +12,6 @@ from distlog.records.kafka import (
     BatchRefused,
     KafkaRecord,
     check_batch,
-    first_at_or_after,
     records_of,
 )
 from distlog.records.kafka.encoding import encode_record, encode_values
@@ -112,20 +111,6 @@ def test_all_versions_send_same_bytes() -> None:
         "ffffffffffffffff ffff ffffffff 00000002"
         "0e 00 00 00 01 02 61 00   10 00 00 02 01 04 6263 00"
     )
-
-
-def test_search_by_time_finds_the_exact_record() -> None:
-    batch = produced(FEW, MANY)
-    assert first_at_or_after(batch, 0) == (100, 2_000)
-    assert first_at_or_after(batch, 2_001) is None
-    assert first_at_or_after(produced(MANY, FEW), 1_049) == (149, 1_049)
-    assert first_at_or_after(produced(MANY, FEW), 1_050) == (150, 2_000)
-
-
-def test_search_by_time_falls_back_to_batch_time() -> None:
-    plain = stored(Block.from_records([b"a", b"b"]))
-    assert first_at_or_after(plain, 9_000) == (100, 9_000)
-    assert first_at_or_after(plain, 9_001) is None
 
 
 @pytest.mark.parametrize("deltas", [[], [7], [0, 3, 4], list(range(1, 90, 3)), [5, (1 << 31) - 2]])
