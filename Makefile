@@ -73,7 +73,7 @@ test-fast: $(VENV)/installed-dev ## run the unit tests without the marker `slow`
 test-full: $(VENV)/installed-dev ## run the tests with all seeds, and with those that `make test` leaves out; TESTS='-m full_only' runs only these
 	@exec python -m pytest $(or $(TESTS),$(IN_WORKERS)) --full-counts --timeout 1200
 
-test-clients: $(VENV)/installed-dev ## install seven other Kafka clients and run a program with each; needs Go, Node.js, Java and Maven
+test-clients: $(VENV)/installed-dev ## install other Kafka clients and run programs with each; needs Go, Node.js, Java and Maven
 	@exec python -m pytest tests/clients --timeout 1200
 
 test-s3: $(VENV)/installed-dev ## run the tests of backups and archives against a real S3 server; needs SeaweedFS, and says how to install it

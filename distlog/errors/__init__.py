@@ -643,6 +643,28 @@ class KeyChanged(DistlogError):
 
 
 @dataclass(eq=False)
+class TransactionOpen(Unreachable):
+    """An open Kafka transaction kept a table from the end of its topic until the timeout. Nothing was written. Wait, or abort it."""
+
+    reason = "TRANSACTION_OPEN"
+    text = "{problem}: wait for its end, or see `distlog transaction list` and abort it"
+    # "" if the client may not describe the transaction.
+    transactional_id: str
+
+
+@dataclass(eq=False)
+class WriteHeldBack(DistlogError):
+    """A table has written the record, but lookups see it only after an open Kafka transaction has ended. Do not write it again."""
+
+    reason = "WRITE_HELD_BACK"
+    text = "the record is written at offset {offset}, but {problem}: lookups see it after that ends; see `distlog transaction list`"
+    offset: int
+    problem: str
+    # "" if the client may not describe the transaction.
+    transactional_id: str
+
+
+@dataclass(eq=False)
 class ProducerStopped(DistlogError):
     """The producer was closed, or had stopped at an earlier record. This record was not written. Open a new producer."""
 

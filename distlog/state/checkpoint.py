@@ -64,8 +64,10 @@ SECTION_HEAD = struct.Struct("<HHIQ")
 ROW_SIZE = struct.Struct("<I")
 # Section kinds: consumer groups, their committed offsets, users, settings of topics, and the lifetime of offsets.
 GROUPS, COMMITTED_OFFSETS, USERS, TOPIC_SETTINGS, OFFSET_LIFETIME = 1, 2, 4, 5, 6
-# Kafka's transactions: their ids, the offsets that open ones have written, the aborted ranges, and the staged offsets of groups.
-TRANSACTIONS, OPEN_RANGES, ABORTED_RANGES, STAGED_OFFSETS = TRANSACTION_SECTIONS = range(11, 15)
+# Kafka's transactions: their ids, the offsets that open ones have written, the aborted ranges, the staged offsets of groups, and the
+# partitions and groups that open ones have added.
+TRANSACTION_SECTIONS = range(11, 16)
+TRANSACTIONS, OPEN_RANGES, ABORTED_RANGES, STAGED_OFFSETS, PARTICIPANTS = TRANSACTION_SECTIONS
 # The ages of the tombstones in clean logs.
 TOMBSTONES = 10
 # The segments in the object store.

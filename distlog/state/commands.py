@@ -76,6 +76,7 @@ from distlog.state.settings import (
     encode_settings_change,
 )
 from distlog.state.transaction_commands import (
+    TRANSACTION_FLAGS,
     TRANSACTION_KINDS,
     TransactionCommand,
     decode_transaction_command,
@@ -107,6 +108,8 @@ TRANSACTIONS_LEVEL = 4
 MEMBER_EPOCHS_LEVEL = 4
 # From this level on, topics have configs, such as those of compaction.
 TOPIC_CONFIGS_LEVEL = 4
+# From this level on, Kafka's transactions list their partitions and groups, and can each have their own epoch (transaction.version=2).
+PARTICIPANTS_LEVEL = 5
 # Below this level, nodes refuse a SCRAM salt of fewer bytes.
 SHORT_SALTS_LEVEL, OLD_SALT_SIZE_MIN = 5, 8
 # From this level on, the appends of an atomic command can have a Kafka producer.
@@ -127,6 +130,8 @@ FLAG_PRODUCER = 1
 FLAG_TRANSACTIONAL = 2
 # The append carries an expected offset.
 FLAG_EXPECTED_OFFSET = 4
+# The append may join a transaction by itself.
+FLAG_MAY_JOIN = 8
 # CREATE_TOPIC carries a retention; it carries a partition count other than 1.
 FLAG_RETENTION, FLAG_PARTITIONS = 1, 2
 # SET_TOPIC_SETTINGS creates a topic: a CREATE_TOPIC body follows the settings, and the CREATE_TOPIC flags apply.
@@ -143,7 +148,7 @@ FLAG_OPEN = 1
 FLAG_FORWARD = 1
 # The flags that a command of each kind may have; there are no others.
 FLAGS = {
-    APPEND: FLAG_PRODUCER | FLAG_TRANSACTIONAL | FLAG_EXPECTED_OFFSET,
+    APPEND: FLAG_PRODUCER | FLAG_TRANSACTIONAL | FLAG_EXPECTED_OFFSET | FLAG_MAY_JOIN,
     CREATE_TOPIC: FLAG_RETENTION | FLAG_PARTITIONS,
     TRIM_TOPIC: 0,
     DELETE_TOPIC: 0,
@@ -163,7 +168,7 @@ FLAGS = {
     SET_OFFSET_LIFETIME: 0,
     **dict.fromkeys(ARCHIVE_KINDS, 0),
     **dict.fromkeys(CLEANING_KINDS, 0),
-    **dict.fromkeys(TRANSACTION_KINDS, 0),
+    **TRANSACTION_FLAGS,
 }
 
 ENTRY_HEADER = struct.Struct("<BBBHIq")
@@ -205,6 +210,8 @@ class ProducerStamp(Struct, frozen=True, gc=False):
     sequence: int
     is_kafka: bool = False
     is_transactional: bool = False
+    # The write begins its transaction, and adds itself to it, unless a transaction has ended in its epoch.
+    may_join: bool = False
 
     def next_sequence(self, record_count: int) -> int:
         """Return the sequence that follows this append of `record_count` records."""
@@ -457,6 +464,7 @@ def _encode_append(command: Append, parts: list[bytes | memoryview]) -> None:
         flags, head = 0, APPEND_HEAD.pack(command.partition_id)
     else:
         flags = FLAG_PRODUCER | FLAG_TRANSACTIONAL * stamp.is_transactional
+        flags |= FLAG_MAY_JOIN * stamp.may_join
         head = STAMPED_APPEND_HEAD.pack(
             command.partition_id, stamp.producer_id, stamp.sequence, stamp.epoch, stamp.is_kafka
         )
@@ -517,8 +525,7 @@ def _encode_body(command: Atomic | OtherCommand) -> tuple[int, int, bytes]:
         case RemoveUser(name, mechanisms):
             return REMOVE_USER, 0, encode_removal(name, mechanisms)
         case _:
-            kind, body = encode_transaction_command(command)
-            return kind, 0, body
+            return encode_transaction_command(command)
 
 
 def _encode_create(command: CreateTopic) -> tuple[int, int, bytes]:
@@ -600,7 +607,7 @@ def _decode_command(payload: bytes, position: int) -> tuple[Command, int]:
     if kind in CLEANING_KINDS:
         return decode_cleaning(kind, payload[body:end], body), end
     if kind in TRANSACTION_KINDS:
-        return _decode_transaction_command(kind, payload[body:end], body), end
+        return _decode_transaction_command(kind, flags, payload[body:end], body), end
     if kind in (SET_USER, REMOVE_USER):
         return _decode_user_command(kind, payload[body:end], body), end
     return _decode_small(kind, flags, payload[body:end], body), end
@@ -632,7 +639,7 @@ def _decode_atomic(payload: bytes, start: int, end: int) -> tuple[Atomic, int]:
 
 def _decode_append(payload: bytes, start: int, end: int, flags: int) -> Append:
     stamp = expected_offset = None
-    is_transactional = bool(flags & FLAG_TRANSACTIONAL)
+    is_transactional, may_join = bool(flags & FLAG_TRANSACTIONAL), bool(flags & FLAG_MAY_JOIN)
     has_stamp, has_expected = flags & FLAG_PRODUCER, flags & FLAG_EXPECTED_OFFSET
     expected_start = start + (STAMPED_APPEND_HEAD.size if has_stamp else APPEND_HEAD.size)
     block_start = expected_start + EXPECTED_OFFSET.size * bool(has_expected)
@@ -646,11 +653,13 @@ def _decode_append(payload: bytes, start: int, end: int, flags: int) -> Append:
         )
         if kind > 1:
             raise EntryUnknown(found=f"an append by a producer of kind {kind}")
-        stamp = ProducerStamp(producer_id, epoch, sequence, bool(kind), is_transactional)
+        stamp = ProducerStamp(producer_id, epoch, sequence, bool(kind), is_transactional, may_join)
     else:
         (partition_id,) = APPEND_HEAD.unpack_from(payload, start)
     if is_transactional and not (stamp and stamp.is_kafka):
         raise EntryUnknown(found="a transactional append without a Kafka producer")
+    if may_join and not is_transactional:
+        raise EntryUnknown(found="an append that joins a transaction, and is not transactional")
     try:
         block = Block.decode(memoryview(payload)[block_start:end], known=ATTRIBUTES_KNOWN)
     except InvalidRequest as error:
@@ -734,9 +743,11 @@ def _decode_group_command(kind: int, flags: int, body: bytes, position: int) -> 
         raise EntryCorrupt(position=position, problem=f"consumer group: {error}") from error
 
 
-def _decode_transaction_command(kind: int, body: bytes, position: int) -> TransactionCommand:
+def _decode_transaction_command(
+    kind: int, flags: int, body: bytes, position: int
+) -> TransactionCommand:
     try:
-        return decode_transaction_command(kind, body)
+        return decode_transaction_command(kind, flags, body)
     except (struct.error, ValueError) as error:
         raise EntryCorrupt(position=position, problem=f"transaction: {error}") from error
 

@@ -487,7 +487,8 @@ class StateMachine:
             return self.producers.check(stamp, command.partition_id, expected)
         if stamp.producer_id in self.producers:
             return ProducerUnknown(stamp.producer_id)
-        if refused := self.transactions.check_append(stamp, command.partition_id):
+        name = self._topics.partitions[command.partition_id].name
+        if refused := self.transactions.check_append(stamp, command.partition_id, name):
             return refused
         return self.kafka_producers.check(
             stamp,
@@ -495,7 +496,7 @@ class StateMachine:
             command.block.record_count,
             now_ms=self.producers.now_ms,
             expected=expected,
-            name=self._topics.partitions[command.partition_id].name,
+            name=name,
         )
 
     def _check_open(self, command: OpenProducer) -> DistlogError | None:
@@ -660,8 +661,8 @@ class StateMachine:
     def _record_producer(self, stamp: ProducerStamp, command: Append, base_offset: int) -> None:
         if stamp.is_transactional:
             end = base_offset + command.block.record_count
-            self.transactions.partitions.appended(
-                command.partition_id, stamp.producer_id, base_offset, end
+            self.transactions.appended(
+                stamp.producer_id, command.partition_id, base_offset, end, self.producers.now_ms
             )
         if stamp.is_kafka:
             self.kafka_producers.record(

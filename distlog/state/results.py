@@ -111,6 +111,13 @@ class OffsetLifetimeSet:
 
 
 @dataclass(frozen=True, slots=True)
+class TransactionBegun:
+    """The transaction with this number is open, and has the command's participants."""
+
+    number: int
+
+
+@dataclass(frozen=True, slots=True)
 class TransactionChanged:
     """A command for transactions has taken effect, now or in an earlier attempt."""
 
@@ -149,6 +156,7 @@ Result = (
     | GroupStored
     | OffsetsDeleted
     | OffsetLifetimeSet
+    | TransactionBegun
     | TransactionChanged
     | UsersChanged
     | DistlogError

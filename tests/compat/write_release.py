@@ -48,6 +48,14 @@ from distlog.state.kafka_producers import new_producer_id
 from distlog.state.machine import FIRST_INDEX, PARTITION_ID_SHIFT
 from distlog.state.results import ProducerOpened, TopicCreated
 from distlog.state.settings import SettingsChange
+from distlog.state.transaction_commands import (
+    BeginTransaction,
+    EndTransaction,
+    OpenTransactionalProducer,
+    Participant,
+    StageOffsets,
+    TransactionalProducer,
+)
 from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SegmentLimits
 from tests.support.kafka_batches import kafka_batch
@@ -222,6 +230,16 @@ def write_level_4(writer: Writer, lifetime_ms: int) -> None:
     writer.level_3["offset_lifetime_ms"] = lifetime_ms
 
 
+def write_level_5(writer: Writer, name: str, producer_id: int) -> None:
+    """End a transaction with a new epoch, and leave one with a list open."""
+    producer = TransactionalProducer(name, producer_id, 0)
+    writer.commit(OpenTransactionalProducer(TransactionalProducer(name), 3_600_000, producer_id))
+    writer.commit(StageOffsets(producer, "aborted", "", OUTSIDE, (), may_join=True))
+    writer.commit(EndTransaction(producer, False, new_producer_id=producer_id + 1))
+    added = Participant("shipments", 2), Participant("billing")
+    writer.commit(BeginTransaction(producer._replace(epoch=1), added))
+
+
 def write(path: Path, name: str) -> dict[str, Any]:
     """Write the directory with this name; return what it holds."""
     version, level = name.partition("-")[0], LEVELS[name]
@@ -257,6 +275,7 @@ def write(path: Path, name: str) -> dict[str, Any]:
         write_level_4(writer, 100)
     if level >= 5:
         writer.commit(RaiseLevel(5))
+        write_level_5(writer, "before", 100)
     # Another leader wins, and two uncommitted entries are truncated.
     block = Block.from_records([b"never committed"])
     for _ in range(2):
@@ -274,6 +293,8 @@ def write(path: Path, name: str) -> dict[str, Any]:
         write_level_3(writer, "audit", "bob")
     if level >= 4:
         write_level_4(writer, 200)
+    if level >= 5:
+        write_level_5(writer, "after", 200)
     node.close()
     for topic in writer.topics.values():
         topic["records"] = topic["records"][topic["start_offset"] :]

@@ -11,12 +11,12 @@ import pytest
 
 from distlog import Client, Table
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
-from distlog.errors import KeyChanged, OffsetInGap, Unreachable
+from distlog.errors import KeyChanged, OffsetInGap, TransactionOpen, Unreachable, WriteHeldBack
 from distlog.records.block import Block
 from distlog.records.kafka.header import HEADER_SIZE, TRANSACTIONAL
 from distlog.records.partitions import TopicPartition
 from distlog.state.commands import ProducerStamp
-from distlog.state.transaction_commands import TransactionalProducer
+from distlog.state.transaction_commands import Participant, TransactionalProducer
 from tests.support.gaps import sparse_batch
 from tests.support.record_batches import sealed
 from tests.support.simulated_client import client_of
@@ -204,7 +204,9 @@ def test_table_notices_a_topic_that_was_replaced_while_it_was_away() -> None:
 
 
 @pytest.mark.parametrize("commit", [False, True])
-def test_table_sees_a_transaction_only_if_it_commits(commit: bool) -> None:
+def test_table_sees_a_transaction_only_if_it_commits(
+    commit: bool, caplog: pytest.LogCaptureFixture
+) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         async with client_of(cluster, timeout_s=3) as client:
             await client.create_topic("t", **EAGER)
@@ -215,7 +217,7 @@ def test_table_sees_a_transaction_only_if_it_commits(commit: bool) -> None:
                 TransactionalProducer("id"), 60_000, connection
             )
             producer = TransactionalProducer("id", opened.producer_id, opened.epoch)
-            await log.transactions.begin(producer, connection)
+            await log.transactions.begin(producer, connection, [Participant("t", 0)])
 
             async def write(sequence: int) -> None:
                 stamp = ProducerStamp(
@@ -229,12 +231,18 @@ def test_table_sees_a_transaction_only_if_it_commits(commit: bool) -> None:
             await write(1)
             table = await client.table("t")
             assert table == {b"k": b"before"}
-            with pytest.raises(Unreachable, match="a transaction is open"):
-                await table.latest(b"plain")
+            named = "the open transaction 'id' holds back partition 0 of topic 't' from offset 1"
+            for call in (table.latest(b"plain"), table.put(b"new", b"", if_absent=True)):
+                with pytest.raises(TransactionOpen, match=named) as raised:
+                    await call
+                assert isinstance(raised.value, Unreachable)
+            with pytest.raises(WriteHeldBack, match=f"written at offset 4, but {named}"):
+                await table.put(b"plain", b"put")
+            assert caplog.text.count(named) == 1
             await log.transactions.end(producer, connection, commit=commit)
             record = await table.latest(b"k")
-            assert table == {b"k": b"inside" if commit else b"before", b"plain": b"behind"}
-            assert await table.put(b"k", b"after", if_offset=record.offset) == 4
+            assert table == {b"k": b"inside" if commit else b"before", b"plain": b"put"}
+            assert await table.put(b"k", b"after", if_offset=record.offset) == 5
 
     simulated(story)
 

@@ -23,17 +23,21 @@ from distlog.security.authorizer import Authorizer
 from distlog.security.enforcer import PolicyEnforcer
 from distlog.security.policy import Permission, Policy
 from distlog.server.kafka.error_codes import Code
+from distlog.server.kafka.messages.api_versions import API_VERSIONS
 from distlog.state.commands import CommitOffsets, ProducerStamp
 from distlog.state.groups.stored import CommittedOffset
-from distlog.state.transaction_commands import TransactionalProducer
+from distlog.state.transaction_commands import Participant, TransactionalProducer
+from tests.compat.kafka_parity.wire import decoded, encoded
 from tests.simulation.transactional_workers import Ports, values_in
 from tests.support.kafka_batches import kafka_batch
 from tests.support.kafka_protocol import Key, fetch_values, produce_values, read_response, request
 from tests.support.kafka_recorder import Port
 from tests.support.partitions import DEFAULT
 from tests.support.simulated_client import client_of
-from tests.support.simulated_cluster import SimulatedCluster
+from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import block, followers, led, log_of, simulated
+
+ADDED = Participant("default", 0), Participant("g")
 
 
 async def written(
@@ -45,7 +49,7 @@ async def written(
         TransactionalProducer(name), timeout_ms, connection
     )
     producer = TransactionalProducer(name, opened.producer_id, opened.epoch)
-    await log.transactions.begin(producer, connection)
+    await log.transactions.begin(producer, connection, ADDED)
     header = opened.producer_id, opened.epoch, 0
     batch = Block.from_kafka(kafka_batch([name.encode()], producer=header, is_transactional=True))
     await log.propose_append(DEFAULT, batch, ProducerStamp(*header, True, True))
@@ -222,7 +226,7 @@ def test_connection_from_an_earlier_term_is_refused() -> None:
         await log.transfer_leadership()
         successor = await led(cluster)
         await end(successor, producer)
-        await successor.transactions.begin(producer, successor.transactions.connected())
+        await successor.transactions.begin(producer, successor.transactions.connected(), ADDED)
         await successor.transfer_leadership(log.status().node_id)
         assert await led(cluster) is log
         with pytest.raises(ConnectionOutdated):
@@ -312,3 +316,45 @@ def test_released_member_blocks_transactions() -> None:
             await written(await led(cluster))
 
     simulated(story, released=("n3",), version="0.2.0")
+
+
+def test_transaction_outlives_a_rolling_upgrade() -> None:
+    async def announces_version_2(ports: Ports, machine: Machine) -> bool:
+        connection = await ports.connect(machine)
+        found = decoded(API_VERSIONS, 4, await connection.call(encoded(API_VERSIONS, 4, {})))
+        last = {each["api_key"]: each["max_version"] for each in found["api_keys"]}
+        assert (
+            last[Key.END_TXN] == last[Key.TXN_OFFSET_COMMIT] == 4 + len(found["finalized_features"])
+        )
+        return bool(found["finalized_features"])
+
+    async def story(cluster: SimulatedCluster) -> None:
+        old = await led(cluster)
+        opened = await old.transactions.open_producer(
+            TransactionalProducer("old"), 600_000, connection := old.transactions.connected()
+        )
+        producer = TransactionalProducer("old", opened.producer_id, opened.epoch)
+        await old.transactions.begin(producer, connection)
+        ports = Ports(cluster)
+        for number, machine in enumerate(cluster.machines.values(), 1):
+            await machine.stop()
+            machine.release = None
+            await machine.start()
+            await asyncio.sleep(3)
+            await (await led(cluster)).transfer_leadership(machine.name)
+            log = await led(cluster)
+            # The transaction has never added this partition.
+            header = opened.producer_id, opened.epoch, number - 1
+            batch = kafka_batch([b"%d" % number], producer=header, is_transactional=True)
+            await log.propose_append(
+                DEFAULT, Block.from_kafka(batch), ProducerStamp(*header, True, True)
+            )
+            await end(log, await written(log, "new"), commit=False)
+            is_last = number == len(cluster.machines)
+            assert await announces_version_2(ports, machine) == is_last
+            assert log.status().level == 4 + is_last
+        await end(log, producer)
+        async with client_of(cluster) as client, client.consume(end="latest") as consumer:
+            assert [each.value async for each in consumer] == [b"1", b"2", b"3"]
+
+    simulated(story, released=("n1", "n2", "n3"), version="0.3.0")

@@ -20,8 +20,10 @@ from distlog.records.block import Block
 from distlog.records.kafka.fetching import kafka_frames
 from distlog.records.partitions import TopicPartition
 from distlog.state.commands import ProducerStamp
+from distlog.state.transaction_commands import Participant
 from distlog.state.transactions.aborted import AbortedRanges
 from distlog.state.transactions.limits import TransactionLimits
+from distlog.state.transactions.participants import Participants
 from distlog.state.transactions.table import TransactionTable
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.faults import Faults
@@ -227,12 +229,18 @@ def an_append_begins_a_transaction(monkeypatch: pytest.MonkeyPatch) -> None:
 def only_windows_fence(monkeypatch: pytest.MonkeyPatch) -> None:
     check = TransactionTable.check_append
 
-    def lax(table: TransactionTable, stamp: ProducerStamp, partition_id: int) -> Any:
+    def lax(table: TransactionTable, stamp: ProducerStamp, *partition: Any) -> Any:
         row = table.by_producer(stamp.producer_id)
-        return check(table, structs.replace(stamp, epoch=row.epoch) if row else stamp, partition_id)
+        return check(table, structs.replace(stamp, epoch=row.epoch) if row else stamp, *partition)
 
     monkeypatch.setattr(TransactionTable, "check_append", lax)
     monkeypatch.setattr(TransactionCoordinator, "check_producer", lambda *_: None)
+
+
+def transactions_keep_no_list(monkeypatch: pytest.MonkeyPatch) -> None:
+    everything = {Participant(OUTPUT, each) for each in PARTITIONS}
+    of = Participants.of
+    monkeypatch.setattr(Participants, "of", lambda *arguments: of(*arguments) | everything)
 
 
 def without(owner: type, name: str, result: Any = None) -> Callable[[pytest.MonkeyPatch], None]:
@@ -241,10 +249,11 @@ def without(owner: type, name: str, result: Any = None) -> Callable[[pytest.Monk
 
 # Each rule: how to leave it out, the checks that may notice, and the first seed to try.
 RULES = {
-    "begin": (an_append_begins_a_transaction, ("aborted read",), 0),
+    "begin": (an_append_begins_a_transaction, ("aborted read",), 7),
+    "lists": (transactions_keep_no_list, ("aborted read",), 0),
     "epochs": (only_windows_fence, ("aborted read",), 12),
-    "connections": (without(TransactionCoordinator, "_check_connection"), ("torn", "lost"), 1),
-    "stable offsets": (without(GroupCoordinator, "unstable", frozenset()), ("not exactly",), 4),
+    "connections": (without(TransactionCoordinator, "_check_connection"), ("torn", "lost"), 10),
+    "stable offsets": (without(GroupCoordinator, "unstable", frozenset()), ("not exactly",), 5),
     "timeouts": (without(TransactionCoordinator, "tick"), ("it never happened: the stable",), 0),
     "filter": (without(AbortedRanges, "covers", False), ("aborted read",), 0),
 }

@@ -4,6 +4,8 @@ Each input partition has one worker after the other.  An old worker is never tol
 it.  The workers of partition 0 share a transactional id, as in Faust.  Those of partition 1 each have their own, as in Quix, and only
 their consumer group fences them.
 
+Half of the workers use transaction.version=2.  The others add their partitions and groups, and keep their epoch.
+
 The network loses responses, and delays requests until after their client has repeated them on another connection.
 """
 
@@ -107,7 +109,8 @@ class Link:
             if response and not codes:
                 return response
             if codes - RETRIABLE:
-                if codes - RETRIABLE - FENCED:
+                timed_out = {Code.TRANSACTION_ABORTABLE} if api == "EndTxn" else set()
+                if codes - RETRIABLE - FENCED - timed_out:
                     problem = f"a client that keeps all rules is told: {api} {response}"
                     self._ports.cluster.watch.fail(problem)
                 self._ports.cluster.counts["workers fenced"] += 1
@@ -164,6 +167,10 @@ class Worker:
         self._producer: Values = {}
         self._member: Values = {"group_id": group_of(partition)}
         self._sequences = dict.fromkeys(PARTITIONS, 0)
+        self._is_version_2 = self._random.random() < 0.5
+        self._produce_version = 12 if self._is_version_2 else 9
+        # A write that the worker has given up, and that is still in the network.
+        self._stuck: Values | None = None
 
     async def run(self) -> None:
         try:
@@ -219,26 +226,22 @@ class Worker:
         """Run one transaction, and tell whether it was committed."""
         number = next(self._outcomes.numbers)
         outputs = [b"%s %d" % (value, number) for value in inputs]
-        for partition in self._random.sample(PARTITIONS, len(PARTITIONS)):
-            added = adding(self._producer, {OUTPUT: [partition]})
-            await self._coordinator.call("AddPartitionsToTxn", 3, **added)
-            await self._hesitate()
-            request = self._produce_request(partition, outputs)
-            if self._random.random() < 0.05:
-                # The batch is stuck in the network.  The client gives up and aborts, and only then it arrives.
-                await self._end(committed=False)
-                if not await self._broker.attempt("Produce", 9, request, is_reliable=True):
-                    # It may still arrive, even during the next transaction.  Clients then need a new epoch.
-                    raise Stopped
+        try:
+            if not await self._write(outputs):
                 return False
-            await self._broker.call("Produce", 9, **request)
-            self._sequences[partition] += len(outputs)
+        except Stopped:
+            if not self._is_version_2 or self._random.random() < 0.5:
+                raise
+            # It may have been a timeout, after which an abort succeeds.
+            await self._end(committed=False)
+            self._cluster.counts["aborts after an error"] += 1
+            return False
         group_id = self._member["group_id"]
-        await self._coordinator.call("AddOffsetsToTxn", 3, **self._producer, group_id=group_id)
+        if not self._is_version_2:
+            await self._coordinator.call("AddOffsetsToTxn", 3, **self._producer, group_id=group_id)
         offsets = nested({INPUT: [self._partition]}, committed_offset=next_offset)
-        await self._group.call(
-            "TxnOffsetCommit", 3, **self._producer, **self._member, topics=offsets
-        )
+        values = self._producer | self._member | {"topics": offsets}
+        await self._group.call("TxnOffsetCommit", 5 if self._is_version_2 else 3, **values)
         await self._hesitate()
         if self._random.random() < 0.25:
             await self._end(committed=False)
@@ -248,6 +251,41 @@ class Worker:
         self._outcomes.committed.add(number)
         return True
 
+    async def _write(self, outputs: list[bytes]) -> bool:
+        """Write to all partitions.  Return False if the worker has given up, and aborted."""
+        partitions = self._random.sample(PARTITIONS, len(PARTITIONS))
+        if self._stuck is not None:
+            partitions.sort(key=self._stuck["topic_data"][0]["partition_data"][0]["index"].__eq__)
+        for partition in partitions:
+            if not self._is_version_2:
+                added = adding(self._producer, {OUTPUT: [partition]})
+                await self._coordinator.call("AddPartitionsToTxn", 3, **added)
+            await self._hesitate()
+            request = self._produce_request(partition, outputs)
+            if self._stuck is None and self._random.random() < 0.07:
+                # The client gives the batch up and aborts.  It arrives at once, or when the next transaction has written elsewhere.
+                await self._end(committed=False)
+                self._stuck = request
+                if self._random.random() < 0.5:
+                    await self._deliver_stuck()
+                return False
+            await self._broker.call("Produce", self._produce_version, **request)
+            self._sequences[partition] += len(outputs)
+            await self._deliver_stuck()
+        return True
+
+    async def _deliver_stuck(self) -> None:
+        request, self._stuck = self._stuck, None
+        if request is None:
+            return
+        self._cluster.counts["writes delayed"] += 1
+        answer = await self._broker.attempt(
+            "Produce", self._produce_version, request, is_reliable=True
+        )
+        if not answer and not self._is_version_2:
+            # It may still arrive, even after a transaction has added its partition.  Such clients then need a new epoch.
+            raise Stopped
+
     def _produce_request(self, partition: int, outputs: list[bytes]) -> Values:
         producer = self._producer
         stamp = producer["producer_id"], producer["producer_epoch"], self._sequences[partition]
@@ -256,7 +294,13 @@ class Worker:
         return producing({OUTPUT: [partition]}, batch) | {"transactional_id": name}
 
     async def _end(self, *, committed: bool) -> None:
-        await self._coordinator.call("EndTxn", 3, **self._producer, committed=committed)
+        version = 5 if self._is_version_2 else 3
+        ended = await self._coordinator.call(
+            "EndTxn", version, **self._producer, committed=committed
+        )
+        if self._is_version_2:
+            self._producer |= instance(ended)
+            self._sequences = dict.fromkeys(PARTITIONS, 0)
         self._cluster.counts["commits" if committed else "aborts"] += 1
 
     async def _hesitate(self) -> None:

@@ -57,6 +57,7 @@ from distlog.state.transaction_commands import (
     EndTransaction,
     ExpireTransactionalIds,
     OpenTransactionalProducer,
+    Participant,
     SpillAborted,
     StageOffsets,
     TransactionalProducer,
@@ -162,12 +163,14 @@ def transaction_commands() -> st.SearchStrategy[Command]:
     small = st.integers(-1, 1)
     producer = st.builds(TransactionalProducer, names, small, small)
     offsets = st.lists(st.builds(CommittedOffset, st.just(1), st.just(0), small, small), max_size=2)
+    added = st.lists(st.builds(Participant, names, small), max_size=2)
     return st.one_of(
         st.builds(OpenTransactionalProducer, producer, small, small),
         st.builds(BeginTransaction, producer),
-        st.builds(StageOffsets, producer, names, names, small, offsets.map(tuple)),
-        st.builds(EndTransaction, producer, st.booleans()),
-        st.builds(EndTransaction, producer, st.just(False), st.integers(1, 2) | U64),
+        st.builds(BeginTransaction, producer, added.map(tuple)),
+        st.builds(StageOffsets, producer, names, names, small, offsets.map(tuple), st.booleans()),
+        st.builds(EndTransaction, producer, st.booleans(), st.just(0), small, st.integers(0, 2)),
+        st.builds(EndTransaction, producer, st.just(False), st.integers(1, 2) | U64, small),
         st.builds(SpillAborted, st.just(1) | U64, st.binary(max_size=48)),
         st.just(ExpireTransactionalIds()),
     )

@@ -129,9 +129,10 @@ class FakeGroups:
             propose=self._propose,
             settled=self._settled,
             leading_term=self._leading_term,
+            lacking=lambda _level: "",
         )
         # As a new leader does, before any client connects.
-        self.transactions._term = 1
+        self.transactions.elected(1)
 
     def pass_time(self, duration_s: float) -> None:
         """Advance the clock and run the timers that are due."""

@@ -682,6 +682,10 @@ class FakeReplicatedLog:
             planned=self.planned,
         )
 
+    @property
+    def is_elected(self) -> bool:
+        return self.is_leader
+
     def on_role_change(self, callback: Callable[[], None]) -> None:
         self.callbacks.append(callback)
 

@@ -53,7 +53,13 @@ class Connection(asyncio.Protocol):
 
     async def call(self, data: bytes) -> bytes:
         """Send a request; return its response without the size, or b"" if the node closes the connection."""
+        self.send(data)
+        return await self.receive()
+
+    def send(self, data: bytes) -> None:
         self._transport.write(data)
+
+    async def receive(self) -> bytes:
         try:
             (size,) = SIZE.unpack(await self._received.readexactly(SIZE.size))
         except asyncio.IncompleteReadError:
@@ -103,6 +109,8 @@ class Recorder:
         self.key = key
         self.version = 0
         self.lines: list[str] = []
+        # Random values that every response may have.
+        self.masked: list[bytes] = []
         self.log = log_of(cluster.machines["n1"])
         denying = Authorizer(PolicyEnforcer(Policy((Permission("root", "*", "*"),))))
         self.ports = {
@@ -148,7 +156,7 @@ class Recorder:
         errors = [Code(code).name for code in port.error_counts() - before]
         masked = MEMBER_SUFFIX.sub(b"?" * 32, response)
         masked = self._topic_id.sub(b"?" * 16, masked)
-        for value in (self._cluster_id, mask(response) if mask else b""):
+        for value in (self._cluster_id, *self.masked, mask(response) if mask else b""):
             masked = masked.replace(value, b"?" * len(value))
         self.lines.append(f"v{self.version} {client} {'+'.join(errors) or '-'} {_text(masked)}")
 

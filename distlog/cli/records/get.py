@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import logging
 import os
 import sys
 from typing import BinaryIO
@@ -43,7 +44,19 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(namespace: argparse.Namespace) -> int:
-    return asyncio.run(get(namespace, sys.stdout.buffer))
+    logger, notice = logging.getLogger("distlog.client.table"), TableWarnings(logging.WARNING)
+    logger.addHandler(notice)
+    try:
+        return asyncio.run(get(namespace, sys.stdout.buffer))
+    finally:
+        logger.removeHandler(notice)
+
+
+class TableWarnings(logging.Handler):
+    """Prints the table's warnings, such as the transaction that it waits for."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        print_remark(f"warning: {record.getMessage()}")
 
 
 async def get(namespace: argparse.Namespace, output: BinaryIO) -> int:

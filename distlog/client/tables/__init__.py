@@ -1,6 +1,7 @@
 """Tables: the latest value of each key of a topic, in the client's memory.
 
     Table             lookups, `latest`, `put`, `delete`
+      Waits           limit a caller's wait, and name the transaction that holds the table back
       TableFollower   loads the topic, follows it, and loads it again if it may have missed a deletion
         TopicLoad     one pass over the topic from its start: a PartitionReader for each partition
           Contents    decides which record is the latest one of its key; no I/O

@@ -13,7 +13,7 @@ import asyncio
 import contextlib
 import logging
 import math
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from weakref import WeakSet
 
 from distlog.client.arguments import bytes_of, topic_name
@@ -87,14 +87,6 @@ class TableFollower:
         self._waiting.append(answer)
         self._due.set()
         return await answer
-
-    async def current(self) -> TopicLoad:
-        """Return the load once it has every record that was acknowledged before this call, also those behind an open transaction."""
-        while True:
-            load = await self.next_round()
-            ends = {each.partition: each.high_watermark for each in load.topic.partitions}
-            if await reached(load, ends):
-                return load
 
     def changes(self) -> Changes:
         """Return the changes from now on."""
@@ -231,13 +223,6 @@ class TableFollower:
         for each in self._changes:
             each.end(failure)
         self._changes.clear()
-
-
-async def reached(load: TopicLoad, ends: Mapping[int, int]) -> bool:
-    """Wait until a load has read up to `ends`; return False if it ends before."""
-    while not load.has_reached(ends) and not load.is_ended:
-        await load.moved()
-    return load.has_reached(ends)
 
 
 def _closed() -> InvalidRequest:

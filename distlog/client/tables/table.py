@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import (
-    AsyncIterator,
     Awaitable,
     Callable,
     Generator,
@@ -19,11 +18,19 @@ from typing import Any, Self
 
 from distlog.client.arguments import bytes_of, optional_number
 from distlog.client.tables.changes import Changes
-from distlog.client.tables.follower import TableFollower, reached
+from distlog.client.tables.follower import TableFollower
 from distlog.client.tables.load import TopicLoad
+from distlog.client.tables.waits import Lookups, Wait, Waits
 from distlog.client.transport.attempts import Deadline
 from distlog.client.values import Record, partition_of
-from distlog.errors import DistlogError, InvalidRequest, KeyChanged, OffsetMismatch, Unreachable
+from distlog.errors import (
+    DistlogError,
+    InvalidRequest,
+    KeyChanged,
+    OffsetMismatch,
+    TransactionOpen,
+    WriteHeldBack,
+)
 from distlog.records.partitions import partition_of_key
 
 # The offset of a key that has no value.
@@ -73,10 +80,13 @@ class TableView(Mapping[bytes, bytes]):
 class Table(TableView):
     """Returned by `Client.table`.  Open it with `async with`, or with `await`."""
 
-    def __init__(self, follower: TableFollower, produce: Callable[..., Awaitable[int]]) -> None:
+    def __init__(
+        self, follower: TableFollower, produce: Callable[..., Awaitable[int]], lookups: Lookups
+    ) -> None:
         """produce: `Client.produce` for the table's topic."""
         super().__init__(follower)
         self._produce = produce
+        self._until = Waits(follower, lookups).until
         self._timeout_s = follower.settings.timeout_s
         # Conditional writes take turns: all but one would fail on the offset of their partition.
         self._turn = asyncio.Lock()
@@ -101,11 +111,12 @@ class Table(TableView):
     async def latest(self, key: bytes) -> Record | None:
         """Return the record with the value of a key; None if it has none.  Sees every write that was acknowledged before the call.
 
-        Afterwards lookups of all other keys are as current.  Raises TopicNotFound, and Unreachable at the client's timeout.
+        Afterwards lookups of all other keys are as current.  Raises TopicNotFound, and at the client's timeout TransactionOpen or
+        Unreachable.
         """
         key = self._checked(key)
-        async with self._until(Deadline(self._timeout_s)):
-            return (await self._follower.current()).contents.records.get(key)
+        async with self._until(Deadline(self._timeout_s)) as wait:
+            return (await wait.current()).contents.records.get(key)
 
     async def put(
         self, key: bytes, value: bytes, *, if_offset: int | None = None, if_absent: bool = False
@@ -114,7 +125,8 @@ class Table(TableView):
 
         if_offset: only if the key's value is still the record with this offset.  if_absent: only if the key has no value.
         Raises KeyChanged if the condition does not hold, OffsetMismatch if other writers came first until the client's timeout, and the
-        errors of `Client.produce`.
+        errors of `Client.produce`.  If an open transaction holds the table back until that timeout, a conditional write raises
+        TransactionOpen and writes nothing; any other raises WriteHeldBack after it is written.
         """
         if if_absent and if_offset is not None:
             raise InvalidRequest("if_absent", "does not go with if_offset")
@@ -150,15 +162,19 @@ class Table(TableView):
             # For a new key, `produce` finds out whether partitions were added.
             record = load.contents.records.get(key)
             offset = await self._append(load, key, value, record and record.partition, None)
-        # The record is written, so an error would tell the caller something wrong.
-        with contextlib.suppress(DistlogError):
-            async with self._until(deadline):
-                partition = partition_of(offset)
-                if partition not in load.positions or not await reached(
-                    load, {partition: offset + 1}
-                ):
-                    load = await self._follower.current()
-                await self._remove_copies(load, key)
+        is_seen = False
+        try:
+            async with self._until(deadline) as wait:
+                ends = {partition_of(offset): offset + 1}
+                is_known = partition_of(offset) in load.positions
+                if not is_known or not await wait.reached(load, ends):
+                    load = await wait.current()
+                is_seen = True
+                await self._remove_copies(wait, load, key)
+        except DistlogError as error:
+            # The record is written, so any other error would tell the caller something wrong.
+            if isinstance(error, TransactionOpen) and not is_seen:
+                raise WriteHeldBack(int(offset), error.problem, error.transactional_id) from None
         return offset
 
     async def _write_if(
@@ -169,8 +185,8 @@ class Table(TableView):
             async with self._until(deadline):
                 await stack.enter_async_context(self._turn)
             while True:
-                async with self._until(deadline):
-                    load = await self._follower.current()
+                async with self._until(deadline) as wait:
+                    load = await wait.current()
                 record = load.contents.records.get(key)
                 actual = ABSENT if record is None else int(record.offset)
                 if actual != expected:
@@ -208,7 +224,7 @@ class Table(TableView):
             timestamp_ms=timestamp_ms,
         )
 
-    async def _remove_copies(self, load: TopicLoad, key: bytes) -> None:
+    async def _remove_copies(self, wait: Wait, load: TopicLoad, key: bytes) -> None:
         """Delete older values of a key in other partitions.  They would come back when compaction removes the key's tombstone."""
         latest = load.contents.records.get(key)
         copies = [
@@ -228,7 +244,7 @@ class Table(TableView):
                     )
                 except OffsetMismatch as error:
                     end = max(end, error.actual - 1)
-                if not await reached(load, {copy.partition: end + 1}):
+                if not await wait.reached(load, {copy.partition: end + 1}):
                     return
 
     def _checked(self, key: bytes) -> bytes:
@@ -236,22 +252,6 @@ class Table(TableView):
         if not key.startswith(prefix):
             raise InvalidRequest("key", f"this table has only the keys that begin with {prefix!r}")
         return key
-
-    @contextlib.asynccontextmanager
-    async def _until(self, deadline: Deadline) -> AsyncIterator[None]:
-        """Limit a wait for the table; raise the reason at the deadline."""
-        follower = self._follower
-        try:
-            async with asyncio.timeout_at(deadline.end):
-                yield
-        except TimeoutError:
-            problem = (
-                f"the table did not reach the end of {self.topic} in {self._timeout_s:g} s: the cluster has no leader, the table is "
-                "loading, or a transaction is open"
-            )
-            raise Unreachable(
-                ", ".join(follower.routing.addresses), problem
-            ) from follower.last_error
 
 
 def _home_of(load: TopicLoad, key: bytes) -> int:

@@ -30,6 +30,7 @@ from distlog.state.commands import (
     NEGATIVE_OFFSETS_LEVEL,
     OLD_SALT_SIZE_MIN,
     ORPHANS_LEVEL,
+    PARTICIPANTS_LEVEL,
     SHORT_SALTS_LEVEL,
     TOPIC_CONFIGS_LEVEL,
     TRANSACTIONS_LEVEL,
@@ -52,7 +53,13 @@ from distlog.state.commands import (
 )
 from distlog.state.machine import StateMachine
 from distlog.state.settings import NO_SETTINGS
-from distlog.state.transaction_commands import TransactionCommand
+from distlog.state.transaction_commands import (
+    NONE,
+    BeginTransaction,
+    EndTransaction,
+    StageOffsets,
+    TransactionCommand,
+)
 
 # A request waits this long for members that have not reported, which is less than the ports' timeouts, and looks again at this interval.
 REPORT_WAIT_S, REPORT_POLL_S = 8.0, 0.05
@@ -88,6 +95,7 @@ SHORT_SALTS = Need(SHORT_SALTS_LEVEL, f"SCRAM salts of fewer than {OLD_SALT_SIZE
 LARGE_OUTPUT = Need(LARGE_OUTPUT_LEVEL, "Compacted records of more than 31 MiB")
 GROUP_LIFETIME = Need(GROUP_LIFETIME_LEVEL, "Changes to the lifetime of committed offsets")
 TRANSACTIONS = Need(TRANSACTIONS_LEVEL, "Kafka's transactions")
+PARTICIPANTS = Need(PARTICIPANTS_LEVEL, "Transactions with transaction.version=2")
 MEMBER_EPOCHS = Need(MEMBER_EPOCHS_LEVEL, "Groups with group.protocol=consumer")
 NEGATIVE_OFFSETS = Need(NEGATIVE_OFFSETS_LEVEL, "Negative committed offsets")
 
@@ -98,9 +106,9 @@ def need_of(command: Command) -> Need:
         case Append():
             if command.expected_offset is not None:
                 return CONDITIONS
-            if command.block.attributes & ATTRIBUTE_KAFKA:
-                return KAFKA_BATCHES
             stamp = command.producer
+            if command.block.attributes & ATTRIBUTE_KAFKA:
+                return PARTICIPANTS if stamp is not None and stamp.may_join else KAFKA_BATCHES
             return KAFKA_PRODUCERS if stamp is not None and stamp.is_kafka else NOTHING_NEW
         case Atomic(appends) if any(each.producer and each.producer.is_kafka for each in appends):
             return ATOMIC_KAFKA
@@ -137,6 +145,10 @@ def need_of(command: Command) -> Need:
             return SHORT_SALTS
         case SetUser() | RemoveUser():
             return USERS
+        case BeginTransaction(added=tuple()) | StageOffsets(may_join=True):
+            return PARTICIPANTS
+        case EndTransaction() if command.new_producer_id != NONE or command.number:
+            return PARTICIPANTS
         case _:
             # A transactional append needs an open transaction, so the cluster has the level by then.
             return TRANSACTIONS if isinstance(command, TransactionCommand) else NOTHING_NEW

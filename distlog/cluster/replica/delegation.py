@@ -1,14 +1,14 @@
 """Forwards commands from a follower to the leader, for clients that cannot be redirected.
 
-Kafka clients ask any node for a producer id, and to administer topics, ACLs and users.  A follower refuses all other writes and names the
-leader.  The leader does not know the client, so the follower must catch up and check the permission first
-(`server/kafka/administration.py`).
+Kafka clients ask any node for a producer id, and to administer topics, ACLs and users.  Some cannot repeat the end of a transaction.
+A follower refuses all other writes and names the leader.  The leader does not know the client, so the follower must catch up and check the
+permission first (`server/kafka/administration.py`).
 
     follower   Delegate(number, topic, command) ->  leader   proposes the command, waits until it is applied
                <- Delegated(number, id, error)
 
 If the leader changes meanwhile, the outcome is unknown.  All these commands are safe to retry: a topic is created only once, an unused
-producer id is harmless, and the others name a topic by its id and state the result, not a difference.
+producer id is harmless, and the others name a topic or a transaction by its number, and state the result, not a difference.
 """
 
 from __future__ import annotations
@@ -40,8 +40,10 @@ from distlog.state.commands import (
     SetUser,
     TrimTopic,
 )
+from distlog.state.transaction_commands import EndTransaction
 
-# The commands that a leader runs for a follower.  Releases that support only lower levels run just the first two.
+# The commands that a leader runs for a follower.  Releases that support only lower levels run just the first two.  The last one names its
+# transaction by number, which needs level 5.
 DELEGATED = (
     SetTopicSettings,
     ChangePolicy,
@@ -51,6 +53,7 @@ DELEGATED = (
     TrimTopic,
     SetUser,
     RemoveUser,
+    EndTransaction,
 )
 DELEGATED_LEVEL = 4
 # Instead of a topic, this asks for the match index of each member.  No topic can have this name.

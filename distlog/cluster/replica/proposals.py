@@ -89,6 +89,12 @@ ENTRY_SIZE_TARGET = 1 << 20
 # A lone append is proposed at once.  Later ones wait for the entry in flight, and then share one entry and its fsyncs, which makes each
 # cheaper.  Once this many bytes are queued they no longer wait, because their own transfer time dominates.
 WAITING_SIZE_MAX = 256 << 10
+# The queues of `Overloaded` that drain by themselves while the cluster works, so a write can wait for them.
+JOURNAL_QUEUE, SIZE_QUEUE, COUNT_QUEUE = DRAINING_QUEUES = (
+    "the journal, which waits for a checkpoint,",
+    "bytes of proposals waiting",
+    "proposals waiting",
+)
 
 # Commands that free disk space.  A node with a full disk accepts them while half of the reserve is left.  Otherwise only another program
 # could free space.  Ending a transaction frees none, but it writes to no log, and readers wait for it.
@@ -260,9 +266,9 @@ class Proposals:
         ):
             raise self._space.refusal()
         if self._size + size > self.size_max:
-            raise Overloaded(queue="bytes of proposals waiting", limit=self.size_max)
+            raise Overloaded(queue=SIZE_QUEUE, limit=self.size_max)
         if len(self.waiting) >= COMMAND_COUNT_MAX:
-            raise Overloaded(queue="proposals waiting", limit=COMMAND_COUNT_MAX)
+            raise Overloaded(queue=COUNT_QUEUE, limit=COMMAND_COUNT_MAX)
 
     def take_entries(self) -> Sequence[tuple[bytes, Done]]:
         """Pack the waiting commands into entries for this step to propose.  Return none while the commands should wait (`_may_go`).

@@ -30,7 +30,13 @@ from distlog.cluster.replica.delegation import DELEGATED
 from distlog.cluster.replica.group_coordinator import GroupCoordinator
 from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
-from distlog.cluster.replica.proposals import STALE_IF_DEPOSED, Proposals, RefusedBatches, Waiter
+from distlog.cluster.replica.proposals import (
+    JOURNAL_QUEUE,
+    STALE_IF_DEPOSED,
+    Proposals,
+    RefusedBatches,
+    Waiter,
+)
 from distlog.cluster.replica.read_replicas import ReadReplicas
 from distlog.cluster.replica.remote_reads import Downloading, RemoteReads
 from distlog.cluster.replica.replica import Replica
@@ -224,6 +230,7 @@ class ReplicatedLog:
             propose=self._propose,
             settled=self._settled,
             leading_term=self._leading_term,
+            lacking=self.lacking,
         )
 
     def attach(self, replica: Replica) -> None:
@@ -607,7 +614,7 @@ class ReplicatedLog:
         journal, limit = replica.journal, self._settings.journal_size_max
         # A single entry may exceed the limit, so accept writes if the checkpoint covers the whole journal.
         if journal.size >= limit and replica.checkpoints.index < journal.last_index:
-            raise Overloaded("the journal, which waits for a checkpoint,", limit)
+            raise Overloaded(JOURNAL_QUEUE, limit)
 
     def applied(self) -> None:
         """Answer the callers whose commands were applied, and wake the readers of the logs that have grown."""
@@ -624,8 +631,8 @@ class ReplicatedLog:
             cause = "leadership was lost before the append was committed"
             self.proposals.abandon(cause, self._refusal)
             self.groups.abandon(self._refusal())
-        elif self.is_leader:
-            self.transactions.lead()
+        else:
+            self.transactions.elected(self._replica.raft.term)
         for callback in self._role_callbacks:
             callback()
 
@@ -869,6 +876,11 @@ class ReplicatedLog:
     def level_of(self, node_id: str) -> int:
         """Return the highest cluster level that another member supports; 0 unless it is connected."""
         return self._replica.raft.replicas.levels.get(node_id, 0)
+
+    @property
+    def is_elected(self) -> bool:
+        """Tell whether this node is the leader, though it may take no writes yet."""
+        return self._attached is not None and self._attached.raft.is_leader
 
     @property
     def cluster_id(self) -> str:

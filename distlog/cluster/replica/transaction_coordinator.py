@@ -5,13 +5,14 @@ The replicated state decides everything (distlog/state/transactions).  The leade
 A client that gets no response sends its request again on a new connection.  The first copy may arrive much later, during the next
 transaction, and Kafka's protocol does not say which transaction it belongs to.  It would commit half of that transaction, or abort it.
 So the leader refuses a request on a connection that is older than the last one of its id, or older than the leader's term.
+A transaction that has its own epoch (transaction.version=2) does not depend on this rule.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from itertools import islice
 from random import Random
@@ -19,15 +20,17 @@ from typing import Any, NamedTuple
 
 from distlog.base.runtime import Clock
 from distlog.errors import DistlogError, TransactionNotFound, TransactionStateInvalid
-from distlog.state.commands import Command, CommitOffsets
+from distlog.state.commands import PARTICIPANTS_LEVEL, Command, CommitOffsets
 from distlog.state.kafka_producers import new_producer_id
 from distlog.state.machine import StateMachine
-from distlog.state.results import ProducerOpened
+from distlog.state.results import ProducerOpened, TransactionBegun
 from distlog.state.transaction_commands import (
+    NONE,
     BeginTransaction,
     EndTransaction,
     ExpireTransactionalIds,
     OpenTransactionalProducer,
+    Participant,
     ProducerCommand,
     StageOffsets,
     TransactionalProducer,
@@ -69,14 +72,16 @@ class TransactionCoordinator:
         propose: Callable[[Command], asyncio.Future[Any]],
         settled: Callable[[Callable[[], Command]], Awaitable[Any]],
         leading_term: Callable[[], int],
+        lacking: Callable[[int], str],
     ) -> None:
-        """state() raises NoLeader while this node has none.  `GroupCoordinator` describes the other functions."""
+        """state() raises NoLeader while this node has none.  `GroupCoordinator` and `ReplicatedLog` describe the other functions."""
         self._clock = clock
         self._state = state
         self._random = random
         self._propose = propose
         self._settled = settled
         self._leading_term = leading_term
+        self._lacking = lacking
         # The last term in which this node led.
         self._term = 0
         # Connections are numbered from 1 as they are accepted.  Those up to `_outdated` are older than this term.
@@ -95,6 +100,15 @@ class TransactionCoordinator:
     def table(self) -> TransactionTable:
         """The transactions as this node has applied them.  Raises NoLeader while it has no state."""
         return self._state().transactions
+
+    @property
+    def has_version_2(self) -> bool:
+        """Tell whether all members support lists of participants and transaction.version=2.  Raises as `table` does."""
+        return not self._lacking(PARTICIPANTS_LEVEL)
+
+    def is_outdated(self, connection: int) -> bool:
+        """Tell whether a connection is older than the last term in which this node led."""
+        return connection <= self._outdated
 
     def connected(self) -> int:
         """Return the number of a client's new connection."""
@@ -121,28 +135,50 @@ class TransactionCoordinator:
         opened: ProducerOpened = await self._run(command, connection)
         return opened
 
-    async def begin(self, producer: TransactionalProducer, connection: int) -> None:
-        """Open a transaction, unless one is open."""
+    async def begin(
+        self, producer: TransactionalProducer, connection: int, added: Sequence[Participant]
+    ) -> int:
+        """Open a transaction, unless one is open, and add partitions or groups to it.  Return its number."""
         self.lead()
-        command, row = BeginTransaction(producer), self.table.find(producer.transactional_id)
-        if row is not None and row.producer == producer and row.state is TransactionState.OPEN:
+        command = BeginTransaction(producer, tuple(added) if self.has_version_2 else None)
+        row = self.table.find(producer.transactional_id)
+        if (
+            row is not None
+            and (row.producer, row.state) == (producer, TransactionState.OPEN)
+            and (not row.has_list or self.table.participants.of(row.producer_id) >= set(added))
+        ):
             # A deposed leader may answer this wrongly.  That is harmless, because every write is checked again.
             self._check_connection(command, connection)
-        else:
-            await self._run(command, connection)
+            return row.number
+        begun: TransactionBegun = await self._run(command, connection)
+        return begun.number
 
     async def stage(
-        self, producer: TransactionalProducer, commit: CommitOffsets, connection: int
+        self,
+        producer: TransactionalProducer,
+        commit: CommitOffsets,
+        connection: int,
+        *,
+        may_join: bool = False,
     ) -> None:
-        """Add offsets, which `GroupCoordinator.check_offsets` has accepted, to the open transaction."""
+        """Add offsets, which `GroupCoordinator.check_offsets` has accepted, to the open transaction.  may_join: as in `ProducerStamp`."""
         self.lead()
         fields = commit.group, commit.member_id, commit.generation, commit.offsets
-        await self._run(StageOffsets(producer, *fields), connection)
+        await self._run(StageOffsets(producer, *fields, may_join), connection)
 
     async def end(self, producer: TransactionalProducer, connection: int, *, commit: bool) -> None:
         """Commit or abort the open transaction.  The same call again succeeds, until the next transaction begins."""
         self.lead()
         await self._run(EndTransaction(producer, commit), connection)
+
+    async def end_epoch(
+        self, producer: TransactionalProducer, connection: int, *, commit: bool
+    ) -> ProducerOpened:
+        """As `end`, and return the producer's next epoch.  An abort also succeeds if nothing is open, and after a timeout."""
+        self.lead()
+        command = EndTransaction(producer, commit, new_producer_id=new_producer_id(self._random()))
+        opened: ProducerOpened = await self._run(command, connection)
+        return opened
 
     async def _run(self, command: ProducerCommand, connection: int) -> Any:
         def checked() -> Command:
@@ -158,7 +194,7 @@ class TransactionCoordinator:
         if len(self._connections) >= CONNECTION_COUNT_MAX:
             self._forget_connections()
         key = command.producer.transactional_id, isinstance(command, StageOffsets)
-        if connection <= self._outdated or connection < self._connections.get(key, 0):
+        if self.is_outdated(connection) or connection < self._connections.get(key, 0):
             raise ConnectionOutdated
         self._connections[key] = connection
 
@@ -199,7 +235,7 @@ class TransactionCoordinator:
                 raise TransactionNotFound(transactional_id[: self.table.limits.id_size_max])
             if row.state is not TransactionState.OPEN:
                 raise TransactionStateInvalid(transactional_id, "no transaction is open")
-            return _forced_abort(row)
+            return EndTransaction(row.producer, is_commit=False, forced_number=row.number)
 
         await self._settled(command)
         logger.warning("an operator aborted a transaction transactional_id=%r", transactional_id)
@@ -207,8 +243,11 @@ class TransactionCoordinator:
     # --- Leading ---------------------------------------------------------------------------------
 
     def lead(self) -> None:
-        """Raise unless this node is the leader.  In a new term, start all timers again."""
-        term = self._leading_term()
+        """Raise unless this node is a ready leader."""
+        self.elected(self._leading_term())
+
+    def elected(self, term: int) -> None:
+        """Note that this node leads in a term, though it may not be ready yet.  In a new term, start all timers again."""
         if term != self._term:
             self._term, self._deadlines = term, {}
             self._forget_connections()
@@ -228,11 +267,16 @@ class TransactionCoordinator:
             if deadline_s <= now_s:
                 overdue.append(row)
         for row in overdue[:ABORTS_AT_ONCE_COUNT]:
-            self._propose_own(_forced_abort(row), partial(self._timed_out, row))
+            self._propose_own(self._timeout_of(row), partial(self._timed_out, row))
         for spill in list(islice(table.partitions.due_spills(), SPILLS_AT_ONCE_COUNT)):
             self._propose_own(spill)
         if next(table.expired(self._clock.wall_ms()), None):
             self._propose_own(ExpireTransactionalIds())
+
+    def _timeout_of(self, row: Transaction) -> EndTransaction:
+        """Return the abort of an overdue transaction.  From level 5, its producer can take over the new epoch, and go on."""
+        new_id = new_producer_id(self._random()) if row.has_list else NONE
+        return EndTransaction(row.producer, False, row.number, new_id)
 
     def _propose_own(self, command: Command, applied: Callable[[], None] = lambda: None) -> None:
         """Propose a command without a client.  If it fails, a later check proposes it again."""
@@ -257,7 +301,3 @@ class TransactionCoordinator:
             row.transactional_id,
             row.timeout_ms,
         )
-
-
-def _forced_abort(row: Transaction) -> EndTransaction:
-    return EndTransaction(row.producer, is_commit=False, forced_number=row.number)

@@ -15,7 +15,7 @@ follower_reads.py chooses the node that serves the consumer.  The other files ho
 
 Invariants
 - The response to a Produce leaves after a majority has the batch, whatever `acks` says.
-- A connection proposes its batches in the order of its requests, and its commits, too.
+- A connection proposes its batches in the order of its requests, and its commits, too.  No batch overtakes one that lacks room.
 - A request that waits for other clients, as JoinGroup does, delays only its own connection, and ends with it.
 - Some errors make a client give up, jump to another offset or lose its sequence.  A node sends these only after it has confirmed that it
   still leads: a leader that was cut off does not know what its successor has accepted.

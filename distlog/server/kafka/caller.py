@@ -7,7 +7,7 @@ certificate.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from distlog.errors import DistlogError, NotAuthenticated
@@ -18,6 +18,7 @@ from distlog.security.scram import ServerExchange
 from distlog.security.subject import COMMON_NAME, auth_context_of, subject_of
 from distlog.security.users import StoredUser
 from distlog.server.common.gate import LOGGED_OUT, Access, Gate
+from distlog.state.transaction_commands import TransactionalProducer
 
 
 @dataclass(slots=True)
@@ -44,6 +45,15 @@ class Caller:
         self._gate = gate
         # A later connection has a higher number.
         self.connection_number = 0
+        # Responds to the requests that have arrived, and closes the connection.
+        self.end_connection: Callable[[], None] = lambda: None
+        # The client's library and its version, from ApiVersions; "": the client has not named them.
+        self.software = ""
+        # The producer and the number of the last transaction to which the client has added something on this connection.
+        self.transaction: tuple[TransactionalProducer, int] | None = None
+        self.has_added_offsets = False
+        # The partitions in which a batch without idempotence was refused for room.  Their later batches get the same error.
+        self.refused_for_room: dict[TopicPartition, tuple[int, str]] = {}
         # The position in --kafka-listen of the address at which the client came in.
         self.listener = listener
         peer = transport.get_extra_info("peername")
@@ -62,6 +72,16 @@ class Caller:
         self.stays_until_s = float("-inf")
         # When the client first asked for these offsets, which were beyond this follower's end.
         self.ahead: dict[tuple[TopicPartition, int], float] = {}
+
+    @property
+    def is_librdkafka(self) -> bool:
+        """Tell whether the client is librdkafka, or one of Confluent's clients around it."""
+        return "rdkafka" in self.software or self.software.startswith("confluent-kafka")
+
+    @property
+    def may_be_kafkajs(self) -> bool:
+        """Tell whether the client may be KafkaJS, which never repeats an EndTxn.  It names no library, unlike most clients that do."""
+        return not self.software
 
     @property
     def is_node_behind(self) -> bool:

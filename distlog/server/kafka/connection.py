@@ -18,6 +18,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Coroutine
+from contextlib import suppress
 from typing import Any, cast
 
 import numpy as np
@@ -43,6 +44,8 @@ TURN_SIZE = SMALL_SIZE_MAX
 REST_SIZE_MIN = 1 << 10
 # A stale node keeps a connection this long, so that its client learns the other nodes.
 STALE_LIFETIME_S = 1.0
+# How long a client that is still sending has for its last responses.
+LINGER_S = 2.0
 # The first bytes of other protocols, and the errors for their clients.
 TLS = b"\x16\x03"
 SPEAKS_TLS = "the client speaks TLS and this port does not: set security.protocol=PLAINTEXT there, or start the node with --tls-cert"
@@ -133,6 +136,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._tls = transport.get_extra_info("ssl_object")
         self._caller = Caller(self._context.gate, transport, self._listener)
         self._caller.connection_number = self._context.log.transactions.connected()
+        self._caller.end_connection = self.end
         limit = self._limits.connection_count_max
         if len(self._connections.open) < limit:
             self._connections.add(self)
@@ -168,7 +172,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def eof_received(self) -> bool:
         # A client that closes its sending side may still wait for responses.  The TLS of the event loop does not support that.
         self.end()
-        return self._tls is None and not self._is_watched
+        return self._tls is None and not self._is_watched and not self._is_closed
 
     def pause_writing(self) -> None:
         self._unread_since_s = self._loop.time()
@@ -484,6 +488,12 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 self._rest, self._filled = memoryview(left), len(left)
         self._resume()
 
+    def end_if_outdated(self) -> None:
+        """Close a connection from before this node's term if its client could not recover from a refused EndTxn on it."""
+        caller, transactions = self._caller, self._context.log.transactions
+        if caller and caller.may_be_kafkajs and transactions.is_outdated(caller.connection_number):
+            self.end()
+
     def abort(self) -> None:
         """Close at once, and drop the requests that have not begun."""
         self._is_closed = True
@@ -497,8 +507,23 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._is_closed = True
         if self._transport is None:
             self._loop.call_soon(self._release)
+        elif self._caller is not None and self._caller.refused_for_room:
+            self._linger(self._transport)
         else:
             self._transport.close()
+
+    def _linger(self, transport: asyncio.Transport) -> None:
+        """Drop what the client still sends, and close later.
+
+        Closing a socket with unread bytes resets the connection.  The client would lose responses, and repeat batches that are stored.
+        """
+        if transport.is_closing():
+            return
+        if transport.can_write_eof():
+            with suppress(OSError):
+                transport.write_eof()
+        self._read_if(True)
+        self._loop.call_later(LINGER_S, transport.close)
 
     def _release(self) -> None:
         """Give back all that a closed connection holds."""

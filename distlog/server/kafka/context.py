@@ -18,6 +18,7 @@ from distlog.server.common.gate import Gate
 from distlog.server.kafka.caller import Caller
 from distlog.server.kafka.fetch_sessions import FetchSessions, SessionPartition
 from distlog.server.kafka.limits import KafkaLimits
+from distlog.server.kafka.offset_waits import OffsetWaits
 from distlog.server.kafka.pacing import Turns
 from distlog.server.kafka.patterns import Search
 
@@ -84,6 +85,9 @@ class KafkaContext:
     # Requests that wait for records, and for the other members of a group.
     fetch_waits: dict[Watch[SessionPartition], None] = field(default_factory=dict)
     group_waits: set[asyncio.Timeout] = field(default_factory=set)
+    offset_waits: OffsetWaits = field(default_factory=OffsetWaits)
+    # Produce requests that wait for room take this in turn, so no small batch overtakes a large one for ever.
+    room_line: asyncio.Lock = field(default_factory=asyncio.Lock)
     # Tasks that complete a pipelined request.  The event loop keeps no reference to them.
     tasks: set[asyncio.Task[None]] = field(default_factory=set)
     is_stopping: bool = False

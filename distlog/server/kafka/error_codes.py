@@ -90,6 +90,7 @@ class Code(IntEnum):
     STALE_MEMBER_EPOCH = 113
     MISMATCHED_ENDPOINT_TYPE = 114
     UNSUPPORTED_ENDPOINT_TYPE = 115
+    TRANSACTION_ABORTABLE = 120
     INVALID_REGULAR_EXPRESSION = 128
     REBOOTSTRAP_REQUIRED = 129
 
@@ -198,6 +199,8 @@ CODES: dict[type[DistlogError], ErrorRow] = {
     errors.Unreachable: NEVER,
     errors.AnswerInvalid: NEVER,
     errors.KeyChanged: NEVER,
+    errors.TransactionOpen: NEVER,
+    errors.WriteHeldBack: NEVER,
     errors.ProducerStopped: NEVER,
     errors.ClientForked: NEVER,
     errors.ConfigurationInvalid: NEVER,

@@ -68,7 +68,7 @@ class KafkaListener:
             api_versions={key: (api.first, api.last) for key, api in APIS.items()},
             fetch_sessions=self.fetch_sessions,
         )
-        log.on_role_change(self._context.role_changed)
+        log.on_role_change(self._role_changed)
         self.stats = self._context.stats
         self._connections = Connections(budget)
         self._servers: list[asyncio.AbstractServer] = []
@@ -110,6 +110,13 @@ class KafkaListener:
             connection.abort()
         if self._checking is not None:
             self._checking.cancel()
+
+    def _role_changed(self) -> None:
+        self._context.role_changed()
+        log = self._context.log
+        if log.is_elected and len(log.transactions.table):
+            for connection in tuple(self._connections.open):
+                connection.end_if_outdated()
 
     async def _check_timeouts(self) -> None:
         loop = asyncio.get_running_loop()

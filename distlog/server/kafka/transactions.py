@@ -12,6 +12,7 @@ from distlog.errors import (
     NotAuthorized,
     OutcomeUnknown,
     ProducerFenced,
+    TransactionStateInvalid,
 )
 from distlog.server.common.deadlines import write_deadline
 from distlog.server.common.gate import Access
@@ -22,12 +23,26 @@ from distlog.server.kafka.request import Request
 Outcome = TypeVar("Outcome")
 # The first version of each API that knows PRODUCER_FENCED.  Earlier ones, and all other APIs, get INVALID_PRODUCER_EPOCH.
 FENCED_FROM = {"InitProducerId": 4, "AddPartitionsToTxn": 2, "AddOffsetsToTxn": 2, "EndTxn": 2}
+# The first version of each API that belongs to transaction.version=2: a write adds itself, and an end begins a new epoch.
+VERSION_2_FROM = {"Produce": 12, "TxnOffsetCommit": 5, "EndTxn": 5}
+# From these versions on, a write outside its transaction gets TRANSACTION_ABORTABLE, after which a producer can abort and go on.
+ABORTABLE_FROM = {"Produce": 11, "TxnOffsetCommit": 4}
 # The codes of InvalidRequest, by its field.
 INVALID = {
     "timeout_ms": Code.INVALID_TRANSACTION_TIMEOUT,
     "group": Code.INVALID_GROUP_ID,
     "metadata": Code.INVALID_COMMIT_OFFSET_SIZE,
 }
+
+
+def is_version_2(request: Request) -> bool:
+    return bool(request.version >= VERSION_2_FROM[request.api.name])
+
+
+def is_abortable(error: DistlogError, request: Request) -> bool:
+    """Tell whether the code for an error is TRANSACTION_ABORTABLE."""
+    first = ABORTABLE_FROM.get(request.api.name, 1 << 15)
+    return isinstance(error, TransactionStateInvalid) and request.version >= first
 
 
 def permission_code(access: Access | None, transactional_id: str, group: str | None = None) -> int:
@@ -69,5 +84,7 @@ def transaction_code_of(error: DistlogError, request: Request) -> Code:
             return Code.PRODUCER_FENCED
         case InvalidRequest(field=field):
             return INVALID.get(field, Code.INVALID_REQUEST)
+        case _ if is_abortable(error, request):
+            return Code.TRANSACTION_ABORTABLE
         case _:
             return group_code_of(error)

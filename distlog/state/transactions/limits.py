@@ -19,6 +19,8 @@ class TransactionLimits:
     # Open transactions, and the partitions that all of them have written to.
     open_count_max: int = 10_000
     open_range_count_max: int = 100_000
+    # The partitions and groups that all open transactions have added.
+    participant_count_max: int = 100_000
     # The offsets that all open transactions have staged, and their bytes.
     staged_count_max: int = 100_000
     staged_size_max: int = 16 << 20

@@ -4,6 +4,10 @@
 
 A row keeps its outcome until the next transaction begins, so a producer that has lost the response can ask again.  Each row is immutable
 bytes, which the checkpoint stores unchanged (docs/change/formats.md).
+
+The network can delay a write until after its transaction has ended.  It must not join the next one, and Kafka's protocol does not number
+transactions.  With transaction.version=2 each end begins a new epoch, which refuses the write.  Other producers keep their epoch, and add
+each partition and group before they write to it.  Their transactions refuse writes to all others.
 """
 
 from __future__ import annotations
@@ -13,7 +17,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Collection, Container, Iterator, Mapping, Sequence
 from enum import IntEnum
 from itertools import islice, takewhile
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from distlog.errors import (
     DistlogError,
@@ -23,20 +27,29 @@ from distlog.errors import (
     TransactionNotFound,
     TransactionStateInvalid,
 )
-from distlog.state.checkpoint import ABORTED_RANGES, OPEN_RANGES, STAGED_OFFSETS, TRANSACTIONS
+from distlog.records.partitions import TopicPartition
+from distlog.state.checkpoint import (
+    ABORTED_RANGES,
+    OPEN_RANGES,
+    PARTICIPANTS,
+    STAGED_OFFSETS,
+    TRANSACTIONS,
+)
 from distlog.state.commands import ProducerStamp
 from distlog.state.groups.stored import NAME, GroupTable
-from distlog.state.results import ProducerOpened, Result, TransactionChanged
+from distlog.state.results import ProducerOpened, Result, TransactionBegun, TransactionChanged
 from distlog.state.transaction_commands import (
     NONE,
     BeginTransaction,
     EndTransaction,
     OpenTransactionalProducer,
+    Participant,
     ProducerCommand,
     StageOffsets,
     TransactionalProducer,
 )
 from distlog.state.transactions.limits import LIMITS, TransactionLimits
+from distlog.state.transactions.participants import Participants
 from distlog.state.transactions.partitions import PartitionTransactions
 from distlog.state.transactions.staged import StagedOffsets
 
@@ -44,8 +57,9 @@ from distlog.state.transactions.staged import StagedOffsets
 EPOCH_MAX = (1 << 15) - 2
 # One command drops at most this many expired ids, so that no entry costs more than a few milliseconds.
 EXPIRED_AT_ONCE_COUNT = 1000
-# The fields of `Transaction` after the id, which follows them.
+# The fields of `Transaction` after the id, which follows them.  The last two are bits of the state.
 ROW_HEAD = struct.Struct("<qhiQBqqqh")
+HAS_LIST, HAS_NEW_EPOCH = 0x40, 0x80
 
 
 class TransactionState(IntEnum):
@@ -70,13 +84,22 @@ class Transaction(NamedTuple):
     state: TransactionState
     began_ms: int
     used_ms: int
-    # The instance that asked for this epoch, so that its retry gets the same answer; NONE if a new instance did.
+    # The instance that may ask for this epoch, perhaps again; NONE if a new instance or an operator began the epoch.
     previous_producer_id: int = NONE
     previous_epoch: int = NONE
+    # The open transaction accepts only its participants.  Those that began below level 5 accept everything.
+    has_list: bool = False
+    # No transaction has ended in this epoch: the last end began it.  False for EMPTY, and for a transaction without a list.
+    has_new_epoch: bool = False
 
     @property
     def producer(self) -> TransactionalProducer:
         return TransactionalProducer(self.transactional_id, self.producer_id, self.epoch)
+
+    @property
+    def is_joinable(self) -> bool:
+        """Tell whether every write of this epoch belongs to the open transaction, or else to the next one."""
+        return self.has_new_epoch or self.state is TransactionState.EMPTY
 
 
 class TransactionTable:
@@ -96,6 +119,7 @@ class TransactionTable:
         self._ids: dict[int, str] = {}
         self.partitions = PartitionTransactions(limits)
         self.staged = StagedOffsets(limits)
+        self.participants = Participants(limits)
         # Transactions that have ended since the state was opened: "committed", "aborted" by a producer, and "forced" to abort.
         self.ended_counts: Counter[str] = Counter()
 
@@ -105,6 +129,7 @@ class TransactionTable:
             self._put(_decode(row))
         self.partitions.restore(sections.get(OPEN_RANGES, ()), sections.get(ABORTED_RANGES, ()))
         self.staged.restore(sections.get(STAGED_OFFSETS, ()))
+        self.participants.restore(sections.get(PARTICIPANTS, ()))
 
     def capture(self) -> dict[int, list[bytes]]:
         """Return the rows for a checkpoint, by section."""
@@ -114,6 +139,7 @@ class TransactionTable:
             OPEN_RANGES: open_rows,
             ABORTED_RANGES: aborted_rows,
             STAGED_OFFSETS: self.staged.capture(),
+            PARTICIPANTS: self.participants.capture(),
         }
 
     # --- Lookups ---------------------------------------------------------------------------------
@@ -155,6 +181,10 @@ class TransactionTable:
         Only `apply` checks the state of the transaction.  An earlier attempt may still be in flight, and change it.
         """
         producer = command.producer
+        if isinstance(command, EndTransaction) and command.new_producer_id != NONE:
+            if _repeats_end(command, self.find(producer.transactional_id)):
+                return None
+            return self.check_producer(producer) or self._check_new_id(command.new_producer_id)
         if not isinstance(command, OpenTransactionalProducer):
             return self.check_producer(producer)
         name, limits = producer.transactional_id, self.limits
@@ -163,23 +193,30 @@ class TransactionTable:
             return InvalidRequest("transactional_id", problem)
         if not 0 < command.timeout_ms <= limits.timeout_ms_max:
             return InvalidRequest("timeout_ms", f"must be 1 to {limits.timeout_ms_max}")
-        if command.new_producer_id < 0 or command.new_producer_id in self._ids:
-            return InvalidRequest("new_producer_id", "it is negative or in use")
+        if refused := self._check_new_id(command.new_producer_id):
+            return refused
         row = self.find(name)
         if row is None or producer.producer_id == NONE or _is_retry(row, producer):
             return None
         return None if row.producer == producer else ProducerFenced(row.producer_id, row.epoch)
 
+    def _check_new_id(self, producer_id: int) -> DistlogError | None:
+        if producer_id < 0 or producer_id in self._ids:
+            return InvalidRequest("new_producer_id", "it is negative or in use")
+        return None
+
     def check_producer(self, producer: TransactionalProducer) -> DistlogError | None:
         """Return an error unless this is the current instance of its transactional id."""
         row = self.find(producer.transactional_id)
-        if row is None or row.producer_id != producer.producer_id:
+        if row is None or not (row.producer_id == producer.producer_id or _is_retry(row, producer)):
             return TransactionNotFound(producer.transactional_id[: self.limits.id_size_max])
-        if producer.epoch != row.epoch or row.epoch > EPOCH_MAX:
+        if producer != row.producer or row.epoch > EPOCH_MAX:
             return ProducerFenced(row.producer_id, row.epoch)
         return None
 
-    def check_append(self, stamp: ProducerStamp, partition_id: int) -> DistlogError | None:
+    def check_append(
+        self, stamp: ProducerStamp, partition_id: int, name: TopicPartition
+    ) -> DistlogError | None:
         """Check the append of a Kafka producer, before its window does.
 
         A window has its own epoch.  It would let a fenced producer write wherever its successor has not written yet.
@@ -191,7 +228,28 @@ class TransactionTable:
             return ProducerFenced(row.producer_id, row.epoch)
         if not stamp.is_transactional:
             return TransactionStateInvalid(row.transactional_id, "the batch is not transactional")
-        return _check_open(row) or self.partitions.check_append(partition_id, stamp.producer_id)
+        refused = self._check_write(row, Participant(*name), may_join=stamp.may_join)
+        return refused or self.partitions.check_append(partition_id, stamp.producer_id)
+
+    def _check_write(
+        self, row: Transaction, target: Participant, *, may_join: bool
+    ) -> DistlogError | None:
+        if may_join and row.is_joinable:
+            return self._check_begin(row)
+        if row.has_list and target not in self.participants.of(row.producer_id):
+            problem = "the open transaction has not added this partition or group"
+            return TransactionStateInvalid(row.transactional_id, problem)
+        return _check_open(row)
+
+    def _check_begin(self, row: Transaction) -> DistlogError | None:
+        if row.state is TransactionState.OPEN:
+            return None
+        limits = self.limits
+        if len(self._open) >= limits.open_count_max:
+            return Overloaded("open transactions", limits.open_count_max)
+        if self.partitions.aborted_count >= limits.aborted_count_max:
+            return Overloaded("aborted ranges in memory", limits.aborted_count_max)
+        return None
 
     # --- Apply, after `check` has returned None --------------------------------------------------
 
@@ -203,17 +261,24 @@ class TransactionTable:
         assert row is not None, "`check` has found the producer"
         match command:
             case BeginTransaction():
-                refused = self._begin(row, now_ms)
+                return self._add(command, row, now_ms)
             case StageOffsets():
-                refused = self._stage(command, row)
+                return self._stage(command, row, now_ms) or TransactionChanged()
             case EndTransaction():
-                refused = self._end(command, row, now_ms)
-        return refused or TransactionChanged()
+                return self._end(command, row, now_ms)
+
+    def appended(
+        self, producer_id: int, partition_id: int, first: int, end: int, now_ms: int
+    ) -> None:
+        """Add the offsets [first, end) to a producer's transaction, after `check_append` has accepted them."""
+        if self._ids[producer_id] not in self._open:
+            self._begin(_decode(self._idle[self._ids[producer_id]]), now_ms)
+        self.partitions.appended(partition_id, producer_id, first, end)
 
     def _open_producer(
         self, command: OpenTransactionalProducer, row: Transaction | None, now_ms: int
     ) -> ProducerOpened:
-        name, *previous = command.producer
+        name, old_id, old_epoch = command.producer
         # Flink finds the ids that it has used by their epochs, so a new id must get epoch 0.
         producer_id, epoch, number = command.new_producer_id, 0, 0
         if row is None:
@@ -230,56 +295,84 @@ class TransactionTable:
                 producer_id, epoch = row.producer_id, row.epoch + 1
         state, timeout_ms = TransactionState.EMPTY, command.timeout_ms
         self._put(
-            Transaction(name, producer_id, epoch, timeout_ms, number, state, 0, now_ms, *previous)
+            Transaction(
+                name, producer_id, epoch, timeout_ms, number, state, 0, now_ms, old_id, old_epoch
+            )
         )
         return ProducerOpened(producer_id, epoch)
 
-    def _begin(self, row: Transaction, now_ms: int) -> DistlogError | None:
-        if row.state is TransactionState.OPEN:
-            return None
-        limits = self.limits
-        if len(self._open) >= limits.open_count_max:
-            return Overloaded("open transactions", limits.open_count_max)
-        if self.partitions.aborted_count >= limits.aborted_count_max:
-            return Overloaded("aborted ranges in memory", limits.aborted_count_max)
-        state, number = TransactionState.OPEN, row.number + 1
-        self._put(row._replace(state=state, number=number, began_ms=now_ms, used_ms=now_ms))
-        return None
+    def _add(self, command: BeginTransaction, row: Transaction, now_ms: int) -> Result:
+        added = command.added or ()
+        if refused := self._check_begin(row) or self.participants.check(row.producer_id, added):
+            return refused
+        row = self._begin(row, now_ms, has_list=command.added is not None)
+        if row.has_list:
+            self.participants.add(row.producer_id, added)
+        return TransactionBegun(row.number)
 
-    def _stage(self, command: StageOffsets, row: Transaction) -> DistlogError | None:
+    def _begin(self, row: Transaction, now_ms: int, *, has_list: bool = True) -> Transaction:
+        """Open a transaction, unless one is open.  Return its row."""
+        if row.state is not TransactionState.OPEN:
+            row = row._replace(
+                state=TransactionState.OPEN,
+                number=row.number + 1,
+                began_ms=now_ms,
+                used_ms=now_ms,
+                has_list=has_list,
+                has_new_epoch=has_list and row.is_joinable,
+            )
+            self._put(row)
+        return row
+
+    def _stage(self, command: StageOffsets, row: Transaction, now_ms: int) -> DistlogError | None:
         # A topic may have been deleted since the command was proposed.
         offsets = [each for each in command.offsets if each.topic_id in self._topic_ids]
         # All checks happen now, so that the commit cannot fail.
         refused = (
-            _check_open(row)
+            self._check_write(row, Participant(command.group), may_join=command.may_join)
             or self._groups.check_commit(
                 command.group, command.member_id, command.generation, offsets, is_transactional=True
             )
             or self.staged.check(row.transactional_id, command.group, offsets)
         )
         if refused is None:
+            self._begin(row, now_ms)
             self.staged.stage(row.transactional_id, command.group, offsets)
         return refused
 
-    def _end(self, command: EndTransaction, row: Transaction, now_ms: int) -> DistlogError | None:
+    def _end(self, command: EndTransaction, row: Transaction, now_ms: int) -> Result:
+        """End a transaction.  Return the producer's new epoch if the command asks for one."""
         state = TransactionState.COMMITTED if command.is_commit else TransactionState.ABORTED
-        if command.forced_number:
-            if row.state is not TransactionState.OPEN or row.number != command.forced_number:
-                return TransactionStateInvalid(row.transactional_id, "its transaction has ended")
-            self._close(row, "forced", now_ms)
+        is_open, wants_epoch = row.state is TransactionState.OPEN, command.new_producer_id != NONE
+        number = command.forced_number or command.number or row.number
+        if number != row.number or (command.forced_number and not is_open):
+            return TransactionStateInvalid(row.transactional_id, "its transaction has ended")
+        if command.producer != row.producer:
+            return _outcome_of_retry(row, state)
+        if is_open:
+            self._close(row, "forced" if command.forced_number else state.name.lower(), now_ms)
+        elif wants_epoch and not command.is_commit:
+            # The first write of the transaction may still be on its way, so even this abort needs a new epoch.
+            row = row._replace(began_ms=now_ms)
+        elif row.state is state and not wants_epoch:
+            return TransactionChanged()
+        else:
+            return _not_open(row)
+        self._drop(row)
+        row = row._replace(state=state, used_ms=now_ms, has_list=False, has_new_epoch=wants_epoch)
+        if wants_epoch:
+            row = _in_next_epoch(row, command.new_producer_id)
+        elif command.forced_number:
             # Without a new epoch, the producer's next batches would begin another transaction, and it would commit only them.
             row = row._replace(epoch=row.epoch + 1, previous_producer_id=NONE, previous_epoch=NONE)
-        elif row.state is TransactionState.OPEN:
-            self._close(row, state.name.lower(), now_ms)
-        else:
-            return None if row.state is state else _check_open(row)
-        self._put(row._replace(state=state, used_ms=now_ms))
-        return None
+        self._put(row)
+        return ProducerOpened(row.producer_id, row.epoch) if wants_epoch else TransactionChanged()
 
     def _close(self, row: Transaction, outcome: str, now_ms: int) -> None:
         """End an open transaction in its partitions and groups."""
         is_commit = outcome == "committed"
         self.partitions.end(row.producer_id, is_commit=is_commit)
+        self.participants.end(row.producer_id)
         for group, offsets in self.staged.end(row.transactional_id, is_commit=is_commit).items():
             self._groups.commit(group, offsets, now_ms)
         self.ended_counts[outcome] += 1
@@ -309,9 +402,29 @@ def _is_retry(row: Transaction, producer: TransactionalProducer) -> bool:
     return producer.producer_id != NONE and (producer.producer_id, producer.epoch) == previous
 
 
+def _repeats_end(command: EndTransaction, row: Transaction | None) -> bool:
+    """Tell whether the producer's own end, or a timeout, has begun the present epoch, and nothing has happened in it."""
+    if row is None or command.forced_number or row.state is TransactionState.OPEN:
+        return False
+    return row.has_new_epoch and _is_retry(row, command.producer)
+
+
+def _outcome_of_retry(row: Transaction, wanted: TransactionState) -> Result:
+    return ProducerOpened(row.producer_id, row.epoch) if row.state is wanted else _not_open(row)
+
+
+def _in_next_epoch(row: Transaction, new_producer_id: int) -> Transaction:
+    row = row._replace(previous_producer_id=row.producer_id, previous_epoch=row.epoch)
+    if row.epoch < EPOCH_MAX:
+        return row._replace(epoch=row.epoch + 1)
+    return row._replace(producer_id=new_producer_id, epoch=0)
+
+
 def _check_open(row: Transaction) -> TransactionStateInvalid | None:
-    if row.state is TransactionState.OPEN:
-        return None
+    return None if row.state is TransactionState.OPEN else _not_open(row)
+
+
+def _not_open(row: Transaction) -> TransactionStateInvalid:
     problem = "no transaction is open"
     if row.state is not TransactionState.EMPTY:
         problem += f", and the last one was {row.state.name.lower()}"
@@ -319,10 +432,12 @@ def _check_open(row: Transaction) -> TransactionStateInvalid | None:
 
 
 def _encode(row: Transaction) -> bytes:
-    return ROW_HEAD.pack(*row[1:]) + row.transactional_id.encode()
+    bits = row.state | HAS_LIST * row.has_list | HAS_NEW_EPOCH * row.has_new_epoch
+    return ROW_HEAD.pack(*row[1:5], bits, *row[6:10]) + row.transactional_id.encode()
 
 
 def _decode(row: bytes) -> Transaction:
-    producer_id, epoch, timeout_ms, number, state, *rest = ROW_HEAD.unpack_from(row)
-    name = row[ROW_HEAD.size :].decode()
-    return Transaction(name, producer_id, epoch, timeout_ms, number, TransactionState(state), *rest)
+    fields: list[Any] = [row[ROW_HEAD.size :].decode(), *ROW_HEAD.unpack_from(row)]
+    bits = fields[5]
+    fields[5] = TransactionState(bits & ~(HAS_LIST | HAS_NEW_EPOCH))
+    return Transaction._make((*fields, bool(bits & HAS_LIST), bool(bits & HAS_NEW_EPOCH)))

@@ -53,7 +53,7 @@ INTENDED = (
         "producers read it only after `UNKNOWN_PRODUCER_ID` and `OUT_OF_ORDER_SEQUENCE_NUMBER`",
         {
             ANY: r"\(error (32|87)\).log_start_offset: 0 -> -1$"
-            r"|\(error 4[789]\).log_start_offset: -1 -> 0$"
+            r"|\(error (4[789]|120)\).log_start_offset: -1 -> 0$"
         },
     ),
     Difference(
@@ -64,7 +64,7 @@ INTENDED = (
     Difference(
         "ApiVersions lacks features such as `metadata.version`",
         "they steer the upgrades of Kafka's brokers; distlog has its own [levels](../change/formats.md#levels)",
-        {"ApiVersions": r"_features\[[a-z.]+\]: present -> absent$|features_epoch: set -> -1$"},
+        {"ApiVersions": r"_features\[(?!transaction)[a-z.]+\]: present -> absent$"},
     ),
     Difference(
         "`min.insync.replicas` is a built-in default, and `advertised.listeners` is read-only in every version",
@@ -195,12 +195,14 @@ INTENDED = (
         {"EndTxn": r"ended, .*offset: 4 -> 2$"},
     ),
     Difference(
-        "DescribeTransactions lists only the partitions with records, and DescribeProducers has no coordinator epoch",
-        "a partition joins a transaction with its first record, and there are no markers",
-        {
-            "DescribeTransactions": r"partition without records .*: \[0, 1\] -> \[1\]$",
-            "DescribeProducers": r"coordinator_epoch: 0 -> -1$",
-        },
+        "DescribeProducers has no coordinator epoch",
+        "there are no markers",
+        {"DescribeProducers": r"coordinator_epoch: 0 -> -1$"},
+    ),
+    Difference(
+        "With `transaction.version=2`, the commit of a transaction that has timed out gets `TRANSACTION_ABORTABLE`",
+        "the producer can abort and go on; Kafka's `INVALID_TXN_STATE` stops Java's for good",
+        {"EndTxn transaction_timeout": r"(v5 opposite of False|late commit) .*: 48 -> 120$"},
     ),
     Difference(
         "A transaction's timeout may be one hour, not 15 minutes",
@@ -226,12 +228,9 @@ OPEN = (
         {"DescribeLogDirs": r"total_bytes: set -> -1$"},
     ),
     Difference(
-        "`transaction.version=2` and the error `TRANSACTION_ABORTABLE` are missing",
-        "clients use the older protocol of transactions",
-        {
-            "ApiVersions": r"\.(AddPartitionsToTxn: 5 -> 3|EndTxn: 5 -> 4|TxnOffsetCommit: 6 -> 4)$",
-            "TxnOffsetCommit": r"before the transaction .*: 120 -> 48$",
-        },
+        "AddPartitionsToTxn ends at version 3, and TxnOffsetCommit at version 5",
+        "only brokers use the later AddPartitionsToTxn, and clients name the topics of their offsets instead of their ids",
+        {"ApiVersions": r"\.(AddPartitionsToTxn: 5 -> 3|TxnOffsetCommit: 6 -> 5)$"},
     ),
 )
 

@@ -49,6 +49,7 @@ SETTINGS = {
     "transaction.state.log.replication.factor": 1,
     "transaction.state.log.min.isr": 1,
     "transaction.state.log.num.partitions": 1,
+    "transaction.abort.timed.out.transaction.cleanup.interval.ms": 200,
     "group.initial.rebalance.delay.ms": 0,
     # As distlog: members of one group use one protocol, and an assignment follows each change at once.
     "group.consumer.migration.policy": "disabled",

@@ -11,6 +11,7 @@ from tests.compat.kafka_parity.scenarios import (
     Partitions,
     committing,
     fetching,
+    instance,
     listing,
     patiently,
     producing,
@@ -22,6 +23,7 @@ from tests.compat.kafka_parity.scenarios import (
 )
 from tests.compat.kafka_parity.wire import Values
 from tests.support.kafka_batches import kafka_batch
+from tests.support.process_cluster import until
 
 
 def adding(producer: Values, topics: Partitions) -> Values:
@@ -35,12 +37,14 @@ def strangers(producer: Values) -> Iterator[tuple[str, Values]]:
     yield "unknown id", producer | {"transactional_id": "$no"}
 
 
-async def write(c: Conversation, producer: Values, sequence: int, value: bytes) -> Values:
+async def write(
+    c: Conversation, producer: Values, sequence: int, value: bytes, version: int = 8
+) -> Values:
     """Send one record of a transaction to partition 1 of $t, and return its result."""
     stamp = producer["producer_id"], producer["producer_epoch"], sequence
     batch = kafka_batch([value], producer=stamp, is_transactional=True)
     values = producing({"$t": [1]}, batch) | {"transactional_id": producer["transactional_id"]}
-    answer = await patiently(c, "Produce", 8, **values)
+    answer = await patiently(c, "Produce", version, **values)
     return answer["responses"][0]["partition_responses"][0]
 
 
@@ -51,6 +55,11 @@ async def add_partitions_to_txn(c: Conversation) -> None:
     producer = await with_producer(c)
     c.compare("write before", {"error_code": (await write(c, producer, 0, b"a"))["error_code"]})
     await c.ask("missing partitions", **adding(producer, {"$t": (1, 7), "$no": (0,)}))
+    await c.ask("one partition", **adding(producer, {"$t": (0,)}))
+    for version in (8, 11):
+        c.compare(f"write {version} to another", await write(c, producer, 0, b"a", version))
+    staged = await c.call("TxnOffsetCommit", 2, **producer, **committing({"$t": [0]}))
+    c.compare("offsets without their group", staged)
     await c.ask("usual", **adding(producer, {"$t": (0, 1)}))
     await c.ask("again", **adding(producer, {"$t": (1,)}))
     c.compare("write", await write(c, producer, 0, b"a"))
@@ -107,6 +116,9 @@ async def end_txn(c: Conversation) -> None:
     await with_topic(c)
     await with_producer(c)
     producer = await with_producer(c)
+    if c.version >= 5:
+        await end_epochs(c, producer)
+        return
     for committed in (True, False):
         await ask(f"{committed} before any transaction", producer, committed=committed)
     for sequence, committed in enumerate((True, False)):
@@ -123,6 +135,62 @@ async def end_txn(c: Conversation) -> None:
         await ask(f"opposite of {committed}", producer, committed=not committed)
     await compare_ends("ended")
     c.compare("write after the end", await write(c, producer, 2, b"a"))
+
+
+async def end_epoch(c: Conversation, case: str, producer: Values, *, committed: bool) -> Values:
+    """Compare an EndTxn of transaction.version=2; return the producer in its next epoch."""
+    answer = c.compare(case, await patiently(c, "EndTxn", 5, **producer, committed=committed))
+    return producer if answer["error_code"] else producer | instance(answer)
+
+
+async def end_epochs(c: Conversation, producer: Values) -> None:
+    await end_epoch(c, "commit of nothing", producer, committed=True)
+    for case in ("abort of nothing", "second abort of nothing"):
+        producer = await end_epoch(c, case, producer, committed=False)
+    for committed in (True, False):
+        c.compare(
+            f"{committed}: write", (await write(c, producer, 0, b"a", 12)) | {"base_offset": 0}
+        )
+        for case, stranger in strangers(producer):
+            await end_epoch(c, f"{committed} by {case}", stranger, committed=committed)
+        old, producer = producer, await end_epoch(c, f"{committed}", producer, committed=committed)
+        await end_epoch(c, f"{committed} again", old, committed=committed)
+        await end_epoch(c, f"opposite of {committed}", old, committed=not committed)
+        await end_epoch(c, f"commit of nothing after {committed}", producer, committed=True)
+        c.compare(f"{committed}: late write", await write(c, old, 1, b"b", 12))
+    opening = {"transaction_timeout_ms": 60_000, **old}
+    c.compare("previous epoch opens", await patiently(c, "InitProducerId", 4, **opening))
+
+
+async def with_timeout(c: Conversation, name: str) -> Values:
+    """Let a transaction time out; return the fields that name its producer."""
+    opening = {"transactional_id": name, "transaction_timeout_ms": 500}
+    opened = await patiently(c, "InitProducerId", 4, **opening)
+    producer = {"transactional_id": name, **instance(opened)}
+    await write(c, producer, 0, b"a", 12)
+
+    async def aborted() -> Values | None:
+        found = await c.call("DescribeTransactions", 0, transactional_ids=[name])
+        is_aborted = found["transaction_states"][0]["transaction_state"] == "CompleteAbort"
+        return found if is_aborted else None
+
+    c.compare(f"{name} described", await until(aborted, "the timeout"))
+    return producer
+
+
+@scenario("transaction_timeout")
+async def transaction_timeout(c: Conversation) -> None:
+    await with_topic(c)
+    producer = await with_timeout(c, "$x")
+    c.compare("write", await write(c, producer, 1, b"b", 12))
+    c.compare("offsets", await c.call("TxnOffsetCommit", 5, **producer, **committing({"$t": [0]})))
+    c.compare("old abort", await patiently(c, "EndTxn", 4, **producer, committed=False))
+    await end_epoch(c, "late commit", producer, committed=True)
+    producer = await end_epoch(c, "abort", producer, committed=False)
+    c.compare("next write", (await write(c, producer, 0, b"c", 12)) | {"base_offset": 0})
+    await end_epoch(c, "next commit", producer, committed=True)
+    opening = await with_timeout(c, "$y") | {"transaction_timeout_ms": 500}
+    c.compare("opening", await patiently(c, "InitProducerId", 4, **opening))
 
 
 async def with_open_transaction(c: Conversation) -> Values:

@@ -26,6 +26,7 @@ from distlog.state.producers import ProducerTable
 from distlog.state.transaction_commands import (
     BeginTransaction,
     OpenTransactionalProducer,
+    Participant,
     StageOffsets,
     TransactionalProducer,
 )
@@ -199,7 +200,7 @@ def transaction_parsers() -> list[Parser[bytes]]:
     table = TransactionTable(GroupTable(), {1})
     producer = TransactionalProducer("id", 7, 0)
     table.apply(OpenTransactionalProducer(TransactionalProducer("id"), 1000, 7), 0)
-    table.apply(BeginTransaction(producer), 0)
+    table.apply(BeginTransaction(producer, (Participant("group"), Participant("t", 1))), 0)
     table.apply(StageOffsets(producer, "group", "", -1, (CommittedOffset(1, 0, 5),)), 0)
     for offset in range(3):
         table.partitions.end(7, is_commit=False)

@@ -35,6 +35,7 @@ from distlog.state.transaction_commands import (
     EndTransaction,
     ExpireTransactionalIds,
     OpenTransactionalProducer,
+    Participant,
     SpillAborted,
     StageOffsets,
     TransactionalProducer,
@@ -118,6 +119,18 @@ GOLDEN: dict[str, tuple[Command, str]] = {
     "begin transaction": (
         BeginTransaction(PRODUCER),
         "19 00 0000 0d000000  0700000000000000 0200 0100 61",
+    ),
+    "begin transaction with participants": (
+        BeginTransaction(PRODUCER, (Participant("t", 3), Participant("g"))),
+        "19 01 0000 1b000000  0700000000000000 0200 0100 61  03000000 0100 74  ffffffff 0100 67",
+    ),
+    "stage offsets that may join": (
+        StageOffsets(PRODUCER, "g", "m", 3, (), may_join=True),
+        "1a 01 0000 1b000000  0700000000000000 0200 0100 61  03000000 00000000 0100 67 0100 6d",
+    ),
+    "end transaction with an epoch and a number": (
+        EndTransaction(PRODUCER, True, new_producer_id=9, number=5),
+        "1b 03 0000 26000000  0700000000000000 0200 0100 61  01 0000000000000000  0900000000000000 0500000000000000",
     ),
     "stage offsets": (
         StageOffsets(PRODUCER, "g", "m", 3, ()),
@@ -237,7 +250,8 @@ def test_a_changed_bit_in_a_record_is_refused() -> None:
         pytest.param(3, 1, "reserved 1", id="a reserved field of the entry"),
         pytest.param(17, 0, "command kind 0", id="command kind 0"),
         pytest.param(17, 99, "command kind 99", id="an unknown command kind"),
-        pytest.param(18, 8, "flags 0x8", id="an unknown flag"),
+        pytest.param(18, 16, "flags 0x10", id="an unknown flag"),
+        pytest.param(18, 8, "is not transactional", id="joins without a transaction"),
         pytest.param(18, 2, "without a Kafka producer", id="a transaction of nobody"),
         pytest.param(19, 1, "reserved 1", id="a reserved field of the command"),
         pytest.param(37, 4, "attributes 0x4", id="an unknown attribute of a block"),

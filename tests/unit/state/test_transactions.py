@@ -36,12 +36,13 @@ from distlog.state.commands import (
 )
 from distlog.state.groups.stored import CommittedOffset, StoredGroup, StoredMember
 from distlog.state.machine import StateMachine
-from distlog.state.results import AppendResult, ProducerOpened, TransactionChanged
+from distlog.state.results import AppendResult, ProducerOpened, TransactionBegun, TransactionChanged
 from distlog.state.transaction_commands import (
     BeginTransaction,
     EndTransaction,
     ExpireTransactionalIds,
     OpenTransactionalProducer,
+    Participant,
     StageOffsets,
     TransactionalProducer,
 )
@@ -85,7 +86,7 @@ class State:
 
     def begun(self, name: str) -> TransactionalProducer:
         producer = self.open(name)
-        assert self.apply(BeginTransaction(producer)) == DONE
+        assert isinstance(self.apply(BeginTransaction(producer)), TransactionBegun)
         return producer
 
     def batch(self, producer: TransactionalProducer, partition_id: int, *values: bytes) -> Append:
@@ -97,6 +98,19 @@ class State:
 
     def write(self, producer: TransactionalProducer, partition_id: int = FIRST) -> Any:
         return self.apply(self.batch(producer, partition_id, b"value"))
+
+    def join(self, producer: TransactionalProducer, partition_id: int = FIRST) -> Any:
+        """Write as with Produce 12."""
+        append = self.batch(producer, partition_id, b"value")
+        stamp = structs.replace(append.producer, may_join=True)
+        return self.apply(structs.replace(append, producer=stamp))
+
+    def end_epoch(self, producer: TransactionalProducer, is_commit: bool, forced: int = 0) -> Any:
+        """End as with EndTxn 5; return the producer in its next epoch, or the error."""
+        found = self.apply(EndTransaction(producer, is_commit, forced, next(self._producer_ids)))
+        if not isinstance(found, ProducerOpened):
+            return found
+        return TransactionalProducer(producer.transactional_id, found.producer_id, found.epoch)
 
     def stage(self, producer: TransactionalProducer, offset: int, generation: int = -1) -> Any:
         return self.apply(StageOffsets(producer, "g", "", generation, offsets(offset)))
@@ -229,6 +243,120 @@ def test_transaction_outlives_a_trim_and_a_deletion() -> None:
     assert [kind for kind, rows in state.table.capture().items() if rows] == [11]
 
 
+def test_numbered_end_spares_the_next_transaction() -> None:
+    state = State()
+    producer = state.begun("a")
+    end = EndTransaction(producer, True, number=1)
+    assert state.apply(end) == state.apply(end) == DONE
+    assert state.apply(BeginTransaction(producer)) == TransactionBegun(2)
+    assert isinstance(state.apply(end), TransactionStateInvalid)
+    assert state.table.open_count == 1
+
+
+# --- Participants ---
+
+
+@pytest.mark.parametrize("write", [State.write, State.join])
+def test_late_write_needs_its_partition_in_the_next_transaction(write: Any) -> None:
+    state = State()
+    producer = state.open("a")
+    state.apply(BeginTransaction(producer, (Participant("t", 0), Participant("g"))))
+    state.apply(EndTransaction(producer, False))
+    assert isinstance(write(state, producer, SECOND), TransactionStateInvalid)
+    state.apply(BeginTransaction(producer, (Participant("t", 1),)))
+    state.restart()
+    assert isinstance(write(state, producer, FIRST), TransactionStateInvalid)
+    late = StageOffsets(producer, "g", "", -1, offsets(1), may_join=write is State.join)
+    assert isinstance(state.apply(late), TransactionStateInvalid)
+    state.apply(BeginTransaction(producer, (Participant("g"),)))
+    assert state.apply(late) == DONE
+
+
+def test_transaction_without_a_list_accepts_everything() -> None:
+    state = State()
+    producer = state.begun("a")
+    state.apply(BeginTransaction(producer, (Participant("t", 1),)))
+    state.restart()
+    assert (state.write(producer).base_offset, state.stage(producer, 1)) == (0, DONE)
+    assert not state.table.participants.capture()
+
+
+def test_added_partition_outlives_its_topic() -> None:
+    state = State()
+    producer = state.open("a")
+    state.replica.apply(BeginTransaction(producer, (Participant("t", 0),)), DeleteTopic(FIRST))
+    created = state.apply(CreateTopic("t", SegmentLimits()))
+    assert isinstance(state.write(producer, created.topic_id), AppendResult)
+
+
+def test_participants_have_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    state = limited(monkeypatch, participant_count_max=1)
+    first, second = (BeginTransaction(state.open(name), (Participant("g"),)) for name in "ab")
+    assert state.apply(first) == state.apply(first) == TransactionBegun(1)
+    assert isinstance(state.apply(second), Overloaded)
+    state.apply(EndTransaction(first.producer, True))
+    too_long = replace(second, added=(Participant("g" * 256),))
+    assert isinstance(state.apply(too_long), InvalidRequest)
+    assert state.apply(second) == TransactionBegun(1)
+
+
+# --- An epoch for each transaction ---
+
+
+@pytest.mark.parametrize("is_last", [False, True])
+@pytest.mark.parametrize("is_commit", [False, True])
+def test_end_begins_an_epoch_once(
+    is_commit: bool, is_last: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(table, "EPOCH_MAX", 0 if is_last else 9)
+    state = State()
+    old = state.open("a")
+    state.join(old)
+    assert state.apply(StageOffsets(old, "g", "", -1, offsets(1), may_join=True)) == DONE
+    new = state.end_epoch(old, is_commit)
+    assert new == (old._replace(producer_id=101) if is_last else old._replace(epoch=1))
+    assert (len(state.visible()), state.committed()) == ((1, 1) if is_commit else (0, None))
+    state.restart()
+    assert state.end_epoch(old, is_commit) == new
+    assert isinstance(state.end_epoch(old, not is_commit), TransactionStateInvalid)
+    assert isinstance(state.join(old, SECOND), ProducerFenced | TransactionNotFound)
+    assert isinstance(state.join(new), AppendResult)
+    assert isinstance(state.end_epoch(old, is_commit), ProducerFenced)
+    assert (len(state.table), state.table.open_count) == (1, 1)
+
+
+def test_abort_of_nothing_fences_the_first_write() -> None:
+    state = State()
+    producer = state.open("a")
+    assert isinstance(state.end_epoch(producer, True), TransactionStateInvalid)
+    assert state.end_epoch(producer, False).epoch == 1
+    assert isinstance(state.join(producer), ProducerFenced)
+
+
+@pytest.mark.parametrize("has_successor", [False, True])
+def test_producer_goes_on_after_a_timeout_unless_replaced(has_successor: bool) -> None:
+    state = State()
+    old = state.open("a")
+    state.join(old)
+    new = state.end_epoch(old, False, forced=1)
+    assert isinstance(state.end_epoch(old, False, forced=1), ProducerFenced)
+    assert isinstance(state.end_epoch(old, True), TransactionStateInvalid)
+    if has_successor:
+        state.open("a")
+        assert isinstance(state.end_epoch(old, False), ProducerFenced)
+    else:
+        assert state.end_epoch(old, False) == new
+        assert state.reopen(old) == ProducerOpened(new.producer_id, new.epoch)
+
+
+def test_operator_fences_for_good() -> None:
+    state = State()
+    producer = state.end_epoch(state.open("a"), False)
+    state.join(producer)
+    assert state.apply(EndTransaction(producer, False, 1)) == DONE
+    assert isinstance(state.end_epoch(producer, False), ProducerFenced)
+
+
 # --- Staged offsets ---
 
 
@@ -283,7 +411,9 @@ def test_full_table_evicts_the_oldest_idle_id(monkeypatch: pytest.MonkeyPatch) -
     state = limited(monkeypatch, id_count_max=3, open_count_max=1)
     state.begun("open")
     evicted = state.open("old")
-    assert isinstance(state.apply(BeginTransaction(state.open("newer"))), Overloaded)
+    newer = state.open("newer")
+    assert isinstance(state.apply(BeginTransaction(newer)), Overloaded)
+    assert isinstance(state.join(newer), Overloaded)
     state.open("newest")
     assert {row.transactional_id for row in state.table.rows()} == {"open", "newer", "newest"}
     assert isinstance(state.apply(BeginTransaction(evicted)), TransactionNotFound)

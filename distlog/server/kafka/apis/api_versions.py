@@ -2,6 +2,8 @@
 
 If the version of the request is too new, the response has the format of version 0 and an error.  The client then asks again with a
 version from the list.  From version 5, a client can say which node of which cluster it expects at this address.
+
+The node announces the versions and features that all members support.
 """
 
 from __future__ import annotations
@@ -16,11 +18,15 @@ from distlog.server.kafka.messages.api_versions import (
     ApiVersion,
     ApiVersionsRequest,
     ApiVersionsResponse,
+    FinalizedFeatureKey,
+    SupportedFeatureKey,
 )
+from distlog.server.kafka.messages.end_txn import END_TXN
 from distlog.server.kafka.messages.fetch import FETCH
 from distlog.server.kafka.messages.offset_commit import OFFSET_COMMIT
 from distlog.server.kafka.messages.offset_fetch import OFFSET_FETCH
 from distlog.server.kafka.messages.produce import PRODUCE
+from distlog.server.kafka.messages.txn_offset_commit import TXN_OFFSET_COMMIT
 from distlog.server.kafka.request import Api, Request
 from distlog.server.kafka.topic_ids import (
     FETCH_BY_ID,
@@ -28,6 +34,8 @@ from distlog.server.kafka.topic_ids import (
     PRODUCE_BY_ID,
     TOPIC_IDS_LEVEL,
 )
+from distlog.server.kafka.transactions import VERSION_2_FROM
+from distlog.state.commands import PARTICIPANTS_LEVEL
 
 LAST_BY_NAME = {
     PRODUCE.key: PRODUCE_BY_ID - 1,
@@ -35,6 +43,15 @@ LAST_BY_NAME = {
     OFFSET_COMMIT.key: OFFSETS_BY_ID - 1,
     OFFSET_FETCH.key: OFFSETS_BY_ID - 1,
 }
+LAST_OF_VERSION_1 = {
+    each.key: VERSION_2_FROM[each.name] - 1 for each in (END_TXN, TXN_OFFSET_COMMIT)
+}
+FEATURE = "transaction.version"
+SUPPORTED = (SupportedFeatureKey(name=FEATURE, min_version=0, max_version=2),)
+FINALIZED = (FinalizedFeatureKey(name=FEATURE, min_version_level=2, max_version_level=2),)
+# Java keeps the features with the highest epoch, from any node.
+FEATURES_EPOCH = 1
+SOFTWARE_SIZE_MAX = 200
 
 
 async def api_versions(
@@ -43,18 +60,32 @@ async def api_versions(
     if refusal := _check_destination(context, body):
         return ApiVersionsResponse(error_code=request.note(refusal))
     code = Code.NONE if request.is_supported else Code.UNSUPPORTED_VERSION
+    software = f"{body.client_software_name} {body.client_software_version}"
+    request.caller.software = software.strip()[:SOFTWARE_SIZE_MAX]
     # Java's producer would take the zero UUID from an older node's Metadata, send it here, and hang.
-    lowered = {} if _all_have_topic_ids(context) else LAST_BY_NAME
+    lowered = {} if _all_support(context, TOPIC_IDS_LEVEL) else LAST_BY_NAME
+    has_version_2 = _all_support(context, PARTICIPANTS_LEVEL)
+    if not has_version_2:
+        lowered = lowered | LAST_OF_VERSION_1
     apis = [
         ApiVersion(api_key=key, min_version=first, max_version=lowered.get(key, last))
         for key, (first, last) in context.api_versions.items()
     ]
-    return ApiVersionsResponse(error_code=request.note(code), api_keys=apis)
+    if not has_version_2:
+        return ApiVersionsResponse(error_code=request.note(code), api_keys=apis)
+    return ApiVersionsResponse(
+        error_code=request.note(code),
+        api_keys=apis,
+        # Clients before version 4 fail on a feature whose lowest version is 0.
+        supported_features=SUPPORTED if request.version >= 4 else (),
+        finalized_features_epoch=FEATURES_EPOCH,
+        finalized_features=FINALIZED,
+    )
 
 
-def _all_have_topic_ids(context: KafkaContext) -> bool:
+def _all_support(context: KafkaContext, level: int) -> bool:
     try:
-        return not context.log.lacking(TOPIC_IDS_LEVEL)
+        return not context.log.lacking(level)
     except NoLeader:
         return False
 

@@ -27,6 +27,7 @@ from distlog.server.kafka.messages.list_transactions import TransactionState as 
 from distlog.server.kafka.pacing import paced
 from distlog.server.kafka.patterns import Search
 from distlog.server.kafka.request import Api, Request
+from distlog.state.transaction_commands import GROUP, Participant
 from distlog.state.transactions.table import Transaction, TransactionState
 
 STATES = {
@@ -106,9 +107,12 @@ async def _describe(context: KafkaContext, request: Request, name: str) -> Descr
         row = transactions.table.find(name)
         if row is None:
             return _absent(request, name, Code.TRANSACTIONAL_ID_NOT_FOUND)
+        added = transactions.table.participants.of(row.producer_id)
+        written = (Participant(each.topic, each.partition) for each in transactions.held_by(row))
+        partitions = sorted({*written, *(each for each in added if each.partition != GROUP)})
         topics = [
             TopicData(topic=topic, partitions=[each.partition for each in held])
-            async for topic, held in paced(groupby(transactions.held_by(row), attrgetter("topic")))
+            async for topic, held in paced(groupby(partitions, attrgetter("name")))
             if access is None or access.allows(topic)
         ]
     except NotAuthorized:

@@ -4,6 +4,10 @@
 
 An invalid batch fails alone.  Whatever `acks` says, the response leaves after a majority has the records on disk.
 
+A busy node must not refuse a batch and take the next one, because a producer without idempotence would repeat the first behind the second.
+So a request waits for room, and the node does not read its connection meanwhile.  If the wait is too long, or the disk is full, the node
+refuses all later batches for that partition, and closes the connection after its responses.  The client then repeats them in order.
+
 One step of the event loop leads from the socket to `propose_append`, and another from the result to the response.  Only a request with
 many partitions takes more steps.  Every record passes this code, so it reads and writes its fields by hand, which is faster than the codec.
 """
@@ -12,11 +16,21 @@ from __future__ import annotations
 
 import asyncio
 import struct
+from collections import deque
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from operator import attrgetter
 
-from distlog.errors import DistlogError, NotAuthorized, OutcomeUnknown
+from distlog.cluster.replica.proposals import DRAINING_QUEUES
+from distlog.errors import (
+    DescriptorsExhausted,
+    DistlogError,
+    NotAuthorized,
+    OutcomeUnknown,
+    Overloaded,
+    StorageFull,
+)
 from distlog.records.block import Block
 from distlog.records.kafka import BatchRefused, CheckedBatch, check_batch, is_large
 from distlog.records.kafka.checking import RecordRules
@@ -42,6 +56,7 @@ from distlog.server.kafka.pacing import ELEMENTS_PER_STEP, paced
 from distlog.server.kafka.permission import TOPIC_NAME, KafkaRefusal, refusal_of
 from distlog.server.kafka.request import Api, Request, Rest
 from distlog.server.kafka.topic_ids import PRODUCE_BY_ID, REFUSED, UUID_SIZE, resolve
+from distlog.server.kafka.transactions import is_abortable, is_version_2
 from distlog.state.commands import ProducerStamp
 from distlog.state.configs import LONG_MAX
 from distlog.state.results import AppendResult
@@ -62,6 +77,11 @@ PARTITION = struct.Struct(">ihqqq")
 THROTTLE_TIME_MS = bytes(4)
 # After a partition without an error: no invalid records, and no message.
 NO_PROBLEM, NO_PROBLEM_FLEXIBLE = b"\0\0\0\0\xff\xff", b"\1\0\0"
+# A request waits for room during this part of its timeout, which leaves the rest for the majority.
+ROOM_WAIT_SHARE = 0.5
+# The first request in line tries again at this interval.
+ROOM_POLL_S = 0.005
+NO_ROOM = (Overloaded, StorageFull, DescriptorsExhausted)
 
 
 class ProducedBatch:
@@ -71,6 +91,7 @@ class ProducedBatch:
         "ahead_max_ms",
         "base_offset",
         "code",
+        "is_idempotent",
         "partition",
         "problem",
         "records",
@@ -87,6 +108,7 @@ class ProducedBatch:
         # Their partition and the limits of its topic, after the permission check.
         self.target, self.size_max, self.ahead_max_ms = NO_PARTITION, 0, 0
         self.rules: RecordRules | None = None
+        self.is_idempotent = False
         # The error; 0: there is none; None: the outcome is unknown yet.
         self.code: int | None = None
         self.problem: str | None = None
@@ -99,6 +121,8 @@ class ProducedBatch:
 # The name or the UUID of a topic, the bytes of its head, which the response repeats, and its batches.
 ProducedTopic = tuple[str | bytes, bytes, list[ProducedBatch]]
 Refusals = list[tuple[ProducedBatch, DistlogError]]
+# Batches that are not proposed yet, each with the result of its check.
+Checked = deque[tuple[ProducedBatch, CheckedBatch | BatchRefused]]
 
 
 class Produce:
@@ -192,7 +216,7 @@ class Produce:
     def expire(self) -> None:
         """Respond that no majority has confirmed the batches in time.  They may exist."""
         if not self._has_begun:
-            # The worker still checks them.  This is called again.
+            # The worker still checks them, or they wait for room.  This is called again.
             return
         self.request.expires_at_s = float("inf")
         error = OutcomeUnknown(cause="no majority confirmed it in time")
@@ -211,13 +235,24 @@ class Produce:
             batch.code, batch.base_offset = 0, result.base_offset
             batch.start_offset = _start_offset(self.context, batch.target)
         elif isinstance(result, DistlogError):
-            batch.refuse(code_of(result), str(result))
+            self.refuse(batch, result)
+            self.keep_order(batch, result)
         else:
             self.context.failed(result)
             batch.refuse(Code.UNKNOWN_SERVER_ERROR, "an internal error: see the log of the node")
         self.waiting_count -= 1
         if self._has_begun and not self.waiting_count:
             self._respond()
+
+    def refuse(self, batch: ProducedBatch, error: DistlogError) -> None:
+        is_outside = self.transactional_id is not None and is_abortable(error, self.request)
+        batch.refuse(Code.TRANSACTION_ABORTABLE if is_outside else code_of(error), str(error))
+
+    def keep_order(self, batch: ProducedBatch, error: DistlogError) -> None:
+        """Let no later batch overtake one that is refused for room.  An idempotent producer has its sequences for that."""
+        if isinstance(error, NO_ROOM) and not batch.is_idempotent:
+            self.request.caller.refused_for_room[batch.target] = code_of(error), str(error)
+            self.request.closes_connection = True
 
     def _respond(self) -> None:
         request, version, is_flexible = self.request, self.request.version, self.request.is_flexible
@@ -263,9 +298,10 @@ def begin(context: KafkaContext, request: Request, frame: memoryview, is_kept: b
     batches = _admit(produce, produce.topics)
     if is_large(*map(RECORDS, batches)):
         return _check_and_propose(produce, batches)
-    checked = list(zip(batches, map(produce.check, batches), strict=True))
-    if refused := _propose(produce, checked):
-        return _refuse_and_end(produce, refused)
+    checked = deque(zip(batches, map(produce.check, batches), strict=True))
+    refused = [] if context.room_line.locked() else _propose(produce, checked)
+    if refused or checked:
+        return _finish_and_end(produce, checked, refused)
     produce.begun()
     return None
 
@@ -360,76 +396,107 @@ async def _check_and_propose(produce: Produce, batches: Sequence[ProducedBatch])
             await asyncio.sleep(0)
         some = batches[first : first + ELEMENTS_PER_STEP]
         if is_large(*map(RECORDS, some)):
-            checked = [
-                (each, await produce.context.worker.submit(produce.check, each)) for each in some
-            ]
+            found = [await produce.context.worker.submit(produce.check, each) for each in some]
         else:
-            checked = [(each, produce.check(each)) for each in some]
-        await _refuse(produce.context, _propose(produce, checked))
+            found = [produce.check(each) for each in some]
+        checked = deque(zip(some, found, strict=True))
+        refused = [] if produce.context.room_line.locked() else _propose(produce, checked)
+        await _finish(produce, checked, refused)
     produce.begun()
 
 
-def _propose(
-    produce: Produce, checked: Sequence[tuple[ProducedBatch, CheckedBatch | BatchRefused]]
-) -> Refusals:
-    """Propose the checked batches.  Return the refusals that `_refuse` has to confirm."""
-    context = produce.context
+def _propose(produce: Produce, checked: Checked, *, waits: bool = True) -> Refusals:
+    """Propose batches, and remove them from `checked`.  Return the refusals that `_finish` has to confirm.
+
+    waits: stop at a batch for which there will soon be room, instead of refusing it.
+    """
     refused: Refusals = []
-    now_ms = context.log.latest_ms()
-    for batch, found in checked:
+    now_ms, blocked = produce.context.log.latest_ms(), produce.request.caller.refused_for_room
+    while checked:
+        batch, found = checked[0]
         batch.records = b""
         if isinstance(found, BatchRefused):
             batch.refuse(code_of(found), str(found))
-            continue
-        ahead_ms = found.greatest_timestamp - now_ms
-        if ahead_ms > batch.ahead_max_ms:
+        elif (ahead_ms := found.greatest_timestamp - now_ms) > batch.ahead_max_ms:
             problem = (
                 f"a record is {ahead_ms // 1000} s ahead of the leader's clock: set the clock of the producer, "
                 "or raise message.timestamp.after.max.ms of the topic"
             )
             batch.refuse(Code.INVALID_TIMESTAMP, problem)
-            continue
-        stamp = None
-        if found.producer_id >= 0:
-            stamp = ProducerStamp(
-                found.producer_id,
-                found.producer_epoch,
-                found.base_sequence,
-                is_kafka=True,
-                is_transactional=found.is_transactional,
-            )
-        try:
-            if found.is_transactional:
-                # The client may use only this id, so the producer must belong to it.
-                name = produce.transactional_id or ""
-                context.log.transactions.check_producer(
-                    TransactionalProducer(name, found.producer_id, found.producer_epoch)
-                )
-            waiter = partial(produce.settle, batch)
-            context.log.propose_append_for(
-                waiter, batch.target, Block.from_kafka(found.data), stamp
-            )
-        except DistlogError as error:
-            refused.append((batch, error))
+        elif blocked and batch.target in blocked:
+            batch.refuse(*blocked[batch.target])
         else:
-            produce.waiting_count += 1
+            try:
+                _propose_batch(produce, batch, found)
+            except DistlogError as error:
+                if waits and isinstance(error, Overloaded) and error.queue in DRAINING_QUEUES:
+                    break
+                produce.keep_order(batch, error)
+                refused.append((batch, error))
+        checked.popleft()
     return refused
 
 
-async def _refuse_and_end(produce: Produce, refused: Refusals) -> None:
-    await _refuse(produce.context, refused)
+def _propose_batch(produce: Produce, batch: ProducedBatch, found: CheckedBatch) -> None:
+    """Raises as `ReplicatedLog.propose_append` does."""
+    log, stamp, may_join = produce.context.log, None, False
+    batch.is_idempotent = found.producer_id >= 0
+    if found.is_transactional:
+        # The client may use only this id, so the producer must belong to it.
+        name = produce.transactional_id or ""
+        log.transactions.check_producer(
+            TransactionalProducer(name, found.producer_id, found.producer_epoch)
+        )
+        may_join = is_version_2(produce.request) and log.transactions.has_version_2
+    if batch.is_idempotent:
+        stamp = ProducerStamp(
+            found.producer_id,
+            found.producer_epoch,
+            found.base_sequence,
+            is_kafka=True,
+            is_transactional=found.is_transactional,
+            may_join=may_join,
+        )
+    waiter = partial(produce.settle, batch)
+    log.propose_append_for(waiter, batch.target, Block.from_kafka(found.data), stamp)
+    produce.waiting_count += 1
+
+
+async def _finish_and_end(produce: Produce, checked: Checked, refused: Refusals) -> None:
+    await _finish(produce, checked, refused)
     produce.begun()
 
 
-async def _refuse(context: KafkaContext, refused: Refusals) -> None:
+async def _finish(produce: Produce, checked: Checked, refused: Refusals) -> None:
+    """Answer the refusals, and propose the remaining batches when there is room."""
+    await _refuse(produce, refused)
+    while checked:
+        await _refuse(produce, await _propose_in_turn(produce, checked))
+
+
+async def _propose_in_turn(produce: Produce, checked: Checked) -> Refusals:
+    """Wait in line, and propose batches until none is left, or some are refused."""
+    context = produce.context
+    timeout_s = min(produce.timeout_s, context.limits.write_timeout_s)
+    with suppress(TimeoutError):
+        until_s = produce.request.began_at_s + timeout_s * ROOM_WAIT_SHARE
+        async with asyncio.timeout_at(until_s), context.room_line:
+            while True:
+                if (refused := _propose(produce, checked)) or not checked:
+                    return refused
+                await asyncio.sleep(ROOM_POLL_S)
+    return _propose(produce, checked, waits=False)
+
+
+async def _refuse(produce: Produce, refused: Refusals) -> None:
     """Refuse batches after the node has confirmed that it still leads.
 
     This begins at most one step of the event loop after the refusal.  No node loses leadership and wins it again in so short a time.
     """
+    context = produce.context
     refusals = RefusalConfirmer(context.log, context.limits.read_timeout_s)
     for batch, refusal in refused:
-        error = await refusals.confirmed(refusal)
-        batch.refuse(code_of(error), str(error))
+        produce.refuse(batch, await refusals.confirmed(refusal))
         # After "unknown producer", a client compares this with the offset of its last record.
         batch.start_offset = _start_offset(context, batch.target)
 

@@ -1,16 +1,20 @@
 """AddPartitionsToTxn, AddOffsetsToTxn and EndTxn: begin and end the transaction of a producer.
 
-A transaction needs no list of its partitions and groups, because no markers are written to them.  So only the first request of a
-transaction is replicated, and the others only check names and permissions.
+With transaction.version=2 a producer sends only EndTxn, because its writes add themselves.
+
+KafkaJS never repeats an EndTxn, and after an error it can neither abort nor begin again.  So for such clients the node waits through a
+change of the leader, and passes the end on to its successor.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 
 from distlog.errors import DistlogError, TopicNotFound
 from distlog.security.operations import Operation
-from distlog.server.common.deadlines import confirmed_refusal
+from distlog.server.common.deadlines import catch_up, confirmed_refusal
+from distlog.server.kafka.caller import Caller
 from distlog.server.kafka.context import KafkaContext
 from distlog.server.kafka.error_codes import Code
 from distlog.server.kafka.messages.add_offsets_to_txn import (
@@ -29,8 +33,17 @@ from distlog.server.kafka.messages.end_txn import END_TXN, EndTxnRequest, EndTxn
 from distlog.server.kafka.pacing import merged, paced
 from distlog.server.kafka.permission import topic_code
 from distlog.server.kafka.request import Api, Request
-from distlog.server.kafka.transactions import coordinated, permission_code, transaction_code_of
-from distlog.state.transaction_commands import TransactionalProducer
+from distlog.server.kafka.transactions import (
+    coordinated,
+    is_version_2,
+    permission_code,
+    transaction_code_of,
+)
+from distlog.state.transaction_commands import EndTransaction, Participant, TransactionalProducer
+
+# Other clients repeat an EndTxn after these errors.
+PASSING = (Code.NOT_COORDINATOR, Code.COORDINATOR_LOAD_IN_PROGRESS)
+RETRY_DELAY_S = 0.05
 
 
 async def add_partitions(
@@ -55,8 +68,8 @@ async def add_partitions(
         found = await confirmed_refusal(context.log, missing, context.limits.read_timeout_s)
         code = 0 if found is missing else transaction_code_of(found, request)
     elif not code:
-        begun = context.log.transactions.begin(producer, request.caller.connection_number)
-        code, _ = await coordinated(context, request, begun)
+        added = [Participant(name, number) for name, codes in topics.items() for number in codes]
+        code = await _add(context, request, producer, added)
     # As in Kafka, one refused partition fails all.
     others = Code.OPERATION_NOT_ATTEMPTED if refusals else Code.NONE
     results = [
@@ -91,27 +104,102 @@ async def add_offsets(
 ) -> AddOffsetsToTxnResponse:
     producer = TransactionalProducer(body.transactional_id, body.producer_id, body.producer_epoch)
     code = permission_code(request.access(), body.transactional_id, body.group_id)
+    code = code or await _add(context, request, producer, [Participant(body.group_id)])
     if not code:
-        begun = context.log.transactions.begin(producer, request.caller.connection_number)
-        code, _ = await coordinated(context, request, begun)
+        context.offset_waits.begin(request.caller, body.transactional_id)
     return AddOffsetsToTxnResponse(error_code=request.note(code))
+
+
+async def _add(
+    context: KafkaContext,
+    request: Request,
+    producer: TransactionalProducer,
+    added: Sequence[Participant],
+) -> int:
+    """Add participants to the producer's transaction, and return the error code."""
+    transactions, caller = context.log.transactions, request.caller
+    begun = transactions.begin(producer, caller.connection_number, added)
+    code, number = await coordinated(context, request, begun)
+    if number is not None:
+        caller.transaction = producer, number
+    return code
 
 
 async def end_transaction(
     context: KafkaContext, request: Request, body: EndTxnRequest
 ) -> EndTxnResponse:
     producer = TransactionalProducer(body.transactional_id, body.producer_id, body.producer_epoch)
-    code = permission_code(request.access(), body.transactional_id)
-    if not code:
-        connection = request.caller.connection_number
-        ended = context.log.transactions.end(producer, connection, commit=body.committed)
+    if code := permission_code(request.access(), body.transactional_id):
+        return EndTxnResponse(error_code=request.note(code))
+    context.offset_waits.end(body.transactional_id)
+    if not is_version_2(request):
+        code = await _end_in_epoch(context, request, producer, commit=body.committed)
+        return EndTxnResponse(error_code=request.note(code))
+    connection = request.caller.connection_number
+    ended = context.log.transactions.end_epoch(producer, connection, commit=body.committed)
+    code, opened = await coordinated(context, request, ended)
+    if code == Code.INVALID_TXN_STATE and body.committed and _has_later_epoch(context, producer):
+        # The transaction has timed out.  Kafka's error would stop Java's producer for good.
+        code = Code.TRANSACTION_ABORTABLE
+    if opened is None:
+        return EndTxnResponse(error_code=request.note(code))
+    return EndTxnResponse(producer_id=opened.producer_id, producer_epoch=opened.epoch)
+
+
+def _has_later_epoch(context: KafkaContext, producer: TransactionalProducer) -> bool:
+    try:
+        return context.log.transactions.table.check_producer(producer) is not None
+    except DistlogError:
+        return False
+
+
+async def _end_in_epoch(
+    context: KafkaContext, request: Request, producer: TransactionalProducer, *, commit: bool
+) -> int:
+    """End a transaction without a new epoch, and return the error code."""
+    caller, loop = request.caller, asyncio.get_running_loop()
+    until_s = request.began_at_s + context.limits.read_timeout_s
+    while True:
+        ended = context.log.transactions.end(producer, caller.connection_number, commit=commit)
         code, _ = await coordinated(context, request, ended)
-    return EndTxnResponse(error_code=request.note(code))
+        if code not in PASSING or not caller.may_be_kafkajs:
+            return code
+        if (command := _numbered_end(context, caller, producer, commit=commit)) is not None:
+            passed, _ = await coordinated(context, request, _pass_on(context, request, command))
+            if passed not in PASSING:
+                # After a refusal, only the leader can tell whether the client means a later transaction.
+                return code if passed else Code.NONE
+        elif request.closes_connection or not context.log.is_elected:
+            return code
+        if loop.time() >= until_s or context.is_stopping:
+            return code
+        await asyncio.sleep(RETRY_DELAY_S)
 
 
-# Later versions are for brokers, or belong to transaction.version=2, which the node does not announce.
+def _numbered_end(
+    context: KafkaContext, caller: Caller, producer: TransactionalProducer, *, commit: bool
+) -> EndTransaction | None:
+    """Return the end of the transaction that this connection has used, or None.  It ends no later one, however late it arrives."""
+    if caller.transaction is None or caller.transaction[0] != producer:
+        return None
+    try:
+        is_supported = context.log.transactions.has_version_2
+    except DistlogError:
+        return None
+    return EndTransaction(producer, commit, number=caller.transaction[1]) if is_supported else None
+
+
+async def _pass_on(context: KafkaContext, request: Request, command: EndTransaction) -> None:
+    # The leader does not know the client, so this node checks it again, by the present rules.
+    await request.caller.catch_up(catch_up(context.log, context.limits.read_timeout_s))
+    if (access := request.access()) is not None:
+        access.check_transaction(command.producer.transactional_id)
+    await context.log.by_leader(command)
+
+
+# Later versions of AddPartitionsToTxn are for brokers.
 APIS = (
     Api(ADD_PARTITIONS_TO_TXN, 0, 3, Operation.ADD_TOPICS, add_partitions, is_traced=True),
     Api(ADD_OFFSETS_TO_TXN, 0, 4, Operation.ADD_GROUP, add_offsets, is_traced=True),
-    Api(END_TXN, 0, 4, Operation.USE_TRANSACTION, end_transaction, is_traced=True),
+    Api(END_TXN, 0, 5, Operation.USE_TRANSACTION, end_transaction, is_traced=True),
 )

@@ -21,7 +21,12 @@ from distlog.server.kafka.messages.txn_offset_commit import (
 from distlog.server.kafka.pacing import paced
 from distlog.server.kafka.permission import topic_code
 from distlog.server.kafka.request import Api, Request
-from distlog.server.kafka.transactions import coordinated, permission_code, transaction_code_of
+from distlog.server.kafka.transactions import (
+    coordinated,
+    is_version_2,
+    permission_code,
+    transaction_code_of,
+)
 from distlog.state.groups.classic import MemberRefused
 from distlog.state.groups.limits import SESSIONS
 from distlog.state.transaction_commands import TransactionalProducer
@@ -32,6 +37,8 @@ async def txn_offset_commit(
 ) -> TxnOffsetCommitResponse:
     access = request.access()
     code = permission_code(access, body.transactional_id, body.group_id)
+    if not code:
+        context.offset_waits.end(body.transactional_id)
     if not code and sum(len(each.partitions) for each in body.topics) > SESSIONS.named_count_max:
         code = Code.INVALID_COMMIT_OFFSET_SIZE
     topic_codes = [code or topic_code(each.name, access) async for each in paced(body.topics)]
@@ -93,10 +100,11 @@ async def _stage(
         producer = TransactionalProducer(
             body.transactional_id, body.producer_id, body.producer_epoch
         )
-        staged = context.log.transactions.stage(producer, commit, request.caller.connection_number)
+        staged = context.log.transactions.stage(
+            producer, commit, request.caller.connection_number, may_join=is_version_2(request)
+        )
         code, _ = await coordinated(context, request, staged)
     return [offset_code_of(refusal) or code for refusal in refusals]
 
 
-# Version 5 belongs to transaction.version=2, which the node does not announce.
-APIS = (Api(TXN_OFFSET_COMMIT, 0, 4, Operation.STAGE_OFFSETS, txn_offset_commit),)
+APIS = (Api(TXN_OFFSET_COMMIT, 0, 5, Operation.STAGE_OFFSETS, txn_offset_commit),)

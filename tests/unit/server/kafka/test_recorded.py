@@ -455,6 +455,7 @@ async def transaction(r: Recorder) -> None:
     opened = await r.prepare(
         Key.INIT_PRODUCER_ID, 4, transactional_id="x", transaction_timeout=60 * SECOND
     )
+    r.masked = [opened.producer_id.to_bytes(8)]
 
     def fields(topic: str = "t", **changes: Any) -> dict[str, Any]:
         own = {

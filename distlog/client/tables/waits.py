@@ -1,0 +1,127 @@
+"""A caller's wait for a table.  If it takes long, it finds and names the open transaction that holds the table back."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from typing import NamedTuple
+
+from distlog.client.tables.follower import TableFollower
+from distlog.client.tables.load import TopicLoad
+from distlog.client.transaction_admin import TransactionDescription, TransactionSummary
+from distlog.client.transport.attempts import Deadline
+from distlog.client.values import TopicRange
+from distlog.errors import DistlogError, TransactionOpen, Unreachable
+
+logger = logging.getLogger("distlog.client.table")
+
+# A wait looks for a transaction after the first time, or a quarter of its timeout.  The pauses then double, up to the second time.
+FIRST_LOOK_S, LOOK_INTERVAL_MAX_S = 1.0, 8.0
+# One look takes at most this long, and describes at most this many of the oldest transactions.
+LOOK_TIMEOUT_S, DESCRIBED_COUNT_MAX = 2.0, 10
+
+
+class Lookups(NamedTuple):
+    """The calls of `Client` that find a transaction."""
+
+    describe_topic: Callable[[str], Awaitable[TopicRange]]
+    list_transactions: Callable[[str], Awaitable[Sequence[TransactionSummary]]]
+    describe_transaction: Callable[[str], Awaitable[TransactionDescription]]
+
+
+class Obstacle(NamedTuple):
+    """An open transaction before the records that a caller waits for."""
+
+    # "": the client may not describe it.
+    transactional_id: str
+    # Names it, and what it holds back.
+    problem: str
+
+
+class Waits:
+    """The waits of one table."""
+
+    def __init__(self, follower: TableFollower, lookups: Lookups) -> None:
+        self.follower = follower
+        self._lookups = lookups
+        self._logged: Obstacle | None = None
+
+    @contextlib.asynccontextmanager
+    async def until(self, deadline: Deadline) -> AsyncIterator[Wait]:
+        """Limit a wait for the table.  At the deadline, raise TransactionOpen if that is the reason, and otherwise Unreachable."""
+        follower, wait = self.follower, Wait(self)
+        try:
+            async with asyncio.timeout_at(deadline.end):
+                yield wait
+        except TimeoutError:
+            addresses, settings = ", ".join(follower.routing.addresses), follower.settings
+            if (found := wait.obstacle) is not None:
+                raise TransactionOpen(addresses, found.problem, found.transactional_id) from None
+            problem = (
+                f"the table did not reach the end of {settings.topic} in {settings.timeout_s:g} s: the cluster has no leader, or the "
+                "table is loading"
+            )
+            raise Unreachable(addresses, problem) from follower.last_error
+
+    async def find_obstacle(self, ends: Mapping[int, int]) -> Obstacle | None:
+        """Return the transaction that keeps readers from `ends`, and log it once.  None: there is none, or no node can tell."""
+        found = None
+        with contextlib.suppress(DistlogError, TimeoutError):
+            async with asyncio.timeout(LOOK_TIMEOUT_S):
+                found = await self._obstacle(self.follower.settings.topic, ends)
+        if found is not None and found != self._logged:
+            self._logged = found
+            logger.warning("waiting for the end of a transaction problem=%s", found.problem)
+        return found
+
+    async def _obstacle(self, topic: str, ends: Mapping[int, int]) -> Obstacle | None:
+        partitions = (await self._lookups.describe_topic(topic)).partitions
+        held = [each for each in partitions if each.stable_offset < ends.get(each.partition, 0)]
+        if not held:
+            return None
+        with contextlib.suppress(DistlogError):
+            for summary in (await self._lookups.list_transactions(topic))[:DESCRIBED_COUNT_MAX]:
+                name = summary.transactional_id
+                for each in (await self._lookups.describe_transaction(name)).partitions:
+                    if each.topic == topic and each.first_offset < ends.get(each.partition, 0):
+                        where = _held_back(topic, each.partition, each.first_offset)
+                        return Obstacle(name, f"the open transaction {name!r} {where}")
+        where = _held_back(topic, held[0].partition, held[0].stable_offset)
+        return Obstacle("", f"an open transaction, which this client could not describe, {where}")
+
+
+class Wait:
+    """One wait of one caller."""
+
+    def __init__(self, waits: Waits) -> None:
+        self._waits = waits
+        # The result of the last look, until the table has caught up.
+        self.obstacle: Obstacle | None = None
+
+    async def current(self) -> TopicLoad:
+        """Return the load once it has every record that was acknowledged before this call, also those behind an open transaction."""
+        while True:
+            load = await self._waits.follower.next_round()
+            ends = {each.partition: each.high_watermark for each in load.topic.partitions}
+            if await self.reached(load, ends):
+                return load
+
+    async def reached(self, load: TopicLoad, ends: Mapping[int, int]) -> bool:
+        """Wait until a load has read up to `ends`; return False if it ends before."""
+        pause_s = min(FIRST_LOOK_S, self._waits.follower.settings.timeout_s / 4)
+        while not load.has_reached(ends) and not load.is_ended:
+            try:
+                async with asyncio.timeout(pause_s):
+                    while not load.has_reached(ends) and not load.is_ended:
+                        await load.moved()
+            except TimeoutError:
+                self.obstacle = await self._waits.find_obstacle(ends)
+                pause_s = min(2 * pause_s, LOOK_INTERVAL_MAX_S)
+        self.obstacle = None
+        return load.has_reached(ends)
+
+
+def _held_back(topic: str, partition: int, offset: int) -> str:
+    return f"holds back partition {partition} of topic {topic!r} from offset {int(offset)}"

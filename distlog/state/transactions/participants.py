@@ -1,0 +1,60 @@
+"""The partitions and groups that open transactions have added.  A transaction refuses writes to all others."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Set
+
+from distlog.errors import DistlogError, InvalidRequest, Overloaded
+from distlog.state.transaction_commands import (
+    PRODUCER_ID,
+    Participant,
+    decode_participants,
+    encode_participants,
+)
+from distlog.state.transactions.limits import TransactionLimits
+
+# No topic and no group has a longer name.
+NAME_SIZE_MAX = 255
+
+
+class Participants:
+    """The lists of all open transactions."""
+
+    def __init__(self, limits: TransactionLimits) -> None:
+        self._limits = limits
+        # Producer id -> its list, and the same as a row for the checkpoint.  Invariant: no list is empty.
+        self._added: dict[int, set[Participant]] = {}
+        self._rows: dict[int, bytearray] = {}
+        self._count = 0
+
+    def restore(self, rows: Iterable[bytes]) -> None:
+        """Fill an empty table with the rows of `capture`.  Raises struct.error or ValueError for invalid rows."""
+        for row in rows:
+            (producer_id,) = PRODUCER_ID.unpack_from(row)
+            self.add(producer_id, decode_participants(row[PRODUCER_ID.size :]))
+
+    def capture(self) -> list[bytes]:
+        return [bytes(row) for row in self._rows.values()]
+
+    def of(self, producer_id: int) -> Set[Participant]:
+        return self._added.get(producer_id, frozenset())
+
+    def check(self, producer_id: int, added: Collection[Participant]) -> DistlogError | None:
+        if any(len(each.name.encode()) > NAME_SIZE_MAX for each in added):
+            return InvalidRequest("group", f"a name has at most {NAME_SIZE_MAX} bytes")
+        limit = self._limits.participant_count_max
+        if self._count + len(set(added) - self.of(producer_id)) > limit:
+            return Overloaded("partitions and groups that open transactions have added", limit)
+        return None
+
+    def add(self, producer_id: int, added: Iterable[Participant]) -> None:
+        known = self.of(producer_id)
+        if new := [each for each in dict.fromkeys(added) if each not in known]:
+            self._added.setdefault(producer_id, set()).update(new)
+            row = self._rows.setdefault(producer_id, bytearray(PRODUCER_ID.pack(producer_id)))
+            row += encode_participants(new)
+            self._count += len(new)
+
+    def end(self, producer_id: int) -> None:
+        self._count -= len(self._added.pop(producer_id, ()))
+        self._rows.pop(producer_id, None)
