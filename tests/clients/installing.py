@@ -46,11 +46,23 @@ def _kafka_python() -> list[str]:
     return [sys.executable, str(directory / "client.py")]
 
 
-def _java() -> list[str]:
-    directory = _copy("java", "java")
-    _run(directory, "mvn", "-q", "-B", "dependency:copy-dependencies", "-DoutputDirectory=.")
+def _java(name: str = "java", *options: str) -> list[str]:
+    directory = _copy("java", name)
+    _run(
+        directory,
+        "mvn",
+        "-q",
+        "-B",
+        "dependency:copy-dependencies",
+        "-DoutputDirectory=.",
+        *options,
+    )
     _run(directory, "javac", "-cp", "*", "Client.java")
     return ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{directory}:{directory}/*", "Client"]
+
+
+def newest_java() -> list[str]:
+    return _java("java-4", "-Dkafka.version=4.4.0")
 
 
 INSTALLERS = {

@@ -22,6 +22,27 @@ public class Client {
                 var lines = new BufferedReader(new InputStreamReader(System.in)).lines();
                 for (var sent : lines.map(line -> producer.send(new ProducerRecord<>(name, line, line))).toList()) sent.get();
             }
+            case "transact" -> {
+                int timeout = Integer.parseInt(arguments[4]);
+                settings.putAll(Map.of("transactional.id", name, "transaction.timeout.ms", timeout));
+                var producer = new KafkaProducer<>(settings, new StringSerializer(), new StringSerializer());
+                producer.initTransactions();
+                var lines = new BufferedReader(new InputStreamReader(System.in));
+                for (String line; (line = lines.readLine()) != null;) {
+                    producer.beginTransaction();
+                    try {
+                        for (int partition : List.of(0, 1)) producer.send(new ProducerRecord<>(name, partition, null, line));
+                        producer.flush();
+                        if (line.equals("pause")) Thread.sleep(2 * timeout);
+                        producer.commitTransaction();
+                        System.out.println("committed");
+                    } catch (org.apache.kafka.common.KafkaException error) {
+                        System.err.println(error);
+                        producer.abortTransaction();
+                        System.out.println("aborted");
+                    }
+                }
+            }
             case "consume" -> {
                 settings.putAll(Map.of("group.id", name, "auto.offset.reset", "earliest"));
                 try (var consumer = new KafkaConsumer<>(settings, new StringDeserializer(), new StringDeserializer())) {

@@ -1,5 +1,6 @@
 // The commands of ../test_clients.py with KafkaJS.  It has only gzip built in.
 const fs = require("node:fs");
+const readline = require("node:readline");
 const zstd = require("@bokuweb/zstd-wasm");
 const { CompressionCodecs, CompressionTypes, ConfigResourceTypes, Kafka, logLevel } = require("kafkajs");
 const lz4 = require("lz4-napi");
@@ -32,6 +33,17 @@ const commands = {
     using(kafka.producer(), (producer) => {
       const lines = fs.readFileSync(0, "utf8").trim().split("\n");
       return producer.send({ topic, compression: codecs[argument], messages: lines.map((value) => ({ key: value, value })) });
+    }),
+  transact: () =>
+    using(kafka.producer({ transactionalId: topic, transactionTimeout: Number(argument), idempotent: true, maxInFlightRequests: 1 }), async (producer) => {
+      for await (const value of readline.createInterface({ input: process.stdin })) {
+        const transaction = await producer.transaction();
+        const messages = [0, 1].map((partition) => ({ partition, value }));
+        const error = await transaction.send({ topic, messages }).then(() => null, (error) => error);
+        if (error) console.error(error.message);
+        await (error ? transaction.abort() : transaction.commit());
+        console.log(error ? "aborted" : "committed");
+      }
     }),
   consume: () =>
     using(kafka.consumer({ groupId: topic, maxWaitTimeInMs: 200 }), async (consumer) => {

@@ -8,6 +8,7 @@ import (
 	"log"
 	"os"
 	"strconv"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -44,6 +45,28 @@ func main() {
 		}
 		client := connect(kgo.DefaultProduceTopic(name), kgo.ProducerBatchCompression(codecs[os.Args[5]]))
 		check(client.ProduceSync(ctx, records...).FirstErr())
+	case "transact":
+		timeout := time.Duration(must(strconv.Atoi(os.Args[5]))) * time.Millisecond
+		client := connect(kgo.DefaultProduceTopic(name), kgo.TransactionalID(name), kgo.TransactionTimeout(timeout),
+			kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.MetadataMinAge(100*time.Millisecond))
+		for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+			check(client.BeginTransaction())
+			value := []byte(lines.Text())
+			err := client.ProduceSync(ctx, &kgo.Record{Value: value}, &kgo.Record{Value: value, Partition: 1}).FirstErr()
+			if lines.Text() == "pause" {
+				time.Sleep(2 * timeout)
+			}
+			if err == nil {
+				err = client.EndTransaction(ctx, kgo.TryCommit)
+			}
+			if err == nil {
+				fmt.Println("committed")
+				continue
+			}
+			log.Print(err)
+			check(client.EndTransaction(ctx, kgo.TryAbort))
+			fmt.Println("aborted")
+		}
 	case "consume":
 		client := connect(kgo.ConsumerGroup(name), kgo.ConsumeTopics(name))
 		for left := must(strconv.Atoi(os.Args[5])); left > 0; {
