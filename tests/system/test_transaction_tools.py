@@ -144,3 +144,15 @@ def test_kafkas_tool_shows_and_ends_a_transaction(make_cluster: MakeCluster) -> 
     say("forceTerminateTransaction", "--transactionalId", "billing-1")
     with pytest.raises(KafkaException, match="fenced"):
         producer.commit_transaction(TIMEOUT_S)
+
+
+def test_get_names_the_open_transaction(make_cluster: MakeCluster) -> None:
+    async def story() -> None:
+        cluster = await started(make_cluster)
+        await asyncio.to_thread(lambda: write(producer_of(cluster)))
+        done = await run("get", "orders", "key", "--timeout", "2", "--server", cluster.addresses)
+        warning, error = done.errors.splitlines()
+        named = "the open transaction 'billing-1' holds back partition 0 of topic 'orders' from offset 0"
+        assert (named in warning, named in error, done.status) == (True, True, 1)
+
+    asyncio.run(story())

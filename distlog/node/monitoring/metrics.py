@@ -204,7 +204,7 @@ CHAPTERS = (
             _counter(
                 "kafka_disconnections",
                 "Connections that the node has closed: too_many, malformed, late (an incomplete request or login), unread (answers), "
-                "login (an invalid one) or logged_out (the user was removed).",
+                "login (an invalid one), logged_out (the user was removed) or no_room (to keep the order after a refused batch).",
                 "reason",
             ),
             _gauge("kafka_unread_bytes", "Bytes of answers that clients have not read."),

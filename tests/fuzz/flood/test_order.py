@@ -25,7 +25,7 @@ from tests.support.kafka_batches import kafka_batch
 from tests.support.kafka_recorder import Connection, Port
 from tests.support.partitions import DEFAULT
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import block, led, simulated
+from tests.support.stories import block, followers, led, simulated
 
 TOPIC, PRODUCER_COUNT, RECORD_COUNT = "t", 3, 60
 # A few large records fill the proposals, and a few dozen the journal.
@@ -134,3 +134,23 @@ def test_no_batch_overtakes_a_refused_one(seed: int, code: Code) -> None:
         assert codes_of(producers) == {Code.NONE, code}
 
     simulated(story, ("n1",), seed, replicated_log=SMALL)
+
+
+def test_batches_wait_until_a_new_leader_is_ready() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        await log.create_topic(TOPIC, SegmentLimits(), partition_count=PRODUCER_COUNT)
+        successor = followers(cluster)[0]
+        port = Port(successor, Authorizer.open_to_all())
+        await port.start()
+        for other in cluster.machines.keys() - {successor.name}:
+            cluster.network.set_delay(successor.name, other, 0.05, 0.05)
+        transfer = asyncio.ensure_future(log.transfer_leadership(successor.name))
+        await cluster.loop.until(lambda: port.log.is_elected)
+        assert not port.log.is_leader
+        producers = [Producer(port, each, cluster.random, 30_000) for each in range(PRODUCER_COUNT)]
+        await asyncio.gather(transfer, *(each.run() for each in producers))
+        await check_order(port.log)
+        assert codes_of(producers) == {Code.NONE}
+
+    simulated(story)

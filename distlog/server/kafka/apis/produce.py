@@ -26,10 +26,12 @@ from distlog.cluster.replica.proposals import DRAINING_QUEUES
 from distlog.errors import (
     DescriptorsExhausted,
     DistlogError,
+    NoLeader,
     NotAuthorized,
     OutcomeUnknown,
     Overloaded,
     StorageFull,
+    UpgradeNeeded,
 )
 from distlog.records.block import Block
 from distlog.records.kafka import BatchRefused, CheckedBatch, check_batch, is_large
@@ -81,7 +83,8 @@ NO_PROBLEM, NO_PROBLEM_FLEXIBLE = b"\0\0\0\0\xff\xff", b"\1\0\0"
 ROOM_WAIT_SHARE = 0.5
 # The first request in line tries again at this interval.
 ROOM_POLL_S = 0.005
-NO_ROOM = (Overloaded, StorageFull, DescriptorsExhausted)
+# After these refusals, the same leader may take the next batch.  The last one ends when a member has connected.
+NO_ROOM = (Overloaded, StorageFull, DescriptorsExhausted, UpgradeNeeded)
 
 
 class ProducedBatch:
@@ -251,7 +254,12 @@ class Produce:
     def keep_order(self, batch: ProducedBatch, error: DistlogError) -> None:
         """Let no later batch overtake one that is refused for room.  An idempotent producer has its sequences for that."""
         if isinstance(error, NO_ROOM) and not batch.is_idempotent:
-            self.request.caller.refused_for_room[batch.target] = code_of(error), str(error)
+            caller = self.request.caller
+            if not caller.refused_for_room:
+                self.context.refused(
+                    caller, "no_room", f"its later batches must not overtake a refused one: {error}"
+                )
+            caller.refused_for_room[batch.target] = code_of(error), str(error)
             self.request.closes_connection = True
 
     def _respond(self) -> None:
@@ -429,12 +437,19 @@ def _propose(produce: Produce, checked: Checked, *, waits: bool = True) -> Refus
             try:
                 _propose_batch(produce, batch, found)
             except DistlogError as error:
-                if waits and isinstance(error, Overloaded) and error.queue in DRAINING_QUEUES:
+                if waits and _passes_soon(produce.context, error):
                     break
                 produce.keep_order(batch, error)
                 refused.append((batch, error))
         checked.popleft()
     return refused
+
+
+def _passes_soon(context: KafkaContext, error: DistlogError) -> bool:
+    """Tell whether a refusal ends by itself: a queue drains, or this node has just been elected."""
+    if isinstance(error, NoLeader):
+        return context.log.is_elected and not context.log.is_leader
+    return isinstance(error, Overloaded) and error.queue in DRAINING_QUEUES
 
 
 def _propose_batch(produce: Produce, batch: ProducedBatch, found: CheckedBatch) -> None:

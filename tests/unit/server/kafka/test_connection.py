@@ -11,6 +11,7 @@ from random import Random
 
 import pytest
 
+from distlog.errors import StorageFull
 from distlog.server.common.write_budget import WriteBudget
 from distlog.server.kafka.error_codes import Code
 from distlog.server.kafka.limits import KafkaLimits
@@ -121,6 +122,26 @@ def test_request_sees_effects_of_earlier_ones() -> None:
         assert await base_offset(client) == 0
         answer = await client.receive(Key.FETCH, 12)
         assert answer.responses[0].partitions[0].high_watermark == 1
+
+    serve(body)
+
+
+def test_refusal_for_room_reaches_a_client_that_keeps_sending() -> None:
+    async def body(server: Serving) -> None:
+        server.fake.refusing = StorageFull(path="/data")
+        client = await server.connect()
+        # These are more bytes than the sockets hold, so some are unread when the node closes.
+        for _ in range(40):
+            client.send(Key.PRODUCE, 9, produce(bytes(500_000)))
+        assert await base_offset(client) == -1
+        server.fake.refusing = None
+        async with asyncio.timeout(TIMEOUT_S):
+            await client.writer.drain()
+            await client.reader.read()
+        assert not server.fake.topics["default"].batches
+        assert (
+            await (await server.connect()).produce("default", kafka_batch([b"a"]))
+        ).base_offset == 0
 
     serve(body)
 
