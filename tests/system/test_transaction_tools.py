@@ -7,12 +7,14 @@ import json
 import re
 import shlex
 import urllib.request
+from pathlib import Path
 from typing import Any
 
 import pytest
 from confluent_kafka import KafkaException, Producer
 
 from distlog import Client
+from tests.support import released
 from tests.support.kafka_clients import TIMEOUT_S
 from tests.support.process_cluster import ProcessCluster
 from tests.system.commands import run
@@ -154,5 +156,37 @@ def test_get_names_the_open_transaction(make_cluster: MakeCluster) -> None:
         warning, error = done.errors.splitlines()
         named = "the open transaction 'billing-1' holds back partition 0 of topic 'orders' from offset 0"
         assert (named in warning, named in error, done.status) == (True, True, 1)
+
+    asyncio.run(story())
+
+
+@pytest.mark.full_only
+def test_open_transaction_commits_after_an_upgrade(
+    make_cluster: MakeCluster, tmp_path: Path
+) -> None:
+    cluster = make_cluster()
+    cluster.serve_kafka()
+    source = released.RELEASES["0.3.0"].unpack(tmp_path / "release")
+    for node in cluster:
+        node.variables = released.variables(source)
+
+    async def story() -> None:
+        cluster.start()
+        await cluster.leader()
+        async with Client(cluster.addresses) as client:
+            await client.create_topic("orders")
+            producer = await asyncio.to_thread(lambda: write(producer_of(cluster)))
+            for node in cluster:
+                assert "version=0.3.0" in node.says()
+                await cluster.terminate(node.node_id)
+                node.variables = {}
+                node.start()
+                await cluster.leader()
+            await asyncio.to_thread(lambda: write(producer_of(cluster, "new"), "abort"))
+            assert (await cluster.status(await cluster.leader())).level == 5
+            producer.produce("orders", b"afterwards")
+            await asyncio.to_thread(producer.commit_transaction, TIMEOUT_S)
+            values = [each.value async for each in client.consume("orders", end="latest")]
+            assert values == [b"an order", b"afterwards"]
 
     asyncio.run(story())
