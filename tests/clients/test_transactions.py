@@ -23,7 +23,7 @@ from tests.system.kafka_tools import in_cluster
 PROGRAMS = {"java-4": newest_java, **{name: INSTALLERS[name] for name in ("franz-go", "kafkajs")}}
 WITH_VERSION_2 = ("java-4", "franz-go")
 ANSWER_TIMEOUT_S = 90
-TRANSFER_COUNT = 20
+TRANSFER_COUNT, RESTART_COUNT = 20, 5
 
 
 class Producer:
@@ -93,6 +93,25 @@ def test_producer_outlives_changes_of_the_leader(make_cluster, name):
         async with producing(cluster, program) as (client, producer):
             for _transfer in range(TRANSFER_COUNT):
                 await producer.transact_during(transfer)
+
+    in_cluster(make_cluster, story)
+
+
+@pytest.mark.parametrize("name", PROGRAMS)
+def test_producer_outlives_restarts_of_the_leader(make_cluster, name):
+    program = PROGRAMS[name]()
+
+    async def story(cluster: ProcessCluster, _: str) -> None:
+        async def restart() -> None:
+            leader = await cluster.leader()
+            await cluster.terminate(leader)
+            cluster.start(leader)
+            await cluster.leader()
+
+        async with producing(cluster, program) as (_client, producer):
+            for _restart in range(RESTART_COUNT):
+                await producer.transact()
+                await producer.transact_during(restart)
 
     in_cluster(make_cluster, story)
 

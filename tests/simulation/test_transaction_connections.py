@@ -7,13 +7,14 @@ from typing import Any
 
 import pytest
 
+from distlog.security.authorizer import Authorizer
 from distlog.server.kafka.error_codes import Code
 from distlog.state.transactions.table import TransactionState
 from tests.compat.kafka_parity.conversation import SCHEMAS
 from tests.compat.kafka_parity.scenarios import committing, instance
 from tests.compat.kafka_parity.wire import Values, decoded, encoded
 from tests.simulation.transactional_workers import Ports
-from tests.support.kafka_recorder import Connection
+from tests.support.kafka_recorder import Connection, Port
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.stories import followers, led, simulated
 
@@ -78,6 +79,23 @@ def test_old_leader_passes_the_end_on(delay_ms: int) -> None:
         await asyncio.sleep(delay_ms / 1000)
         assert await commit(connection, producer) == Code.NONE
         await transfer
+        assert await state_of(cluster) == (1, TransactionState.COMMITTED)
+
+    simulated(story)
+
+
+def test_stopping_leader_passes_the_end_on() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        port = Port(cluster.leader(), Authorizer.open_to_all())
+        await port.start()
+        connection = await port.connect()
+        await begin(connection, producer := await opened(connection))
+        await log.transfer_leadership()
+        log.refuse_new()
+        stopping = asyncio.ensure_future(port.listener.stop())
+        assert await commit(connection, producer) == Code.NONE
+        await stopping
         assert await state_of(cluster) == (1, TransactionState.COMMITTED)
 
     simulated(story)

@@ -109,6 +109,7 @@ from distlog.state.settings import (
     TopicSettings,
 )
 from distlog.state.topics import Partition, Topic
+from distlog.state.transaction_commands import EndTransaction
 from distlog.state.transactions.aborted import Aborted, committed_batches
 from distlog.storage.journal.durability import Durability
 from distlog.storage.log import StoredBatch
@@ -488,6 +489,13 @@ class ReplicatedLog:
         if not self._replica.delegation.is_understood(command):
             raise self._refusal()
         return await self._by_leader("", encoded)
+
+    async def end_by_leader(self, command: EndTransaction) -> None:
+        """As `by_leader`, for the end of a transaction with its number.  It also works while this node stops."""
+        if self.is_leader:
+            await self._settled(lambda: command)
+        else:
+            await self._replica.delegation.ask("", encode_entry([command], 0))
 
     async def match_indexes(self) -> dict[str, int]:
         """Return the last raft index that each member has acknowledged, as the leader knows it; nothing if its release is too old."""

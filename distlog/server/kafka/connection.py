@@ -46,6 +46,8 @@ REST_SIZE_MIN = 1 << 10
 STALE_LIFETIME_S = 1.0
 # How long a client that is still sending has for its last responses.
 LINGER_S = 2.0
+# How long a stopping node waits for an EndTxn that its client cannot repeat.
+LAST_END_WAIT_S = 0.25
 # The first bytes of other protocols, and the errors for their clients.
 TLS = b"\x16\x03"
 SPEAKS_TLS = "the client speaks TLS and this port does not: set security.protocol=PLAINTEXT there, or start the node with --tls-cert"
@@ -487,6 +489,14 @@ class KafkaConnection(asyncio.BufferedProtocol):
             if left:
                 self._rest, self._filled = memoryview(left), len(left)
         self._resume()
+
+    def stop(self) -> None:
+        """As `end`, because the node stops.  KafkaJS may have just been told to send its only EndTxn here, so wait a moment for it."""
+        caller = self._caller
+        if caller and caller.may_be_kafkajs and caller.transaction:
+            self._loop.call_later(LAST_END_WAIT_S, self.end)
+        else:
+            self.end()
 
     def end_if_outdated(self) -> None:
         """Close a connection from before this node's term if its client could not recover from a refused EndTxn on it."""

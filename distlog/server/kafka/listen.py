@@ -101,7 +101,7 @@ class KafkaListener:
             server.close()
         self._context.stop()
         for connection in tuple(self._connections.open):
-            connection.end()
+            connection.stop()
         if self._connections.open:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(timeout_s):

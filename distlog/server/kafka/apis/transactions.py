@@ -171,7 +171,7 @@ async def _end_in_epoch(
                 return code if passed else Code.NONE
         elif request.closes_connection or not context.log.is_elected:
             return code
-        if loop.time() >= until_s or context.is_stopping:
+        if loop.time() >= until_s:
             return code
         await asyncio.sleep(RETRY_DELAY_S)
 
@@ -194,7 +194,7 @@ async def _pass_on(context: KafkaContext, request: Request, command: EndTransact
     await request.caller.catch_up(catch_up(context.log, context.limits.read_timeout_s))
     if (access := request.access()) is not None:
         access.check_transaction(command.producer.transactional_id)
-    await context.log.by_leader(command)
+    await context.log.end_by_leader(command)
 
 
 # Later versions of AddPartitionsToTxn are for brokers.
