@@ -75,7 +75,6 @@ from distlog.client.responses import (
 )
 from distlog.client.tables.follower import TableFollower
 from distlog.client.tables.table import Table
-from distlog.client.tables.waits import Lookups
 from distlog.client.traced import tracer_of
 from distlog.client.transaction import Transaction
 from distlog.client.transaction_admin import (
@@ -523,8 +522,7 @@ class Client:
         """
         follower = TableFollower(self._routing, topic, prefix, self._timeout_s, self.describe_topic)
         self._keep(follower)
-        lookups = Lookups(self.describe_topic, self.list_transactions, self.describe_transaction)
-        return Table(follower, partial(self.produce, topic), lookups)
+        return Table(follower, partial(self.produce, topic), self)
 
     async def read(
         self,

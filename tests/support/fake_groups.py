@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from distlog.cluster.replica.group_coordinator import GroupCoordinator
 from distlog.cluster.replica.transaction_coordinator import TransactionCoordinator
-from distlog.errors import DistlogError
+from distlog.errors import DistlogError, TransactionNotFound
 from distlog.records.partitions import TopicPartition
 from distlog.state.commands import (
     HIGHEST_LEVEL,
@@ -130,6 +130,7 @@ class FakeGroups:
             settled=self._settled,
             leading_term=self._leading_term,
             lacking=lambda _level: "",
+            delegate=self._delegate,
         )
         # As a new leader does, before any client connects.
         self.transactions.elected(1)
@@ -178,6 +179,9 @@ class FakeGroups:
 
     async def _settled(self, command: Callable[[], Command]) -> Any:
         return await self._propose(command())
+
+    async def _delegate(self, _entry: bytes) -> int:
+        raise TransactionNotFound("")
 
     async def _confirmed_refusal(self, error: DistlogError) -> DistlogError:
         return error

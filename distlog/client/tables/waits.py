@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import AsyncIterator, Mapping, Sequence
+from typing import NamedTuple, Protocol
 
 from distlog.client.tables.follower import TableFollower
 from distlog.client.tables.load import TopicLoad
@@ -23,12 +23,14 @@ FIRST_LOOK_S, LOOK_INTERVAL_MAX_S = 1.0, 8.0
 LOOK_TIMEOUT_S, DESCRIBED_COUNT_MAX = 2.0, 10
 
 
-class Lookups(NamedTuple):
+class Lookups(Protocol):
     """The calls of `Client` that find a transaction."""
 
-    describe_topic: Callable[[str], Awaitable[TopicRange]]
-    list_transactions: Callable[[str], Awaitable[Sequence[TransactionSummary]]]
-    describe_transaction: Callable[[str], Awaitable[TransactionDescription]]
+    async def describe_topic(self, topic: str, /) -> TopicRange: ...
+
+    async def list_transactions(self, topic: str, /) -> Sequence[TransactionSummary]: ...
+
+    async def describe_transaction(self, transactional_id: str, /) -> TransactionDescription: ...
 
 
 class Obstacle(NamedTuple):

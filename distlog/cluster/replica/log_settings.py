@@ -6,6 +6,13 @@ from dataclasses import dataclass
 
 from distlog.state.settings import TopicDefaults
 
+# The names in `Overloaded` of the queues that drain by themselves while the cluster works, so a write can wait for them.
+JOURNAL_QUEUE, SIZE_QUEUE, COUNT_QUEUE = DRAINING_QUEUES = (
+    "the journal, which waits for a checkpoint,",
+    "bytes of proposals waiting",
+    "proposals waiting",
+)
+
 
 @dataclass(frozen=True, slots=True)
 class ReplicatedLogSettings:

@@ -26,6 +26,7 @@ from distlog.cluster.raft.space import (
 )
 from distlog.cluster.replica.cluster_level import ClusterLevel
 from distlog.cluster.replica.gathering import Gathering
+from distlog.cluster.replica.log_settings import COUNT_QUEUE, SIZE_QUEUE
 from distlog.errors import (
     DescriptorsExhausted,
     DistlogError,
@@ -89,12 +90,6 @@ ENTRY_SIZE_TARGET = 1 << 20
 # A lone append is proposed at once.  Later ones wait for the entry in flight, and then share one entry and its fsyncs, which makes each
 # cheaper.  Once this many bytes are queued they no longer wait, because their own transfer time dominates.
 WAITING_SIZE_MAX = 256 << 10
-# The queues of `Overloaded` that drain by themselves while the cluster works, so a write can wait for them.
-JOURNAL_QUEUE, SIZE_QUEUE, COUNT_QUEUE = DRAINING_QUEUES = (
-    "the journal, which waits for a checkpoint,",
-    "bytes of proposals waiting",
-    "proposals waiting",
-)
 
 # Commands that free disk space.  A node with a full disk accepts them while half of the reserve is left.  Otherwise only another program
 # could free space.  Ending a transaction frees none, but it writes to no log, and readers wait for it.

@@ -29,14 +29,8 @@ from distlog.cluster.replica.compaction import CompactionInterfaces, Compactor
 from distlog.cluster.replica.delegation import DELEGATED
 from distlog.cluster.replica.group_coordinator import GroupCoordinator
 from distlog.cluster.replica.leader_clock import LeaderClock
-from distlog.cluster.replica.log_settings import ReplicatedLogSettings
-from distlog.cluster.replica.proposals import (
-    JOURNAL_QUEUE,
-    STALE_IF_DEPOSED,
-    Proposals,
-    RefusedBatches,
-    Waiter,
-)
+from distlog.cluster.replica.log_settings import JOURNAL_QUEUE, ReplicatedLogSettings
+from distlog.cluster.replica.proposals import STALE_IF_DEPOSED, Proposals, RefusedBatches, Waiter
 from distlog.cluster.replica.read_replicas import ReadReplicas
 from distlog.cluster.replica.remote_reads import Downloading, RemoteReads
 from distlog.cluster.replica.replica import Replica
@@ -109,7 +103,6 @@ from distlog.state.settings import (
     TopicSettings,
 )
 from distlog.state.topics import Partition, Topic
-from distlog.state.transaction_commands import EndTransaction
 from distlog.state.transactions.aborted import Aborted, committed_batches
 from distlog.storage.journal.durability import Durability
 from distlog.storage.log import StoredBatch
@@ -232,6 +225,7 @@ class ReplicatedLog:
             settled=self._settled,
             leading_term=self._leading_term,
             lacking=self.lacking,
+            delegate=lambda entry: self._replica.delegation.ask("", entry),
         )
 
     def attach(self, replica: Replica) -> None:
@@ -489,13 +483,6 @@ class ReplicatedLog:
         if not self._replica.delegation.is_understood(command):
             raise self._refusal()
         return await self._by_leader("", encoded)
-
-    async def end_by_leader(self, command: EndTransaction) -> None:
-        """As `by_leader`, for the end of a transaction with its number.  It also works while this node stops."""
-        if self.is_leader:
-            await self._settled(lambda: command)
-        else:
-            await self._replica.delegation.ask("", encode_entry([command], 0))
 
     async def match_indexes(self) -> dict[str, int]:
         """Return the last raft index that each member has acknowledged, as the leader knows it; nothing if its release is too old."""

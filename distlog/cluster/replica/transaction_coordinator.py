@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from distlog.base.runtime import Clock
 from distlog.errors import DistlogError, TransactionNotFound, TransactionStateInvalid
-from distlog.state.commands import PARTICIPANTS_LEVEL, Command, CommitOffsets
+from distlog.state.commands import PARTICIPANTS_LEVEL, Command, CommitOffsets, encode_entry
 from distlog.state.kafka_producers import new_producer_id
 from distlog.state.machine import StateMachine
 from distlog.state.results import ProducerOpened, TransactionBegun
@@ -73,8 +73,12 @@ class TransactionCoordinator:
         settled: Callable[[Callable[[], Command]], Awaitable[Any]],
         leading_term: Callable[[], int],
         lacking: Callable[[int], str],
+        delegate: Callable[[bytes], Awaitable[int]],
     ) -> None:
-        """state() raises NoLeader while this node has none.  `GroupCoordinator` and `ReplicatedLog` describe the other functions."""
+        """state() raises NoLeader while this node has none.  delegate(entry): as `Delegation.ask`.
+
+        `GroupCoordinator` and `ReplicatedLog` describe the other functions.
+        """
         self._clock = clock
         self._state = state
         self._random = random
@@ -82,6 +86,7 @@ class TransactionCoordinator:
         self._settled = settled
         self._leading_term = leading_term
         self._lacking = lacking
+        self._delegate = delegate
         # The last term in which this node led.
         self._term = 0
         # Connections are numbered from 1 as they are accepted.  Those up to `_outdated` are older than this term.
@@ -179,6 +184,16 @@ class TransactionCoordinator:
         command = EndTransaction(producer, commit, new_producer_id=new_producer_id(self._random()))
         opened: ProducerOpened = await self._run(command, connection)
         return opened
+
+    async def end_by_leader(self, command: EndTransaction) -> None:
+        """End a transaction from any node, also one that stops.  The command has a number, so it needs no check of its connection."""
+        assert command.number, "a late copy must not end a later transaction"
+        try:
+            self.lead()
+        except DistlogError:
+            await self._delegate(encode_entry([command], 0))
+        else:
+            await self._settled(lambda: command)
 
     async def _run(self, command: ProducerCommand, connection: int) -> Any:
         def checked() -> Command:

@@ -22,7 +22,7 @@ from contextlib import suppress
 from functools import partial
 from operator import attrgetter
 
-from distlog.cluster.replica.proposals import DRAINING_QUEUES
+from distlog.cluster.replica.log_settings import DRAINING_QUEUES
 from distlog.errors import (
     DescriptorsExhausted,
     DistlogError,

@@ -194,7 +194,7 @@ async def _pass_on(context: KafkaContext, request: Request, command: EndTransact
     await request.caller.catch_up(catch_up(context.log, context.limits.read_timeout_s))
     if (access := request.access()) is not None:
         access.check_transaction(command.producer.transactional_id)
-    await context.log.end_by_leader(command)
+    await context.log.transactions.end_by_leader(command)
 
 
 # Later versions of AddPartitionsToTxn are for brokers.
