@@ -78,6 +78,22 @@ def test_relay_passes_only_present_logins(
         for caller in (script, browser):
             assert caller.refusal("POST", RECORDS, data=b"late")[0] == (503 if old else 401)
         assert admin.describe_topic("default").high_watermark == 3
+    if not old:
+        asyncio.run(check_tools(cluster))
+
+
+async def check_tools(cluster: ProcessCluster) -> None:
+    """Check that the tools report the full disk of n3, although that node refuses to show its status."""
+
+    async def refuses() -> bool:
+        return await cluster.status("n3") is None
+
+    await until(refuses, "n3 is stale", describe=cluster.describe)
+    flags = "--json", "--server", cluster["n3"].address
+    nodes = json.loads((await run("cluster", "status", *flags)).output)["nodes"]
+    assert [each["storage_full"] for each in nodes] == [False, False, True]
+    findings = json.loads((await run("doctor", *flags)).output)["findings"]
+    assert [(each["check"], each["subject"]) for each in findings] == [("disk", "n3")]
 
 
 @pytest.mark.full_only

@@ -313,7 +313,7 @@ async def fetch_status(client: Client) -> list[dict[str, Any]]:
                 "term": status.term if status else None,
                 "applied_index": status.applied_index if status else None,
                 "lag": member.lag if member else None,
-                "storage_full": status.is_storage_full if status else None,
+                "storage_full": _is_full(status, member),
                 "stall_max_ms": round(status.stall_max_ms, 1) if status else None,
                 "stall_count": status.stall_count if status else None,
                 "durability": status.durability if status else None,
@@ -337,6 +337,13 @@ async def fetch_status(client: Client) -> list[dict[str, Any]]:
             }
         )
     return nodes
+
+
+def _is_full(status: NodeStatus | None, member: Member | None) -> bool | None:
+    """Tell whether a node's disk is full; None: unknown.  A stale node shows no status, but the leader knows of its disk."""
+    if status is not None:
+        return status.is_storage_full
+    return True if member is not None and member.is_storage_full else None
 
 
 def why_no_status(result: NodeStatus | DistlogError | None, cluster_id: str) -> tuple[str, str]:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from distlog.cli.console.arguments import add_server_argument, server_addresses
 from distlog.cli.console.connecting import connected
-from distlog.errors import DistlogError, NotAuthenticated, NotAuthorized, Unreachable
+from distlog.errors import DistlogError, NoLeader, NotAuthenticated, NotAuthorized, Unreachable
 
 if TYPE_CHECKING:
     from distlog.client.transport.routing import Routing
@@ -60,6 +60,11 @@ async def diagnose(namespace: argparse.Namespace) -> list[Finding]:
         given, mixed = await asyncio.gather(
             ask_all(routing, addresses), mixed_clusters(routing, addresses)
         )
+        if all(isinstance(each, NoLeader) for each in given.values()):
+            # A stale node refuses to show its status, but still names the others.
+            given |= await ask_all(
+                routing, {each.address for each in await client.servers()} - {""}
+            )
         answers = [each for each in given.values() if not isinstance(each, DistlogError)]
         if not answers:
             raise next(each for each in given.values() if isinstance(each, DistlogError))
