@@ -28,6 +28,7 @@ from tests.support.kafka_batches import kafka_batch
 from tests.support.kafka_recorder import Port
 from tests.support.partitions import DEFAULT, partition_named
 from tests.support.released import RELEASES
+from tests.support.simulated_client import client_of
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import (
     THREE,
@@ -339,6 +340,21 @@ def test_wait_for_a_member_ends_within_the_request(
         with pytest.raises(error, match=rf"{away.name} \(not connected\)"):
             await log.create_topic("t", SegmentLimits(), partition_count=2)
         assert cluster.loop.time() - began_s == pytest.approx(wait_s, abs=0.2)
+
+    simulated(story)
+
+
+def test_client_repeats_a_write_until_the_member_connects() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        client = client_of(cluster, timeout_s=60.0)
+        _, away = await restart_without_one(cluster)
+        async with client:
+            created = asyncio.ensure_future(client.create_topic("t", partition_count=2))
+            written = asyncio.ensure_future(client.produce(None, key=b"k"))
+            await asyncio.sleep(20.0)
+            await away.start()
+            await created
+            assert await written == 0
 
     simulated(story)
 

@@ -19,13 +19,15 @@ from distlog.api.log.v1 import log_pb2
 from distlog.client.consuming.groups import Groups, messages_of
 from distlog.client.consuming.partition_reader import WARN_AFTER_S, WARN_INTERVAL_S
 from distlog.client.group_values import GroupSettings, TopicPartition
-from distlog.client.transport.attempts import RETRIED, Deadline
+from distlog.client.transport.attempts import Deadline, is_retried
 from distlog.client.transport.routing import RemoteNode, Routing
 from distlog.errors import (
     DistlogError,
     GroupGenerationOld,
     GroupMemberUnknown,
+    OutcomeUnknown,
     PartitionNotAssigned,
+    UpgradeNeeded,
 )
 
 logger = logging.getLogger("distlog.client.group_member")
@@ -105,12 +107,12 @@ class GroupMembership:
                         self._take(response)
                 except GroupMemberUnknown:
                     self._rejoin(loop.time() - heard_at)
-                except RETRIED as error:
+                except DistlogError as error:
                     now = loop.time()
                     timeout_s = self._outage_timeout_s if self.has_joined else self._timeout_s
                     # A stall of this process is no outage of the cluster.
                     stalled_s = self._loop_watch.total_s(heard_at)
-                    if now - stalled_s - heard_at >= timeout_s:
+                    if not is_retried(error) or now - stalled_s - heard_at >= timeout_s:
                         raise
                     if now - stalled_s >= warn_at:
                         warn_at = now + WARN_INTERVAL_S
@@ -184,7 +186,16 @@ class GroupMembership:
             )
             return response
 
-        return await self._routing.write(call, deadline, attempt_s=answered_s, is_idle=True)
+        failures: list[DistlogError] = []
+        try:
+            return await self._routing.write(
+                call, deadline, attempt_s=answered_s, is_idle=True, failed=failures.append
+            )
+        except OutcomeUnknown as error:
+            # The leader tries to store the group once a second, so the last attempt may end before it learns the cause.
+            raise next(
+                (each for each in failures if isinstance(each, UpgradeNeeded)), error
+            ) from None
 
     def _take(self, response: log_pb2.AttendGroupResponse) -> None:
         self.generation, self.has_joined = response.generation, True

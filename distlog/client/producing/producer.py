@@ -40,7 +40,7 @@ from distlog.client.records import (
     stored_form,
     structured,
 )
-from distlog.client.transport.attempts import AMBIGUOUS, RETRIED, Deadline
+from distlog.client.transport.attempts import AMBIGUOUS, Deadline, is_retried
 from distlog.client.transport.routing import Routing
 from distlog.client.transport.streams import IdleTimeout, ProduceStream
 from distlog.client.values import DEFAULT_TOPIC, GivenHeaders, NewRecord, offset_in
@@ -496,7 +496,7 @@ class Producer:
         if isinstance(error, OutOfSequence):
             self._out_of_sequence_count += 1
             return self._out_of_sequence_count < OUT_OF_SEQUENCE_COUNT_MAX
-        return isinstance(error, RETRIED)
+        return is_retried(error)
 
     def _may_begin_anew(self, error: DistlogError) -> bool:
         """Return whether the cluster has forgotten this producer, and a new identity cannot duplicate a record."""

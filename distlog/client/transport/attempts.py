@@ -33,6 +33,7 @@ from distlog.errors import (
     StorageFull,
     Unreachable,
     UnrecognizedError,
+    UpgradeNeeded,
 )
 
 # A retry may succeed, perhaps at another node.  Every other error is final: a retry would fail in the same way.
@@ -112,6 +113,13 @@ CONNECT_PROBLEMS = (
         "TLS, and wants a certificate that it trusts (--tls-ca, --tls-cert, --tls-key), or it is not the port for clients",
     ),
 )
+
+
+def is_retried(error: DistlogError) -> bool:
+    """Return whether another attempt of a write may succeed.  A member that is only not connected may support a feature."""
+    if isinstance(error, UpgradeNeeded):
+        return all(each.endswith("(not connected)") for each in error.nodes.split(", "))
+    return isinstance(error, RETRIED)
 
 
 def write_error(error: grpc.aio.AioRpcError, address: str) -> DistlogError:

@@ -30,10 +30,10 @@ from distlog.client.responses import leader_of, servers_of, told_address
 from distlog.client.transport.attempts import (
     AMBIGUOUS,
     READ_ELSEWHERE,
-    RETRIED,
     Deadline,
     OnRetry,
     RetryPauses,
+    is_retried,
     read_error,
     write_error,
 )
@@ -613,7 +613,7 @@ class Routing:
             self.note_failure(error)
             pauses = pauses or self.retry_pauses()
             pause_s = pauses.next_pause_s(error)
-            if not isinstance(error, RETRIED) or not deadline.allows(pause_s):
+            if not is_retried(error) or not deadline.allows(pause_s):
                 raise unknown or error
             await asyncio.sleep(pause_s)
 

@@ -197,8 +197,9 @@ class Calls:
             # The code is for metrics, the outcome for the audit log.
             began_at, code = self._now(), CODE_CANCELLED
             access, outcome = None, CANCELLED
-            # Calls of the HTTP API and of `distlog.open` have no deadline here.
-            TIME_LEFT.set(getattr(context, "time_remaining", None))
+            # A stream does not say how long each of its requests may wait, so they do not; the client repeats them.  Calls of the HTTP
+            # API and of `distlog.open` have no deadline here.
+            TIME_LEFT.set(_no_time if is_stream else getattr(context, "time_remaining", None))
             try:
                 if self.stopping and not while_stopping:
                     raise ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S)
@@ -289,6 +290,10 @@ class Calls:
             method,
         )
         return InternalError(incident_id=incident_id)
+
+
+def _no_time() -> float:
+    return 0.0
 
 
 async def _checked(access: Access, handler: Handler, request: Any, context: Any) -> Any:
