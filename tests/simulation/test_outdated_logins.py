@@ -58,8 +58,9 @@ def test_stale_follower_refuses_logins_and_reads_until_it_catches_up() -> None:
             for path in (RECORDS, "/v1/topics", "/v1/cluster"):
                 assert await console.ask("GET", path, login) == 503
         calls, caller = console.services.calls.unary, Caller("alice", "")
-        with pytest.raises(NoLeader, match="behind its leader"):
-            await calls["log.v1.Log.Consume"](b"", caller)
+        for method in ("Log.Consume", "Cluster.ListUsers"):
+            with pytest.raises(NoLeader, match="behind its leader"):
+                await calls[f"log.v1.{method}"](b"", caller)
         with pytest.raises(NotLeader):
             await calls["log.v1.Log.Produce"](b"", caller)
         follower.disk.capacity = None

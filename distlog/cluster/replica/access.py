@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
+from distlog.cluster.raft.read_index import no_leader
+from distlog.cluster.replica.staleness import STALE
 from distlog.security.passwords import Mechanism
 from distlog.security.policy import NO_POLICY, Policy, Rule
 from distlog.security.users import StoredUser
@@ -51,6 +53,9 @@ class ReplicatedPolicy:
 
     async def learn(self) -> None:
         """Wait until this node has applied all writes acknowledged before the call.  Raises NoLeader.  The caller sets the timeout."""
+        if self.is_stale:
+            # Waiting would only keep the client from another node.
+            raise no_leader(STALE)
         await self._learn()
         if not self.has_caught_up:
             self.has_caught_up = True

@@ -12,7 +12,6 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 
 from distlog.cluster.replica.replicated_log import ReplicatedLog
-from distlog.cluster.replica.staleness import STALE
 from distlog.errors import DistlogError, NoLeader, NotLeader, OutcomeUnknown
 
 RETRY_DELAY_S = 0.2
@@ -107,9 +106,6 @@ async def confirm(log: ReplicatedLog, timeout_s: float) -> None:
 
 async def catch_up(log: ReplicatedLog, timeout_s: float) -> None:
     """As `confirm`, before a check of permissions: afterwards the node decides by the present rules and users.  Raises NoLeader."""
-    if log.policy.is_stale:
-        # Waiting would only keep the client from another node.
-        raise NoLeader(problem=STALE, retry_delay_s=RETRY_DELAY_S)
     try:
         async with asyncio.timeout(timeout_s):
             await log.policy.learn()
