@@ -135,6 +135,9 @@ class Disk(Protocol):
     def is_directory(self, path: str) -> bool:
         """Tell whether `path` is a directory.  Raises as `exists`."""
 
+    def size_of(self, path: str) -> int:
+        """Return the size of a file, without opening it."""
+
     def list_directory(self, path: str) -> list[str]:
         """Return the names in a directory, sorted."""
 
@@ -186,6 +189,12 @@ class RealDisk:
 
     def is_directory(self, path: str) -> bool:
         return stat.S_ISDIR(_mode(path, follows_links=True) or 0)
+
+    def size_of(self, path: str) -> int:
+        try:
+            return os.stat(path).st_size
+        except OSError as error:
+            raise _refusal("measure", path, error) from error
 
     def list_directory(self, path: str) -> list[str]:
         try:

@@ -250,7 +250,7 @@ class ReservedDisk:
         self.reserve = reserve
         self._spares = spares
         # These operations need neither space nor a descriptor.
-        self.exists, self.is_directory = disk.exists, disk.is_directory
+        self.exists, self.is_directory, self.size_of = disk.exists, disk.is_directory, disk.size_of
         self.remove, self.free_space, self.open_max = disk.remove, disk.free_space, disk.open_max
 
     def with_room(self, operation: Callable[[], Result], size: int = 0) -> Result:

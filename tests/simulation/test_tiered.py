@@ -6,11 +6,13 @@ import asyncio
 import contextlib
 import shutil
 import tempfile
+from functools import partial
 from pathlib import Path
 from random import Random
 
 import pytest
 
+from distlog.api.log.v1 import log_pb2
 from distlog.cluster.replica import archiver
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.cluster.replica.remote_reads import Downloading
@@ -22,6 +24,7 @@ from distlog.errors import (
     OffsetOutOfRange,
     UpgradeNeeded,
 )
+from distlog.server.grpc.backup_call import _answer
 from distlog.state.commands import ProducerStamp
 from distlog.state.settings import SettingsChange
 from distlog.state.topics import Topics
@@ -337,6 +340,24 @@ def test_nothing_is_archived_into_an_empty_mount_point(goes_during_upload: bool)
     simulated(story, store)
 
 
+def test_one_unreadable_object_does_not_stop_archiving() -> None:
+    store = FaultyStore()
+
+    def deny(_operation: str, key: str) -> None:
+        if key == keys(store)[0]:
+            raise ObjectStoreFailed(store.url, "credentials", "AccessDenied")
+
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster, 7)
+        await asyncio.sleep(SETTLE_S)
+        store.hook = deny
+        await put(log, *range(7, 13))
+        await asyncio.sleep(SETTLE_S)
+        assert log.extent(EVENTS).remote_end == 12
+
+    simulated(story, store)
+
+
 def test_hanging_upload_holds_no_files() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         cluster.is_store_hanging = True
@@ -363,10 +384,16 @@ def test_backup_learns_that_retention_has_overtaken_it() -> None:
             await log.trim_topic(EVENTS, 3)
             await asyncio.sleep(SETTLE_S)
             store.delete(keys(store)[-1])
-            assert await state.read(1, 0) is None
-            assert len(await state.read(2, 0)) == kept.size
+            read = partial(log_pb2.BackupRequest, step=log_pb2.BACKUP_STEP_READ, keeps_open=True)
+            assert (await _answer(state, read(segment=1))).is_deleted
             with pytest.raises(ObjectStoreFailed, match="is missing"):
-                await state.read(3, 0)
+                await _answer(state, read(segment=1, keeps_open=False))
+            store.fault = "fail"
+            assert "503" in (await _answer(state, read(segment=2))).store_problem
+            store.fault = None
+            assert len((await _answer(state, read(segment=2))).data) == kept.size
+            with pytest.raises(ObjectStoreFailed, match="is missing"):
+                await _answer(state, read(segment=3))
 
     simulated(story, store)
 

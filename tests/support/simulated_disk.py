@@ -134,6 +134,13 @@ class SimulatedDisk:
     def is_directory(self, path: str) -> bool:
         return isinstance(self._find(path), MediumDirectory)
 
+    def size_of(self, path: str) -> int:
+        file = self.open(path, writable=False)
+        try:
+            return file.size()
+        finally:
+            file.close()
+
     def list_directory(self, path: str) -> list[str]:
         self.need_descriptor(path)
         return sorted(self._directory("list", path).names)

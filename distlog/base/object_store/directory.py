@@ -23,6 +23,8 @@ Result = TypeVar("Result")
 PARTIAL = ".partial-"
 # The most uploads of one key that run at the same time, or that a crash has interrupted.
 PARTIALS_MAX = 1000
+# How often a put begins again, because a delete may have just removed its empty directory.
+RACES_MAX = 3
 # On a network mount, closing a file can fail, too.  `Disk` does not translate that.
 DISK_ERRORS = (DiskFailed, DescriptorsExhausted, StorageFull, OSError)
 READ_ONLY = (
@@ -43,8 +45,7 @@ class DirectoryStore:
         with self._translated():
             path = self._path(key)
             directory = path.rpartition("/")[0]
-            self._disk.make_directory(directory)
-            file = self._create_partial(path)
+            file = self._create_partial(directory, path)
         try:
             position = 0
             for chunk in chunks:
@@ -64,14 +65,17 @@ class DirectoryStore:
         with self._translated():
             self._disk.sync_directory(directory)
 
-    def _create_partial(self, path: str) -> DiskFile:
+    def _create_partial(self, directory: str, path: str) -> DiskFile:
         """Create a file that no other writer of the same key uses."""
+        failure_count = 0
         for number in range(PARTIALS_MAX):
             partial = f"{path}{PARTIAL}{number}"
             try:
+                self._disk.make_directory(directory)
                 return self._disk.open(partial, create=True)
             except DiskFailed:
-                if not self._disk.exists(partial):
+                failure_count += not self._disk.exists(partial)
+                if failure_count > RACES_MAX:
                     raise
         raise ObjectStoreFailed(self.url, UNAVAILABLE, f"remove the files {path}{PARTIAL}*")
 
@@ -91,15 +95,11 @@ class DirectoryStore:
             path = f"{self._root}/{key}"
             with self._translated():
                 is_directory = self._disk.is_directory(path)
-                size = None if is_directory else self._unless_absent(path, self._size)
+                size = None if is_directory else self._unless_absent(path, self._disk.size_of)
             if is_directory:
                 yield from self.list(f"{key}/")
             elif size is not None:
                 yield ObjectInfo(key, size)
-
-    def _size(self, path: str) -> int:
-        with contextlib.closing(self._disk.open(path, writable=False)) as file:
-            return file.size()
 
     def _unless_absent(self, path: str, use: Callable[[str], Result]) -> Result | None:
         """Return use(path); None if nothing has that name.  Another process may have just renamed or deleted it."""

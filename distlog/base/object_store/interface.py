@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
@@ -12,6 +13,7 @@ from distlog.errors import DistlogError, ObjectStoreFailed
 # No part of a key begins with a dot, so no key leads out of a directory.
 KEY = re.compile(r"[\w-][\w.-]{0,199}(/[\w-][\w.-]{0,199}){0,15}", re.ASCII)
 RANGE_SIZE = 4 << 20
+PAUSE_MIN_S, PAUSE_MAX_S = 0.5, 10.0
 
 # The values of `ObjectStoreFailed.cause`.
 CREDENTIALS = "credentials"
@@ -36,6 +38,22 @@ class Patience:
     retrying: Callable[[DistlogError], None] = lambda _error: None
     # Called every few seconds while a call waits.  It may use the store, and its errors end the call.
     waiting: Callable[[], None] = lambda: None
+
+    def pauses_s(self, now: Callable[[], float]) -> Iterator[float]:
+        """Yield growing pauses, until `retry_s` have passed since the first one was asked for."""
+        deadline, pause_s = now() + self.retry_s, PAUSE_MIN_S
+        while now() < deadline:
+            yield pause_s
+            pause_s = min(2 * pause_s, PAUSE_MAX_S)
+
+    @contextlib.contextmanager
+    def while_waiting(self, call: Callable[[], None]) -> Iterator[None]:
+        """Replace `waiting` for the body."""
+        before, self.waiting = self.waiting, call
+        try:
+            yield
+        finally:
+            self.waiting = before
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,6 +24,7 @@ from obstore.store import S3Store as Client
 from distlog.base.object_store.interface import (
     KEY,
     MISSING,
+    UNAVAILABLE,
     ObjectInfo,
     Patience,
     checked_key,
@@ -39,14 +40,13 @@ PARTS_IN_FLIGHT = 2
 STALL_S = 30.0
 # Any line sends this much within STALL_S.
 SMALL_SIZE = 256 << 10
-# No request lasts longer than this multiple of STALL_S.  That suffices for 140 kbit/s.
-SLOWNESS_MAX = 32
+# The limits of a request of a large upload, as multiples of STALL_S.  The second suffices for 140 kbit/s, and holds for all requests.
+SLOWNESS_MIN, SLOWNESS_MAX = 2, 32
 # The library repeats a request this often within about a second.  That saves an upload from beginning again for one part.
 QUICK_RETRY_COUNT = 3
-PAUSE_MIN_S, PAUSE_MAX_S = 0.5, 10.0
 WAIT_STEP_S = 1.0
 # The time for the library to abort an upload whose chunks have failed.
-ABORT_S = 5.0
+ABORT_S = 3.0
 CREDENTIAL_NAMES = ("access_key_id", "secret_access_key", "session_token")
 
 
@@ -76,7 +76,7 @@ class S3Store:
         self._authorities = authorities
         self._stall_s = stall_s
         # A request of a large upload may last this multiple of `stall_s`.
-        self._slowness = 2
+        self._slowness = SLOWNESS_MIN
         self._sends_checksums = True
         # After one call has waited in vain, the others fail at once until one succeeds.
         self._has_given_up = False
@@ -151,6 +151,7 @@ class S3Store:
                 source = (part for some in ([first], later_parts) for part in some)
                 client.put(key, source, chunk_size=PART_SIZE, max_concurrency=PARTS_IN_FLIGHT)
 
+        began_at = time.monotonic()
         try:
             self._call(send, parts)
         except RequestFailed as failure:
@@ -158,7 +159,12 @@ class S3Store:
             if not (may_be_slow and may_repeat and self._answers(key)):
                 raise
             self._slowness = 2 * slowness
+            problem = f"the upload is slow or stalls: each part now gets {self._slowness * self._stall_s:g} s"
+            self._patience.retrying(ObjectStoreFailed(self.url, UNAVAILABLE, problem))
             self._upload(key, chunks, sends_checksums, may_repeat)
+        else:
+            if len(first) >= PART_SIZE and time.monotonic() - began_at < self._stall_s:
+                self._slowness = SLOWNESS_MIN
 
     def _answers(self, key: str) -> bool:
         try:
@@ -211,7 +217,7 @@ class S3Store:
         may_repeat: bool = True,
     ) -> Result:
         """Repeat an attempt while its failure may pass, for as long as the patience lasts.  Raises ObjectStoreFailed."""
-        deadline, pause_s = None, PAUSE_MIN_S
+        pauses_s = self._patience.pauses_s(time.monotonic)
         while True:
             try:
                 result = attempt()
@@ -223,16 +229,14 @@ class S3Store:
             else:
                 self._has_given_up = False
                 return result
-            deadline = deadline or time.monotonic() + self._patience.retry_s
             if not may_pass:
                 raise error
-            if self._has_given_up or time.monotonic() >= deadline:
+            if self._has_given_up or not (pause_s := next(pauses_s, 0.0)):
                 self._has_given_up = True
                 raise error
             self._patience.retrying(error)
             time.sleep(pause_s * SystemRandom().uniform(0.5, 1.0))
             self._patience.waiting()
-            pause_s = min(2 * pause_s, PAUSE_MAX_S)
 
     def _call(
         self, call: Callable[[Iterator[bytes]], Result], parts: Iterator[bytes] | None = None
@@ -260,9 +264,9 @@ class S3Store:
             while (event := self._next_event(events)) is None:
                 assert parts is not None
                 produced.put(next(parts, b""))
-        except BaseException as error:
+        except BaseException:
             produced.put(None)
-            thread.join(ABORT_S if isinstance(error, Exception) else WAIT_STEP_S)
+            thread.join(ABORT_S if parts else 0)
             raise
         if isinstance(event, RequestFailed):
             raise event

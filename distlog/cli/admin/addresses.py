@@ -2,21 +2,48 @@
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import contextlib
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
 
 from grpc.aio import AioRpcError
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.addresses import address_text, host_and_port
 from distlog.base.runtime import resolve
+from distlog.cli.console.arguments import server_addresses
+from distlog.cli.console.connecting import identity_of
+from distlog.client import Client
 from distlog.client.transport.routing import ADDRESS_COUNT_MAX, ASK_TIMEOUT_S, Routing
+from distlog.errors import InvalidRequest, Unreachable
 from distlog.server.common.findings import Finding
 
+Row = TypeVar("Row")
 
-async def mixed_clusters(routing: Routing, addresses: Iterable[str]) -> Finding | None:
-    """Ask every address, and every host behind a name.  Return a finding if several clusters answer."""
+
+async def with_mixed_clusters(
+    namespace: argparse.Namespace, examine: Callable[[argparse.Namespace], Awaitable[list[Row]]]
+) -> tuple[list[Row], Finding | None]:
+    """Return what `examine` finds in the cluster at `--server`, and a finding if other clusters answer there, too."""
+    addresses = server_addresses(namespace)
+    async with Client(addresses, **identity_of(namespace)) as client:
+        asking = asyncio.create_task(_mixed_clusters(client._routing, addresses))
+        try:
+            return await examine(namespace), await asking
+        except (InvalidRequest, Unreachable):
+            # A client cannot choose between two clusters with as many addresses.
+            if mixed := await asking:
+                return [], mixed
+            raise
+        finally:
+            asking.cancel()
+            await asyncio.wait([asking])
+
+
+async def _mixed_clusters(routing: Routing, addresses: list[str]) -> Finding | None:
+    """Ask every address, and every host behind a name."""
     clusters: dict[str, list[str]] = {}
     for answers in await asyncio.gather(*(_ask_hosts(routing, each) for each in addresses)):
         for address, cluster_id in answers:

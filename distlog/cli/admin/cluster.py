@@ -193,15 +193,9 @@ async def view(namespace: argparse.Namespace) -> str:
 async def survey(namespace: argparse.Namespace) -> tuple[list[dict[str, Any]], list[str]]:
     """Return the nodes of the cluster, and the problems of the addresses in `--server`."""
     # Imported here, because it loads gRPC.
-    from distlog.cli.admin.addresses import mixed_clusters
+    from distlog.cli.admin.addresses import with_mixed_clusters
 
-    async with connected(namespace, timeout_s=TIMEOUT_S, first_contact_timeout_s=0) as client:
-        asking = asyncio.create_task(mixed_clusters(client._routing, server_addresses(namespace)))
-        try:
-            nodes, mixed = await fetch_status(client), await asking
-        finally:
-            asking.cancel()
-            await asyncio.wait([asking])
+    nodes, mixed = await with_mixed_clusters(namespace, fetch_status)
     return nodes, [f"{mixed.problem} {mixed.remedy}"] if mixed else []
 
 
@@ -209,8 +203,9 @@ async def shown(
     namespace: argparse.Namespace, nodes: list[dict[str, Any]], problems: list[str]
 ) -> str:
     """Return these nodes as text; if there are none, what the nodes at `--server` wait for."""
-    if nodes:
-        return "\n\n".join([*(f"error: {each}" for each in problems), as_text(nodes)])
+    if nodes or problems:
+        errors = [f"error: {each}" for each in problems]
+        return "\n\n".join([*errors, as_text(nodes)] if nodes else errors)
     return "\n".join(["there is no cluster yet:", *await why_none(namespace)])
 
 
@@ -274,13 +269,14 @@ async def set_target(namespace: argparse.Namespace) -> None:
         await client.set_target(namespace.voter_count)
 
 
-async def fetch_status(client: Client) -> list[dict[str, Any]]:
+async def fetch_status(namespace: argparse.Namespace) -> list[dict[str, Any]]:
     """Return what `--json` prints of each node, by node id.
 
     Raises Unreachable if no node answers, and NotAuthorized or NotAuthenticated if that is why no node shows its status.
     """
-    servers = await client.servers()
-    results = await asyncio.gather(*(status_of(client, server) for server in servers))
+    async with connected(namespace, timeout_s=TIMEOUT_S, first_contact_timeout_s=0) as client:
+        servers = await client.servers()
+        results = await asyncio.gather(*(status_of(client, server) for server in servers))
     responses = [None if isinstance(each, DistlogError) else each for each in results]
     denials = [each for each in results if isinstance(each, NotAuthorized | NotAuthenticated)]
     if denials and not any(responses):

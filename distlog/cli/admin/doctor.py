@@ -45,21 +45,24 @@ def run(namespace: argparse.Namespace) -> int:
 
 
 async def diagnose(namespace: argparse.Namespace) -> list[Finding]:
-    """Ask the nodes at `--server`, then every member at its advertised address, as a client on this machine would."""
     # Imported here, so that a mistake in the flags is reported without loading gRPC.
+    from distlog.cli.admin.addresses import with_mixed_clusters
+
+    findings, mixed = await with_mixed_clusters(namespace, examine_cluster)
+    return [mixed, *findings] if mixed else findings
+
+
+async def examine_cluster(namespace: argparse.Namespace) -> list[Finding]:
+    """Ask the nodes at `--server`, then every member at its advertised address, as a client on this machine would."""
     from grpc.aio import AioRpcError
 
     from distlog.api.log.v1 import log_pb2
     from distlog.base.runtime import TcpNetwork
-    from distlog.cli.admin.addresses import mixed_clusters
     from distlog.server.common.findings import Survey, examine, unreachable_addresses
 
     async with connected(namespace, timeout_s=TIMEOUT_S, first_contact_timeout_s=0) as client:
         routing = client._routing
-        addresses = server_addresses(namespace)
-        given, mixed = await asyncio.gather(
-            ask_all(routing, addresses), mixed_clusters(routing, addresses)
-        )
+        given = await ask_all(routing, server_addresses(namespace))
         if all(isinstance(each, NoLeader) for each in given.values()):
             # A stale node refuses to show its status, but still names the others.
             given |= await ask_all(
@@ -93,10 +96,9 @@ async def diagnose(namespace: argparse.Namespace) -> list[Finding]:
                 groups = await routing.node(leader).groups.ListGroups(
                     request, timeout=10 * TIMEOUT_S
                 )
-    findings = examine(
+    return examine(
         survey, problems | await unreachable_addresses(survey, TcpNetwork()), groups.groups
     )
-    return [mixed, *findings] if mixed else findings
 
 
 async def ask_all(

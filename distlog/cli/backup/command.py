@@ -42,7 +42,7 @@ URL_HELP = (
 COLUMNS = ("BACKUP", "AGE", "TOPICS", "SIZE")
 RETRY_S = 120.0
 # If variables with this beginning are set, the backups have keys of their own, and those in AWS_ are left to the nodes' store.
-OWN_KEYS = "BACKUP_AWS_"
+OWN_KEYS, KEY_NAMES = "BACKUP_AWS_", ("ACCESS_KEY_ID", "SECRET_ACCESS_KEY", "SESSION_TOKEN")
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -52,7 +52,9 @@ def add_arguments(parser: CommandParser) -> None:
         actions, "create", "take a backup; upload only what is missing", EXAMPLES[0]
     )
     create.add_argument("url", metavar="URL", help=URL_HELP)
-    listing = _add_store_action(actions, "list", "show the backups, oldest first", EXAMPLES[1])
+    listing = _add_store_action(
+        actions, "list", "show the backups of each cluster, oldest first", EXAMPLES[1]
+    )
     listing.add_argument(
         "--max-age",
         type=kept_age_ms,
@@ -132,10 +134,19 @@ def patience_of_commands() -> Patience:
     return Patience(RETRY_S, retrying)
 
 
-def open_repository(url: str, patience: Patience | None = None) -> Repository:
-    has_own = any(name.startswith(OWN_KEYS) and value.strip() for name, value in os.environ.items())
-    patience, keys = patience or patience_of_commands(), OWN_KEYS if has_own else "AWS_"
-    return Repository(open_store(url, RealDisk(), os.environ, patience=patience, keys=keys))
+def open_repository(url: str) -> Repository:
+    own = {
+        name for name, value in os.environ.items() if name.startswith(OWN_KEYS) and value.strip()
+    }
+    if unknown := own - {OWN_KEYS + each for each in KEY_NAMES}:
+        raise ConfigurationInvalid(
+            min(unknown),
+            "is unknown: the region and the endpoint of the backups belong in their URL",
+        )
+    patience, keys = patience_of_commands(), OWN_KEYS if own else "AWS_"
+    return Repository(
+        open_store(url, RealDisk(), os.environ, patience=patience, keys=keys), patience
+    )
 
 
 def print_result(namespace: argparse.Namespace, fields: dict[str, Any], *lines: str) -> None:
@@ -164,8 +175,7 @@ def create_backup(namespace: argparse.Namespace) -> int:
     from distlog.cli.backup.upload import Upload
 
     # This refuses an invalid URL at once.  A directory is created only when the cluster has answered.
-    patience = patience_of_commands()
-    repository = open_repository(namespace.url, patience)
+    repository = open_repository(namespace.url)
     with asyncio.Runner() as runner, ProgressBar("uploaded") as bar:
         stack = contextlib.AsyncExitStack()
         try:
@@ -173,26 +183,32 @@ def create_backup(namespace: argparse.Namespace) -> int:
             routing = runner.run(stack.enter_async_context(opening))._routing
             runner.run(routing.learn())
             _create_directory(namespace.url)
-            upload = Upload(repository, bar.sized("backup"), patience=patience)
+            upload = Upload(repository, bar.sized("backup"))
             manifest = upload.from_any(
                 routing.read_order(""),
                 lambda address: NodeStream(runner, routing, address),
                 namespace.timeout,
-                patience.retrying,
+                repository.patience.retrying,
             )
         finally:
             runner.run(stack.aclose())
-    if upload.previous is not None and upload.previous.raft_index > manifest.raft_index:
-        print_remark(
-            f"the backup {upload.previous.name} has a higher raft index, so restore and prune take it for the newest. "
-            "If the nodes went back to older copies of their disks, use a new URL"
-        )
     print_result(
         namespace,
         fields_of(manifest) | {"uploaded_size": upload.uploaded_size},
         f"backup {manifest.name}: {summary_of(manifest)}, uploaded {size_text(upload.uploaded_size)}",
         *(() if upload.previous else ("the URL had no earlier backup of this cluster",)),
     )
+    previous = upload.previous
+    if (
+        previous
+        and previous.raft_index > manifest.raft_index
+        and previous.time_ms < manifest.time_ms
+    ):
+        print_error(
+            f"the earlier backup {previous.name} has a higher raft index, so a prune would delete the new one first. "
+            "If the nodes went back to older copies of their disks, back up to a new URL"
+        )
+        return 1
     return 0
 
 
@@ -248,8 +264,8 @@ def verify_backup(namespace: argparse.Namespace) -> int:
     verdict = f"backup {manifest.name} is intact: {summary_of(manifest)}"
     if problems:
         verdict = (
-            f"backup {manifest.name} is damaged: delete the damaged objects and take a new backup, which uploads them again "
-            "if the cluster still has them. Without the cluster, see --skip-damaged in `distlog restore --help`"
+            f"backup {manifest.name} is damaged: move the damaged objects out of the URL, and take a new backup. Put back those "
+            "that it does not replace, because `distlog restore --skip-damaged` can save most of their records"
         )
     print_result(namespace, fields_of(manifest) | {"problems": problems}, *problems, verdict)
     return 1 if problems else 0

@@ -9,10 +9,12 @@ from __future__ import annotations
 import contextlib
 import re
 import secrets
+import time
 from collections.abc import Callable, Iterator
 
-from distlog.base.object_store.interface import MISSING, UNAVAILABLE, ObjectStore, is_damage
+from distlog.base.object_store.interface import MISSING, UNAVAILABLE, is_damage
 from distlog.cli.backup.manifest import LEASES
+from distlog.cli.backup.repository import Repository
 from distlog.errors import ObjectStoreFailed
 
 BACKUP, PRUNE = "backup", "prune"
@@ -20,6 +22,8 @@ LEASE_S = 600
 RENEWAL_S = 30
 # The holder gives up after half the time.  The other half covers a slow request, and clocks that differ.
 HELD_S = LEASE_S // 2
+# The time that a failed or interrupted command spends on ending its lease.
+RELEASE_S = 3.0
 # A lease holds the time of its last renewal, in seconds since the Unix epoch.
 DIGIT_COUNT = 12
 
@@ -36,10 +40,10 @@ class Lease:
     """The right to add to, or to delete from, the backups of one cluster."""
 
     def __init__(
-        self, store: ObjectStore, cluster_id: str, kind: str, now: Callable[[], float]
+        self, repository: Repository, cluster_id: str, kind: str, now: Callable[[], float]
     ) -> None:
         """now(): seconds since the Unix epoch."""
-        self._store = store
+        self._store, self._patience = repository.store, repository.patience
         self._kind = kind
         self._now = now
         self._prefix = f"{LEASES}{cluster_id}-"
@@ -57,8 +61,10 @@ class Lease:
                 raise LeaseRefused(**error.fields()) from None
             self.give_way()
             yield self
-        finally:
-            self._release()
+        except BaseException:
+            self._release(within_s=RELEASE_S)
+            raise
+        self._release(within_s=LEASE_S)
 
     def renew(self) -> None:
         """Renew the lease if that is due.  Raises ObjectStoreFailed if it may have expired."""
@@ -77,12 +83,22 @@ class Lease:
             raise ObjectStoreFailed(self._store.url, UNAVAILABLE, problem)
         self._renewed_at = now
 
-    def _release(self) -> None:
-        try:
-            self._store.delete(self._key)
-        except ObjectStoreFailed:
-            # The keys of a backup need not allow deletions.  If this fails too, the lease expires.
-            with contextlib.suppress(ObjectStoreFailed):
+    def _release(self, within_s: float) -> None:
+        """End the lease if that is possible.  Otherwise it expires."""
+        deadline = time.monotonic() + within_s
+
+        def give_up() -> None:
+            if time.monotonic() > deadline:
+                raise TimeoutError
+
+        with (
+            contextlib.suppress(ObjectStoreFailed, TimeoutError),
+            self._patience.while_waiting(give_up),
+        ):
+            try:
+                self._store.delete(self._key)
+            except ObjectStoreFailed:
+                # The keys of a backup need not allow deletions.
                 self._store.put(self._key, [b"0" * DIGIT_COUNT])
 
     def give_way(self) -> None:

@@ -4,15 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from collections.abc import Iterator, Sequence
 from typing import Any
 
 import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
+from distlog.base.object_store.interface import UNAVAILABLE, Patience
 from distlog.client.transport.attempts import read_error
 from distlog.client.transport.routing import Routing
-from distlog.errors import AnswerInvalid, DistlogError, InvalidRequest, Unreachable
+from distlog.errors import (
+    AnswerInvalid,
+    DistlogError,
+    InvalidRequest,
+    ObjectStoreFailed,
+    Unreachable,
+)
 
 # The node ends a silent stream after two minutes, and may take as long for a response.
 KEEP_ALIVE_S, RESPONSE_TIMEOUT_S = 10.0, 130.0
@@ -45,11 +53,16 @@ class NodeStream:
         self._response = log_pb2.BackupResponse()
 
     def ask(
-        self, step: Any, segment: int = 0, position: int = 0, skipped: Sequence[int] = ()
+        self,
+        step: Any,
+        segment: int = 0,
+        position: int = 0,
+        skipped: Sequence[int] = (),
+        keeps_open: bool = False,
     ) -> log_pb2.BackupResponse:
         """Send a request, and return its response.  The first one fixes the instant.  Raises NodeFailed."""
         request = log_pb2.BackupRequest(
-            step=step, segment=segment, position=position, skipped=skipped
+            step=step, segment=segment, position=position, skipped=skipped, keeps_open=keeps_open
         )
         if self._error is None:
             try:
@@ -81,19 +94,30 @@ class NodeStream:
             raise Unreachable(self.address, "it ended the stream")
         self._response = response
 
-    def chunks(self, step: Any, size: int, segment: int = 0) -> Iterator[bytes]:
+    def chunks(self, step: Any, size: int, patience: Patience, segment: int = 0) -> Iterator[bytes]:
         """Yield the `size` bytes of the checkpoint, of the list, or of a segment.  Raises SegmentDeleted, too."""
         position = 0
         while position < size:
-            response = self.ask(step, segment, position)
-            if response.is_deleted:
-                raise SegmentDeleted
-            data = response.data
+            data = self._read(step, segment, position, patience)
             position += len(data)
             if not data or position > size:
                 problem = f"it sent {position} bytes instead of {size}"
                 raise NodeFailed(AnswerInvalid(self.address, problem))
             yield data
+
+    def _read(self, step: Any, segment: int, position: int, patience: Patience) -> bytes:
+        """Repeat a request while the nodes' object store fails."""
+        pauses_s = patience.pauses_s(time.monotonic)
+        while (response := self.ask(step, segment, position, keeps_open=True)).store_problem:
+            error = ObjectStoreFailed(f"of {self.address}", UNAVAILABLE, response.store_problem)
+            if not (pause_s := next(pauses_s, 0.0)):
+                raise NodeFailed(error)
+            patience.retrying(error)
+            time.sleep(pause_s)
+            patience.waiting()
+        if response.is_deleted:
+            raise SegmentDeleted
+        return response.data
 
     def skip(self, numbers: Sequence[int]) -> None:
         """Tell the node that it need not keep these segments."""

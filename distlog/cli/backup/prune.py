@@ -59,12 +59,13 @@ def prune(
     """
     pruned = Pruned()
     for cluster in [cluster_id] if cluster_id else repository.cluster_ids():
-        lease = Lease(repository.store, cluster, PRUNE, now)
+        lease = Lease(repository, cluster, PRUNE, now)
         try:
             with contextlib.ExitStack() as stack:
                 renew: Callable[[], None] = _nothing
                 if takes_lease and not is_dry_run:
                     renew = stack.enter_context(lease.held()).renew
+                    stack.enter_context(repository.patience.while_waiting(renew))
                 elif not is_dry_run:
                     lease.give_way()
                 delete = _nothing if is_dry_run else repository.store.delete

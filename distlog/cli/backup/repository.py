@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from distlog.base.object_store.interface import (
     MISSING,
     ObjectStore,
+    Patience,
     damaged_object,
     is_damage,
     missing_object,
@@ -59,8 +60,10 @@ class Contents:
 class Repository:
     """Every method raises ObjectStoreFailed; `is_damage` tells a bad object from a bad store."""
 
-    def __init__(self, store: ObjectStore) -> None:
+    def __init__(self, store: ObjectStore, patience: Patience | None = None) -> None:
+        """patience: that of the store."""
         self.store = store
+        self.patience = patience or Patience()
 
     def damaged(self, key: str, problem: str) -> ObjectStoreFailed:
         return damaged_object(self.store.url, key, problem)
@@ -174,7 +177,12 @@ class Repository:
 
     def sizes(self, cluster_id: str) -> dict[str, int]:
         """Return the size of each object of a cluster's backups, by key."""
-        return dict(self.store.list(objects_prefix(cluster_id)))
+        sizes = {}
+        for key, size in self.store.list(objects_prefix(cluster_id)):
+            # A large directory on a network mount takes minutes.
+            self.patience.waiting()
+            sizes[key] = size
+        return sizes
 
     def require_listed(self, cluster_id: str, segments: Sequence[LogSegment]) -> None:
         """Fail unless the object of each segment exists, and has the right size."""

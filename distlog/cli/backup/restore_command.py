@@ -78,9 +78,10 @@ def run(namespace: argparse.Namespace) -> int:
         topics=frozenset(namespace.topic),
         skips_damage=namespace.skip_damaged,
     )
-    manifest = repository.choose(namespace.backup)
-    remedy = "Choose another one with --backup"
+    which, remedy = "the backup", "Choose another one with --backup"
     try:
+        manifest = repository.choose(namespace.backup)
+        which = f"the backup {manifest.name}"
         with ProgressBar("restored") as bar:
             contents = repository.contents(manifest)
             remedy = "Restore other topics with --topic, or leave the damaged records out with --skip-damaged"
@@ -88,7 +89,7 @@ def run(namespace: argparse.Namespace) -> int:
     except ObjectStoreFailed as error:
         if not is_damage(error):
             raise
-        problem = f"cannot restore the backup {manifest.name}: {error.problem}. {remedy}"
+        problem = f"cannot restore {which}: {error.problem}. {remedy}"
         raise ObjectStoreFailed(error.url, error.cause, problem) from None
     start = [
         "distlog",

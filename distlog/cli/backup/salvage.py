@@ -64,6 +64,8 @@ class Salvage:
         self._start_offset = (contents.archives.get(log_id) or self._mark).start_offset
         self._segments = sorted(each for each in contents.segments if each.log_id == log_id)
         self._gaps = {each: _gaps_in(each, self._read(each)) for each in damaged}
+        # The last result of `_stamp_from`, after the offsets for which it holds.
+        self._stamp = range(0), (0, 0, 0)
         # The rows of the spills that replace lost ones, by their offsets.
         self._spills: dict[int, bytes] = {}
         # The offsets of intact records that count as aborted, because their outcome is lost.
@@ -118,15 +120,19 @@ class Salvage:
 
     def _stamp_from(self, offset: int) -> tuple[int, int, int]:
         """Return time, raft index and term of the first intact batch from an offset on, or else of the log's end."""
-        image, batch = (
-            self._contents.image,
-            next(self._batches(offset, self._mark.next_offset), None),
-        )
-        return (
-            _stamp_of(batch)
-            if batch
-            else (self._mark.last_timestamp_ms, image.raft_index, image.term)
-        )
+        if offset not in self._stamp[0]:
+            image, mark = self._contents.image, self._mark
+            batch = next(self._batches(offset, mark.next_offset), None)
+            stamp = (
+                _stamp_of(batch)
+                if batch
+                else (mark.last_timestamp_ms, image.raft_index, image.term)
+            )
+            self._stamp = (
+                range(offset, (batch.base_offset if batch else mark.next_offset) + 1),
+                stamp,
+            )
+        return self._stamp[1]
 
     def _fill(self, offset: int, end: int) -> Iterator[Block]:
         """Yield control batches for the offsets [offset, end)."""
@@ -139,10 +145,12 @@ class Salvage:
     def _batches(self, first: int, end: int) -> Iterator[StoredBatch]:
         """Yield the intact batches that have offsets in [first, end).  Fail unless the losses are the known ones."""
         number = bisect_right(self._segments, first, key=lambda each: each.listing.next_offset)
-        for segment in self._segments[number:]:
+        for segment in map(self._segments.__getitem__, range(number, len(self._segments))):
             offset, gaps = segment.listing.base_offset, set(self._gaps.get(segment, ()))
             if offset >= end:
                 return
+            if range(offset, segment.listing.next_offset) in gaps:
+                continue
             for batch in chain(self._read(segment), [None]):
                 gap = range(offset, batch.base_offset if batch else segment.listing.next_offset)
                 if gap and gap not in gaps:

@@ -17,11 +17,10 @@ from distlog.base.object_store.interface import (
     DAMAGED,
     UNAVAILABLE,
     Chunks,
-    Patience,
     is_damage,
     is_intact,
 )
-from distlog.cli.backup.leases import BACKUP, Lease
+from distlog.cli.backup.leases import BACKUP, Busy, Lease
 from distlog.cli.backup.manifest import (
     CLUSTER_ID,
     STATE_SIZE_MAX,
@@ -46,7 +45,7 @@ from distlog.state.checkpoint import decode_checkpoint
 from distlog.storage.remote_segment import check_object
 from distlog.storage.segment_object import LOG_SEGMENT, LogSegment, decode_segments
 
-RETRY_PAUSE_S = 0.5
+RETRY_PAUSE_S, GIVING_WAY_S = 0.5, 5.0
 # An attempt that uploads something renews the time limit for the next ones, but only so often.
 RENEWAL_COUNT_MAX = 10
 # The instants that retention may overtake in one run.
@@ -61,8 +60,6 @@ class Upload:
     progress: Progress
     # Seconds since the Unix epoch.
     now: Callable[[], float] = time.time
-    # That of the repository's store.
-    patience: Patience = field(default_factory=Patience)
     # The bytes written so far, in all attempts.
     uploaded_size: int = 0
     # The cluster's newest backup before this one.
@@ -81,10 +78,13 @@ class Upload:
 
         failed: called with each error before another attempt.  Raises the last error of a node, or any error of the store.
         """
-        waiting, renewal_count, overtaken_count = list(addresses), 0, 0
-        deadline = time.monotonic() + timeout_s
+        waiting, untried = list(addresses), set(addresses)
+        renewal_count = overtaken_count = 0
+        # It counts from a failure, because an attempt may take hours.
+        deadline = None
         while True:
             address, size_before = waiting.pop(0), self.uploaded_size
+            untried.discard(address)
             try:
                 with contextlib.closing(connect(address)) as stream:
                     return self.take(stream)
@@ -97,22 +97,22 @@ class Upload:
                     raise ObjectStoreFailed(
                         self.repository.store.url, UNAVAILABLE, problem
                     ) from None
-                waiting.insert(0, address)
-                deadline = time.monotonic() + timeout_s
+                waiting, deadline = [address, *waiting], None
                 continue
             if isinstance(error, RETRIED) and not isinstance(error, ObjectStoreFailed):
                 waiting.append(address)
             if self.uploaded_size > size_before and renewal_count < RENEWAL_COUNT_MAX:
-                deadline, renewal_count = time.monotonic() + timeout_s, renewal_count + 1
+                deadline, renewal_count = None, renewal_count + 1
+            deadline = deadline or time.monotonic() + timeout_s
             is_denied = isinstance(error, NotAuthorized | NotAuthenticated)
-            if is_denied or not waiting or time.monotonic() >= deadline:
+            if is_denied or not waiting or (time.monotonic() >= deadline and not untried):
                 raise error
             failed(error)
             time.sleep(RETRY_PAUSE_S)
 
     def take(self, stream: NodeStream) -> Manifest:
         """Take a backup from one node.  Raises NodeFailed, SegmentDeleted and ObjectStoreFailed."""
-        head = stream.ask(log_pb2.BACKUP_STEP_DESCRIBE)
+        head, patience = stream.ask(log_pb2.BACKUP_STEP_DESCRIBE), self.repository.patience
         cluster_id, list_size = head.cluster_id, head.segment_count * LOG_SEGMENT.size
         if (
             not CLUSTER_ID.fullmatch(cluster_id)
@@ -122,8 +122,10 @@ class Upload:
                 f"its cluster id is invalid, or its state has more than {STATE_SIZE_MAX} bytes"
             )
             raise NodeFailed(AnswerInvalid(stream.address, problem))
-        checkpoint = b"".join(stream.chunks(log_pb2.BACKUP_STEP_CHECKPOINT, head.checkpoint_size))
-        listed = b"".join(stream.chunks(log_pb2.BACKUP_STEP_LIST, list_size))
+        checkpoint = b"".join(
+            stream.chunks(log_pb2.BACKUP_STEP_CHECKPOINT, head.checkpoint_size, patience)
+        )
+        listed = b"".join(stream.chunks(log_pb2.BACKUP_STEP_LIST, list_size, patience))
         image, segments = decode_checkpoint(checkpoint, stream.address), decode_segments(listed)
         manifest = Manifest(
             cluster_id=cluster_id,
@@ -134,13 +136,17 @@ class Upload:
             checkpoint=Digest.of(checkpoint),
             segments=Digest.of(listed),
         )
-        lease = Lease(self.repository.store, cluster_id, BACKUP, self.now)
+        lease = Lease(self.repository, cluster_id, BACKUP, self.now)
 
         def stay_alive() -> None:
             stream.keep_alive()
             lease.renew()
 
-        with self._waiting(stream.keep_alive), lease.held(), self._waiting(stay_alive):
+        with (
+            patience.while_waiting(stream.keep_alive),
+            lease.held(),
+            patience.while_waiting(stay_alive),
+        ):
             self._write_segments(stream, stay_alive, cluster_id, segments)
             for data in (checkpoint, listed):
                 self._write_state(cluster_id, data)
@@ -149,15 +155,6 @@ class Upload:
         with contextlib.suppress(NodeFailed):
             stream.ask(log_pb2.BACKUP_STEP_COMPLETE)
         return manifest
-
-    @contextlib.contextmanager
-    def _waiting(self, call: Callable[[], None]) -> Iterator[None]:
-        """Let the store make this call whenever it waits for its server."""
-        before, self.patience.waiting = self.patience.waiting, call
-        try:
-            yield
-        finally:
-            self.patience.waiting = before
 
     def _write_segments(
         self,
@@ -178,7 +175,9 @@ class Upload:
         meter, is_overtaken = Meter(self.progress, sum(segments[each].size for each in due)), False
 
         def chunks(number: int) -> Iterator[bytes]:
-            for chunk in stream.chunks(log_pb2.BACKUP_STEP_READ, segments[number].size, number):
+            for chunk in stream.chunks(
+                log_pb2.BACKUP_STEP_READ, segments[number].size, self.repository.patience, number
+            ):
                 stay_alive()
                 meter.advance(len(chunk))
                 yield chunk
@@ -242,7 +241,12 @@ class Upload:
         repository, data = self.repository, encode_manifest(manifest)
         try:
             # A prune that has overlooked the lease is either still running, or has left objects missing.
-            lease.give_way()
+            try:
+                lease.give_way()
+            except Busy:
+                # One that has seen it ends at once.
+                time.sleep(GIVING_WAY_S)
+                lease.give_way()
             repository.require_listed(manifest.cluster_id, repository.contents(manifest).segments)
             lease.renew()
             self._put(manifest_key(manifest.name), [data])

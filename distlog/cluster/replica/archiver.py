@@ -11,6 +11,7 @@ begins again from the replicated state, so a lost answer or a deposed leader doe
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import struct
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
@@ -29,7 +30,6 @@ from distlog.base.object_store.interface import (
     Chunks,
     ObjectStore,
     is_damage,
-    is_intact,
     read_chunks,
 )
 from distlog.base.runtime import Worker
@@ -295,7 +295,9 @@ class Archiver:
             return
         partition, archive = archives[0]
         key = _key_of(partition, archive.segments[0])
-        if await self.workers.submit(is_intact, store.get, key, 0, 1):
+        # If this one object is unreadable for any reason, the listing decides.
+        with contextlib.suppress(ObjectStoreFailed):
+            await self.workers.submit(store.get, key, 0, 1)
             return
         rows = {each.partition_id: archive.segments.copy() for each, archive in archives}
         if not await self.workers.submit(has_any, store, rows, own_id):

@@ -12,12 +12,11 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 from typing import NamedTuple, TypeVar
 
-from distlog.base.object_store.interface import MISSING
 from distlog.cluster.replica.archiver import ArchiveInterfaces
 from distlog.cluster.replica.remote_reads import no_store
 from distlog.cluster.replica.replica import Replica
 from distlog.cluster.replica.store_workers import StoreWorkers
-from distlog.errors import CorruptBatch, DiskFailed, InvalidRequest, ObjectStoreFailed, Overloaded
+from distlog.errors import CorruptBatch, DiskFailed, InvalidRequest, Overloaded
 from distlog.state.archive import ArchivedSegment
 from distlog.state.checkpoint import CheckpointImage, encode_checkpoint
 from distlog.storage.listing import TABLES_SIZE_MAX, SegmentListing, checksum_of, first_fault
@@ -177,10 +176,9 @@ class FrozenState:
                 break
         return page
 
-    async def read(self, number: int, position: int) -> bytes | None:
+    async def read(self, number: int, position: int) -> bytes:
         """Return the next part of a listed segment's object.  Earlier segments cannot be read afterwards.
 
-        Returns None if the cluster has deleted an archived segment since the instant.
         Raises InvalidRequest, CorruptBatch, ObjectStoreFailed.
         """
         if not self._passed_count <= number < self._listed_count:
@@ -192,14 +190,17 @@ class FrozenState:
         if size <= 0:
             raise InvalidRequest("position", "it is beyond the end of the segment")
         self._pass(number)
-        try:
-            return await self._run(self._read, source, position, size)
-        except ObjectStoreFailed as error:
-            partition = self._replica.state_machine.partition_by_id(source.log_id)
-            is_kept = partition is not None and partition.start_offset < source.listing.next_offset
-            if error.cause != MISSING or is_kept:
-                raise
-            return None
+        return await self._run(self._read, source, position, size)
+
+    def is_deleted(self, number: int) -> bool:
+        """Tell whether the cluster has trimmed or deleted an archived segment since the instant."""
+        source = self._sources[number]
+        partition = self._replica.state_machine.partition_by_id(source.log_id)
+        return partition is None or partition.start_offset >= source.listing.next_offset
+
+    @property
+    def has_store(self) -> bool:
+        return self._store is not None
 
     def _read(self, source: _Source, position: int, size: int) -> bytes:
         if source.key:

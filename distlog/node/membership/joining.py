@@ -409,7 +409,7 @@ class NodeFinder:
         if is_new and self._silences[address] >= SILENCES_MAX:
             self._problems[address] = str(problem)
             logger.warning(
-                "cannot reach a node in --join: start it, or correct the address address=%s:%d problem=%s",
+                "cannot use a node in --join: see the problem, or correct the address address=%s:%d problem=%s",
                 *address,
                 problem,
             )

@@ -8,9 +8,10 @@ from typing import Any
 import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
+from distlog.base.object_store.interface import MISSING, UNAVAILABLE
 from distlog.cluster.replica.backups import PART_SIZE, FrozenState
 from distlog.cluster.replica.replicated_log import ReplicatedLog
-from distlog.errors import InvalidRequest
+from distlog.errors import InvalidRequest, ObjectStoreFailed
 from distlog.server.common.gate import Access
 from distlog.server.grpc.calls import OpenStreams
 from distlog.server.grpc.requests import parse
@@ -65,8 +66,17 @@ async def _answer(state: FrozenState, request: log_pb2.BackupRequest) -> log_pb2
         case log_pb2.BACKUP_STEP_LIST:
             response.data = encode_segments(await state.next_segments())
         case log_pb2.BACKUP_STEP_READ:
-            data = await state.read(request.segment, request.position)
-            response.data, response.is_deleted = data or b"", data is None
+            try:
+                response.data = await state.read(request.segment, request.position)
+            except ObjectStoreFailed as error:
+                if not (request.keeps_open and state.has_store):
+                    raise
+                if error.cause == UNAVAILABLE:
+                    response.store_problem = error.problem
+                elif error.cause == MISSING and state.is_deleted(request.segment):
+                    response.is_deleted = True
+                else:
+                    raise
         case log_pb2.BACKUP_STEP_COMPLETE:
             state.is_complete = True
         case _:

@@ -51,7 +51,7 @@ class Replay(NodeStream):
         self.address, self._instant, self._hook = "replay:1", instant, hook
         self.read_count, self.skipped = 0, set()
 
-    def ask(self, step, segment=0, position=0, skipped=()):
+    def ask(self, step, segment=0, position=0, skipped=(), keeps_open=False):
         self._hook(step)
         instant, data = self._instant, b""
         self.skipped.update(skipped)

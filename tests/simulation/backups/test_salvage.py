@@ -212,6 +212,16 @@ def test_records_whose_abort_is_lost_stay_hidden(
     assert b"committed 11" + PADDING in found["payments"].values()
 
 
+def test_each_missing_object_costs_few_requests(source, store, tmp_path):
+    for key in (missing := [key for key in objects_of(store) if "/0/" in key]):
+        store.delete(key)
+    repository, asked = Repository(counting := FaultyStore(store)), []
+    counting.hook = lambda _, key: asked.append(key)
+    target = Target(RealDisk(), str(tmp_path / "d"), "n1", skips_damage=True)
+    restore(repository, repository.contents(repository.choose(None)), target, Random(0), ignore)
+    assert {asked.count(key) for key in missing} == {2}
+
+
 def test_vanished_backup_is_not_taken_for_damage(store, tmp_path):
     repository = Repository(store)
     contents = repository.contents(repository.choose(None))

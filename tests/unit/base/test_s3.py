@@ -9,7 +9,7 @@ import traceback
 import pytest
 
 from distlog.base.disk import RealDisk
-from distlog.base.object_store import s3
+from distlog.base.object_store import interface, s3
 from distlog.base.object_store.interface import Chunks, Patience, read_chunks
 from distlog.base.object_store.s3 import PART_SIZE, SMALL_SIZE, S3Store
 from distlog.base.object_store.urls import open_store, parse_url, s3_config
@@ -26,7 +26,7 @@ CHECKSUM = "x-amz-checksum-sha256"
 @pytest.fixture(autouse=True)
 def without_pauses(monkeypatch):
     monkeypatch.setattr(s3, "QUICK_RETRY_COUNT", 0)
-    monkeypatch.setattr(s3, "PAUSE_MIN_S", 0.001)
+    monkeypatch.setattr(interface, "PAUSE_MIN_S", 0.001)
 
 
 def store_with(url, patience=None, **options):
@@ -151,7 +151,7 @@ def test_silent_server_times_out(size, monkeypatch):
 
 @pytest.mark.slow
 def test_slow_upload_gets_more_time():
-    puts = []
+    puts, notices = [], []
 
     def slow(request):
         if request.command == "PUT":
@@ -160,9 +160,10 @@ def test_slow_upload_gets_more_time():
             request.server.ended.wait(0 if len(puts) > 1 else 30)
 
     with S3Double(slow) as server:
-        store = store_with(server.url, stall_s=1)
+        store = store_with(server.url, Patience(retrying=notices.append), stall_s=1)
         store.put("key", [LARGE[: SMALL_SIZE + 1]])
-        assert (len(puts), store._slowness) == (2, 4)
+        assert len(puts) == 2
+        assert "each part now gets 4 s" in str(notices[0])
 
 
 @pytest.mark.parametrize("size", [1, len(LARGE)])

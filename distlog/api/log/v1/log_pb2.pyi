@@ -1083,19 +1083,21 @@ class AbortTransactionResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class BackupRequest(_message.Message):
-    __slots__ = ("step", "segment", "position", "skipped")
+    __slots__ = ("step", "segment", "position", "skipped", "keeps_open")
     STEP_FIELD_NUMBER: _ClassVar[int]
     SEGMENT_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
     SKIPPED_FIELD_NUMBER: _ClassVar[int]
+    KEEPS_OPEN_FIELD_NUMBER: _ClassVar[int]
     step: BackupStep
     segment: int
     position: int
     skipped: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, step: _Optional[_Union[BackupStep, str]] = ..., segment: _Optional[int] = ..., position: _Optional[int] = ..., skipped: _Optional[_Iterable[int]] = ...) -> None: ...
+    keeps_open: bool
+    def __init__(self, step: _Optional[_Union[BackupStep, str]] = ..., segment: _Optional[int] = ..., position: _Optional[int] = ..., skipped: _Optional[_Iterable[int]] = ..., keeps_open: _Optional[bool] = ...) -> None: ...
 
 class BackupResponse(_message.Message):
-    __slots__ = ("cluster_id", "raft_index", "time_ms", "checkpoint_size", "segment_count", "data", "is_deleted")
+    __slots__ = ("cluster_id", "raft_index", "time_ms", "checkpoint_size", "segment_count", "data", "is_deleted", "store_problem")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     RAFT_INDEX_FIELD_NUMBER: _ClassVar[int]
     TIME_MS_FIELD_NUMBER: _ClassVar[int]
@@ -1103,6 +1105,7 @@ class BackupResponse(_message.Message):
     SEGMENT_COUNT_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
     IS_DELETED_FIELD_NUMBER: _ClassVar[int]
+    STORE_PROBLEM_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     raft_index: int
     time_ms: int
@@ -1110,7 +1113,8 @@ class BackupResponse(_message.Message):
     segment_count: int
     data: bytes
     is_deleted: bool
-    def __init__(self, cluster_id: _Optional[str] = ..., raft_index: _Optional[int] = ..., time_ms: _Optional[int] = ..., checkpoint_size: _Optional[int] = ..., segment_count: _Optional[int] = ..., data: _Optional[bytes] = ..., is_deleted: _Optional[bool] = ...) -> None: ...
+    store_problem: str
+    def __init__(self, cluster_id: _Optional[str] = ..., raft_index: _Optional[int] = ..., time_ms: _Optional[int] = ..., checkpoint_size: _Optional[int] = ..., segment_count: _Optional[int] = ..., data: _Optional[bytes] = ..., is_deleted: _Optional[bool] = ..., store_problem: _Optional[str] = ...) -> None: ...
 
 class CommitOffsetsResponse(_message.Message):
     __slots__ = ("refused",)

@@ -120,7 +120,10 @@ def test_node_of_another_cluster_is_flagged() -> None:
     run(scenario())
 
 
-def test_status_and_doctor_ask_every_address(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("old_count", [1, 3])
+def test_status_and_doctor_ask_every_address(
+    monkeypatch: pytest.MonkeyPatch, old_count: int
+) -> None:
     async def resolve(name: str) -> list[str]:
         return ["127.0.0.1", "127.0.0.2"] if name == "localhost" else [name]
 
@@ -130,7 +133,7 @@ def test_status_and_doctor_ask_every_address(monkeypatch: pytest.MonkeyPatch) ->
         async with FakeCluster() as old, FakeCluster() as restored:
             old.cluster_id, restored.cluster_id = "c1", "c2"
             named = restored.addresses[0].replace("127.0.0.1", "localhost")
-            servers = ("--server", ",".join([named, *old.addresses]))
+            servers = ("--server", ",".join([named, *old.addresses[:old_count]]))
             _, (problem,) = await survey(parsed(cluster_module, None, "status", *servers))
             assert f"cluster c2 at {restored.addresses[0]}; cluster c1 at " in problem
             finding, *_ = await doctor.diagnose(parsed(doctor, None, *servers))

@@ -20,7 +20,9 @@ import pytest
 import distlog
 from distlog.api.log.v1 import log_pb2
 from distlog.base.disk import RealDisk
+from distlog.base.object_store import interface
 from distlog.base.object_store.interface import UNAVAILABLE, ObjectStore
+from distlog.cli.backup import leases
 from distlog.cli.backup import upload as upload_module
 from distlog.cli.backup.command import _create_directory
 from distlog.cli.backup.leases import BACKUP, HELD_S, LEASE_S, PRUNE, Busy, Lease
@@ -246,13 +248,61 @@ def test_lease_is_renewed_while_the_store_waits(original: Repository) -> None:
         if operation == "put" and key == segment_keys(original)[0]:
             for _ in range(4):
                 now[0] += HELD_S
-                upload.patience.waiting()
+                upload.repository.patience.waiting()
             assert prune(
                 Repository(store.inner), 0, cluster_id=cluster_id, now=lambda: now[0]
             ).postponed
 
     store.hook = wait
     upload.take(replay(original))
+
+
+def test_backup_waits_for_the_store_of_the_node(
+    original: Repository, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(interface, "PAUSE_MIN_S", 0.001)
+    stream, retried = replay(original), []
+    ask = stream.ask
+
+    def busy(step: Any, *rest: Any, **options: Any) -> log_pb2.BackupResponse:
+        if step == log_pb2.BACKUP_STEP_READ and len(retried) < 3:
+            return log_pb2.BackupResponse(store_problem="503 SlowDown")
+        return ask(step, *rest, **options)
+
+    stream.ask = busy
+    with pytest.raises(NodeFailed):
+        take(FaultyStore(), stream)
+    Upload(Repository(FaultyStore(), interface.Patience(60, retried.append)), ignore).take(stream)
+    assert "503 SlowDown" in str(retried[-1])
+
+
+def test_every_node_is_tried_after_the_time_limit(
+    original: Repository, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(upload_module, "RETRY_PAUSE_S", 0)
+
+    def fail(_step: Any) -> None:
+        raise NodeFailed(Unreachable("a", "down"))
+
+    upload = Upload(Repository(FaultyStore()), ignore)
+    assert upload.from_any(
+        "abc", lambda each: replay(original, ignore if each == "c" else fail), 0, ignore
+    )
+
+
+def test_interrupted_command_does_not_wait_to_end_its_lease(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(leases, "RELEASE_S", 0)
+    repository = Repository(store := FaultyStore())
+
+    def hang(operation: str, _key: str) -> None:
+        while operation == "delete":
+            repository.patience.waiting()
+
+    store.hook = hang
+    with pytest.raises(KeyboardInterrupt), Lease(repository, "a" * 16, BACKUP, time.time).held():
+        raise KeyboardInterrupt
 
 
 def test_created_parents_are_reported(tmp_path: Path, capsys: Capture) -> None:
@@ -468,7 +518,7 @@ def test_full_store_is_pruned_only_without_a_lease(repository: Repository) -> No
     store.hook = full
     (problem,) = prune(Repository(store), 1, now=time.time).problems
     assert "--without-lease" in problem
-    with Lease(store.inner, newest(repository).cluster_id, BACKUP, time.time).held():
+    with Lease(repository, newest(repository).cluster_id, BACKUP, time.time).held():
         assert prune(Repository(store), 1, takes_lease=False, now=time.time).postponed
     assert objects_of(store) == before
     assert prune(Repository(store), 1, takes_lease=False, now=time.time).freed_size > len(VALUES[0])
@@ -503,7 +553,7 @@ def test_leases_exclude_the_other_kind_until_they_expire(store_url: str) -> None
     store, now = store_at(store_url), [1e9]
 
     def lease(kind: str, cluster_id: str = "a" * 16) -> Any:
-        return Lease(store, cluster_id, kind, lambda: now[0]).held()
+        return Lease(Repository(store), cluster_id, kind, lambda: now[0]).held()
 
     with lease(PRUNE), pytest.raises(Busy, match="a prune of this cluster"), lease(BACKUP):
         pass
