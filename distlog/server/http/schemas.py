@@ -31,6 +31,9 @@ TopicName = Annotated[
 ]
 PartitionCount = Annotated[int, Meta(ge=1, le=(1 << 31) - 1)]
 Limit = Annotated[int, Meta(ge=1, le=1000, description="The most records in the response.")]
+PartitionLimit = Annotated[
+    int, Meta(ge=1, le=1000, description="Leave each partition after so many matches, or one step.")
+]
 SizeMax = Annotated[Number, Meta(description="Cut each key and value to this many bytes.")]
 Cursor = Annotated[str, Meta(max_length=200, description="From the last response.")]
 Text = Annotated[str, Meta(max_length=4096)]
@@ -403,6 +406,7 @@ class SearchQuery(Input, rename={"within": "in"}):
         "oldest"
     )
     limit: Limit = 50
+    partition_limit: PartitionLimit | UnsetType = UNSET
     size_max: SizeMax | UnsetType = UNSET
     cursor: Cursor = ""
 
@@ -411,6 +415,15 @@ class Covered(Struct):
     partition: int
     from_offset: Int64
     to_offset: Int64
+
+
+class Unfinished(Struct):
+    """A partition that a search has left. To continue there, send its `partition` and its `cursor`."""
+
+    partition: int
+    cursor: str
+    remaining_count: int
+    next_time_ms: Annotated[int | None, Meta(description="The time of the next record to search.")]
 
 
 class SearchStep(Struct):
@@ -425,9 +438,7 @@ class SearchStep(Struct):
     held_count: Annotated[
         int, Meta(description="Offsets that open transactions keep from the search.")
     ] = 0
-    next_time_ms: Annotated[
-        int | None, Meta(description="With `partition`: the time of the next record to search.")
-    ] = None
+    unfinished: Annotated[list[Unfinished], Meta(description="Only with `partition_limit`.")] = []
 
 
 class LatestQuery(Input):

@@ -1,5 +1,5 @@
-// Searches a topic in steps.  The node covers a range of one partition in each step, and the view merges the matches by their time.
-// The search goes on in each partition whose next record could still come before the last match that the table shows.
+// Searches a topic in steps, and merges the matches by their time.  A first pass takes a few matches of each partition.
+// The search then goes on in each partition whose next record could still come before the last match that the table shows.
 
 import { get, url } from "./api.js";
 import { h, patch } from "./dom.js";
@@ -9,15 +9,14 @@ import { PREVIEW_SIZE, RecordTable } from "./records.js";
 
 /** @typedef {import("./api.js").Got<"/v1/topics/{topic}/search">} Step */
 /** @typedef {import("./format.js").LogRecord} LogRecord */
-/**
- * The search in one partition.  The cursor is null at its end.  A null time is unknown.
- * @typedef {{partition: number, cursor: string | null, nextTimeMs: number | null, remaining: number, held: number}} Lane
- */
+/** @typedef {NonNullable<Step["unfinished"]>[number]} Lane */
 
 // The search pauses after so many matches.  Beyond the second limit, the view drops the earliest ones and says so.
 const PAUSE_COUNT = 100;
 const SHOWN_MAX = 1000;
 const STEPS_AT_ONCE = 3;
+// The first pass asks for so many matches in a step.
+const PASS_COUNT = 1000;
 const PARAMETERS = ["topic", "q", "in", "order", "exact", "ignore_case", "encoding"];
 
 /** @param {import("./parts.js").Place} place */
@@ -81,9 +80,6 @@ export function searchView({ root, query, signal }) {
   search.run();
 }
 
-/** @param {number} partition @returns {Lane} */
-const newLane = (partition) => ({ partition, cursor: "", nextTimeMs: null, remaining: 0, held: 0 });
-
 class Search {
   status = h("div", { class: "card padded stack" });
   /** @type {Map<number, {from: bigint, to: bigint}>} */
@@ -93,7 +89,10 @@ class Search {
   /** The table ends with this match. */
   wantedCount = PAUSE_COUNT;
   scanned = 0;
-  lanes = [newLane(0)];
+  /** The first pass.  Its cursor is null at its end. */
+  pass = { cursor: /** @type {string | null} */ (""), partitionCount: 0, remaining: 0, held: 0 };
+  /** The partitions that the first pass has left unfinished. @type {Lane[]} */
+  lanes = [];
   /** @type {AbortController | null} */
   running = null;
   /** @type {unknown} */
@@ -111,9 +110,13 @@ class Search {
     const running = new AbortController();
     [this.running, this.error] = [running, null];
     try {
+      while (this.pass.cursor !== null) {
+        this.draw();
+        await this.passOn(running.signal);
+      }
       for (let lanes = this.openLanes(); lanes.length; lanes = this.openLanes()) {
         this.draw();
-        await Promise.all(lanes.slice(0, STEPS_AT_ONCE).map((lane) => this.step(lane, running.signal)));
+        await Promise.all(lanes.slice(0, STEPS_AT_ONCE).map((lane) => this.follow(lane, running.signal)));
       }
     } catch (error) {
       if (!running.signal.aborted) this.error = error;
@@ -124,46 +127,60 @@ class Search {
   }
 
   resume() {
-    if (!this.openLanes().length) this.wantedCount += PAUSE_COUNT;
+    if (this.isSettled()) this.wantedCount += PAUSE_COUNT;
     this.run();
+  }
+
+  /** Tell whether further steps cannot change the table. */
+  isSettled() {
+    return this.pass.cursor === null && !this.openLanes().length;
   }
 
   /** Return the lanes that may still change the table, the most promising first. */
   openLanes() {
     const last = this.matches[this.wantedCount - 1];
-    const rank = (/** @type {Lane} */ { nextTimeMs }) => (nextTimeMs === null ? -Number.MAX_VALUE : this.direction * nextTimeMs);
-    return this.lanes
-      .filter((lane) => lane.cursor !== null && (!last || rank(lane) < this.direction * last.timestamp_ms))
-      .sort((a, b) => rank(a) - rank(b));
+    const rank = (/** @type {Lane} */ { next_time_ms }) => (next_time_ms === null ? -Number.MAX_VALUE : this.direction * next_time_ms);
+    return this.lanes.filter((lane) => !last || rank(lane) < this.direction * last.timestamp_ms).sort((a, b) => rank(a) - rank(b));
+  }
+
+  /** @param {AbortSignal} signal */
+  async passOn(signal) {
+    const { cursor, partitionCount } = this.pass;
+    // The partitions share the table, but only the first step tells their number.
+    const share = partitionCount ? Math.ceil(PAUSE_COUNT / partitionCount) : 1;
+    const step = await this.step({ cursor, limit: PASS_COUNT, partition_limit: share }, signal);
+    this.pass = { cursor: step.cursor, partitionCount: step.partition_count, remaining: step.remaining_count, held: step.held_count ?? 0 };
   }
 
   /** @param {Lane} lane @param {AbortSignal} signal */
-  async step(lane, signal) {
-    // Many partitions share the table, so their first steps take only a few matches.
-    const limit = lane.cursor ? PAUSE_COUNT : Math.ceil(PAUSE_COUNT / this.lanes.length);
-    const values = { ...this.values, partition: lane.partition, cursor: lane.cursor, limit, size_max: PREVIEW_SIZE };
+  async follow(lane, signal) {
+    await this.step({ partition: lane.partition, cursor: lane.cursor, limit: PAUSE_COUNT, partition_limit: PAUSE_COUNT }, signal);
+    this.lanes = this.lanes.filter((each) => each !== lane);
+  }
+
+  /** @param {import("./api.js").Query} values @param {AbortSignal} signal */
+  async step(values, signal) {
     /** @type {Step} */
-    const step = await get("/v1/topics/{topic}/search", values, signal);
-    while (this.lanes.length < step.partition_count) this.lanes.push(newLane(this.lanes.length));
+    const step = await get("/v1/topics/{topic}/search", { ...this.values, ...values, size_max: PREVIEW_SIZE }, signal);
     for (const each of step.covered) {
       const [from, to] = [BigInt(each.from_offset), BigInt(each.to_offset)];
       const old = this.covered.get(each.partition) ?? { from, to };
       if (from < to) this.covered.set(each.partition, { from: from < old.from ? from : old.from, to: to > old.to ? to : old.to });
     }
-    [lane.cursor, lane.nextTimeMs] = [step.cursor ?? null, step.next_time_ms ?? null];
-    [lane.remaining, lane.held] = [step.remaining_count, step.held_count ?? 0];
+    this.lanes.push(...(step.unfinished ?? []));
     this.scanned += step.scanned_count;
     this.matches = [...this.matches, ...step.records].sort((a, b) => this.direction * (a.timestamp_ms - b.timestamp_ms));
+    return step;
   }
 
   draw() {
     const { lanes, matches, wantedCount } = this;
     const shown = matches.slice(Math.max(0, wantedCount - SHOWN_MAX), wantedCount);
     if (shown.some((each, position) => each !== this.table.records[position])) this.table.show(shown);
-    const isCovered = lanes.every((lane) => lane.cursor === null);
+    const isCovered = this.pass.cursor === null && !lanes.length;
     const isDone = isCovered && matches.length <= wantedCount;
-    const total = lanes.reduce((sum, lane) => sum + lane.remaining, this.scanned);
-    const held = lanes.reduce((sum, lane) => sum + lane.held, 0);
+    const total = lanes.reduce((sum, lane) => sum + lane.remaining_count, this.scanned + this.pass.remaining);
+    const { held } = this.pass;
     const state = isDone ? badge("complete", "good") : this.running ? badge("searching", "accent") : badge("stopped", "warning");
     const found = `${count(matches.length)} ${matches.length === 1 ? "match" : "matches"} in ${count(this.scanned)} of ${plural(total, "offset")}`;
     const order = this.direction < 0 ? "newest" : "oldest";
@@ -189,7 +206,7 @@ class Search {
       held > 0 && h("div", { class: "notice warning" }, `An open transaction keeps ${plural(held, "record")} from the search.`),
       shown.length < matches.length &&
         muted(`The table shows the matches ${count(first)} to ${count(first + shown.length - 1)}, the ${order} first.`),
-      !this.running && this.openLanes().length > 0 && muted(`The ${order} matches may still be missing.`),
+      !this.running && !this.isSettled() && muted(`The ${order} matches may still be missing.`),
       this.error ? problem(this.error) : null,
     );
   }

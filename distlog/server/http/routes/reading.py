@@ -126,29 +126,38 @@ class ReadRoutes:
         while cursor.done_count < len(partitions):
             name = TopicPartition(topic, partitions[cursor.done_count])
             start = 0 if cursor.rest else await self._start_at(name, query.from_time_ms)
+            budget.count = min(budget.count, query.partition_limit or query.limit)
             scan = await self._continue(
                 cursor, name, start, wanted, budget, query.order == "newest"
             )
-            cursor.advance(scan.rest)
+            if query.partition_limit and scan.rest:
+                step.unfinished.append(await self._unfinished(cursor, name, scan))
+            cursor.advance(range(0) if query.partition_limit else scan.rest)
             step.records += shown_records(name.partition, scan.records, query.size_max)
             if covered := scan.covered:
                 step.covered.append(
                     schemas.Covered(name.partition, str(covered.start), str(covered.stop))
                 )
                 step.scanned_count += len(covered)
+            budget.count = query.limit - len(step.records)
             if budget.is_spent:
                 break
         step.remaining_count, step.cursor = self._outlook(topic, partitions, cursor)
         extents = (self._log.extent(TopicPartition(topic, each)) for each in partitions)
         step.held_count = sum(each.high_watermark - each.stable_offset for each in extents)
-        if query.partition is not UNSET and cursor.rest:
-            name, rest = TopicPartition(topic, query.partition), range(*cursor.rest)
-            ahead = await self._scanner.scan(
-                name, rest, EVERYTHING, self._budget(1, 0), is_backward=query.order == "newest"
-            )
-            step.next_time_ms = next((each.timestamp_ms for each in ahead.records), None)
         access.check_response()
         return step
+
+    async def _unfinished(
+        self, cursor: SearchCursor, name: TopicPartition, scan: Scan
+    ) -> schemas.Unfinished:
+        own = SearchCursor(cursor.topic_id, cursor.partition_count)
+        own.advance(scan.rest)
+        ahead = await self._scanner.scan(
+            name, scan.rest, EVERYTHING, self._budget(1, 0), is_backward=scan.is_backward
+        )
+        time_ms = next((each.timestamp_ms for each in ahead.records), None)
+        return schemas.Unfinished(name.partition, own.text(), len(scan.rest), time_ms)
 
     async def find_latest(
         self, call: Call, topic: str, query: schemas.LatestQuery
