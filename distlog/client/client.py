@@ -61,7 +61,6 @@ from distlog.client.producing.window import (
 )
 from distlog.client.records import packer
 from distlog.client.responses import (
-    check_configured,
     check_created,
     member_of,
     membership_of,
@@ -75,6 +74,7 @@ from distlog.client.responses import (
 )
 from distlog.client.tables.follower import TableFollower
 from distlog.client.tables.table import Table
+from distlog.client.topic_changes import change_topic
 from distlog.client.traced import tracer_of
 from distlog.client.transaction import Transaction
 from distlog.client.transaction_admin import (
@@ -700,7 +700,7 @@ class Client:
     ) -> None:
         """Change settings of a topic; see `create_topic`.  None keeps a setting.  A value of None in `configs` resets one.
 
-        partition_count, force: as for `add_partitions`.  A refusal changes nothing; only leaders before 0.4.0 need a second call for them.
+        partition_count, force: as for `add_partitions`.  A refusal of these or of a setting changes nothing.
         Raises TopicNotFound, InvalidRequest, and UpgradeNeeded while a node does not support a setting.
         """
         request = configure_request(
@@ -714,13 +714,12 @@ class Client:
             record_size_max=record_size_max,
             partition_count=partition_count,
         )
-        response: log_pb2.ConfigureTopicResponse = await self._routing.write(
+        send = partial(
+            self._routing.write,
             lambda node, timeout_s: node.cluster.ConfigureTopic(request, timeout=timeout_s),
             self._deadline(),
         )
-        check_configured(request, response)
-        if partition_count and not response.partition_count:
-            await self.add_partitions(topic, partition_count=partition_count, force=force)
+        await change_topic(request, send, self.describe_topic, self.add_partitions)
 
     async def trim_topic(self, topic: str = "", *, start_offset: int, partition: int = 0) -> int:
         """Remove the records before `start_offset`; return the first offset that is left.

@@ -343,7 +343,7 @@ async def describe_topic(client: Client, namespace: argparse.Namespace) -> Actio
 
 
 async def configure_topic(client: Client, namespace: argparse.Namespace) -> ActionResult:
-    # The leader checks this too, but its errors name no flags, and older versions change the settings first.
+    # The client checks this too, but its errors name no flags.
     grows = namespace.partitions and _grows(await client.describe_topic(namespace.name), namespace)
     if changed := _changed_settings(namespace):
         count = namespace.partitions if grows else None

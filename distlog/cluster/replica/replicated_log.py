@@ -401,10 +401,11 @@ class ReplicatedLog:
         return added
 
     def check_partitions(self, name: str, partition_count: int) -> None:
-        """Raise the error with which `add_partitions` would be refused now."""
-        self._require_leadership()
+        """Raise the error with which `add_partitions` would be refused now.  Only the leader checks the cluster level."""
         command = AddPartitions(self._topic(name).topic_id, partition_count)
-        refused = self._state.check(command) or self._replica.level.check(command)
+        refused = self._state.check(command) or (
+            self.is_leader and self._replica.level.check(command)
+        )
         if isinstance(refused, DistlogError):
             raise refused
 

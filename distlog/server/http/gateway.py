@@ -34,8 +34,8 @@ from distlog.server.grpc.services import Services
 # How long a call waits for an election, and for the leader's reply: longer than the leader's own time limits.
 LEADER_WAIT_S = 3.0
 REPLY_TIMEOUT_S = 25.0
-# Versions that do not know this cluster level neither send nor check the login of a relayed call.
-LOGIN_LEVEL = 5
+# Versions that do not know this cluster level neither check the login of a relayed call, nor add partitions in ConfigureTopic.
+CHECKS_LEVEL = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +100,12 @@ class Gateway:
         assert access is not None, "streams are always checked"
         return access
 
+    @property
+    def has_old_leader(self) -> bool:
+        """Tell whether the leader may run 0.3.0, so that this node must check what that version does not."""
+        leader_id = self.log.nodes().leader_id
+        return leader_id != self.node_id and self.log.level_of(leader_id) < CHECKS_LEVEL
+
     async def confirm(self) -> None:
         """Catch up with the leader if there is one, so that callers see their own changes at any node."""
         if not self.gate.authorizer.staleness:
@@ -134,7 +140,7 @@ class Gateway:
                     raise NoLeader(
                         "an election is under way, or too few nodes are up", RETRY_DELAY_S
                     )
-                if caller.user is not None and self.log.level_of(leader_id) < LOGIN_LEVEL:
+                if caller.user is not None and self.has_old_leader:
                     await self._confirm_login(caller)
                 login = self._login_of(caller)
                 call = RelayedCall(method, caller.subject, caller.address, request, login)

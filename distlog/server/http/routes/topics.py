@@ -11,11 +11,12 @@ from msgspec.structs import asdict
 
 from distlog.api.log.v1 import log_pb2
 from distlog.cluster.replica.status import TopicDescription
+from distlog.errors import InvalidRequest
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import after_change, confirm
 from distlog.server.common.gate import QUESTIONS_PER_STEP
 from distlog.server.common.topic_configs import further_configs
-from distlog.server.grpc.cluster_service import TOPICS_PER_STEP
+from distlog.server.grpc.cluster_service import COMPACTED, TOPICS_PER_STEP
 from distlog.server.grpc.requests import check_topic
 from distlog.server.http import schemas
 from distlog.server.http.gateway import LEADER_WAIT_S, Gateway
@@ -94,6 +95,8 @@ class TopicRoutes:
                 topic=topic, partition_count=count, force=body.force, **fields
             )
             # A leader of 0.3.0 ignores the partitions.
+            if count and self._gateway.has_old_leader:
+                await self._check_partitions(call, request)
             if (await self._gateway.call(call.caller, request)).partition_count or not count:
                 return await self._describe_changed(call, topic)
         with after_change("the settings were changed") if fields else nullcontext():
@@ -105,6 +108,17 @@ class TopicRoutes:
             )
             await self._gateway.call(call.caller, more)
         return await self._describe_changed(call, topic)
+
+    async def _check_partitions(self, call: Call, request: log_pb2.ConfigureTopicRequest) -> None:
+        """Raise the error with which the partitions would be refused once the settings have changed."""
+        described = await self.describe_topic(call, request.topic)
+        if request.partition_count == described.partition_count:
+            return
+        self._log.check_partitions(request.topic, request.partition_count)
+        configs = described.settings.configs or {}
+        configs = {**configs, **dict.fromkeys(request.reset_configs), **request.configs}
+        if "compact" in (configs.get("cleanup.policy") or "") and not request.force:
+            raise InvalidRequest("partition_count", COMPACTED)
 
     async def _describe_changed(self, call: Call, topic: str) -> schemas.Topic:
         """Describe a topic that the leader has just changed.  This node may be unable to apply the change."""

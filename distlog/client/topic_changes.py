@@ -1,0 +1,55 @@
+"""Changes the settings and the partitions of a topic together.
+
+A leader of 0.4.0 does both in one call, and checks both first.  An older one ignores the partitions, and the client learns that only from
+its response.  So the client checks them itself before it changes anything.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from distlog.api.log.v1 import log_pb2
+from distlog.client.responses import check_configured
+from distlog.client.values import TopicRange
+from distlog.errors import DistlogError, InvalidRequest, OutcomeUnknown
+
+POLICY = "cleanup.policy"
+
+
+async def change_topic(
+    request: log_pb2.ConfigureTopicRequest,
+    send: Callable[[], Awaitable[log_pb2.ConfigureTopicResponse]],
+    describe: Callable[[str], Awaitable[TopicRange]],
+    add_partitions: Callable[..., Awaitable[int]],
+) -> None:
+    """send(): sends the request to the leader.  The other two are methods of the client."""
+    topic, count, force = request.topic, request.partition_count, request.force
+    grows = count > 0 and _grows(await describe(topic), request)
+    names = {field.name for field, _ in request.ListFields()}
+    if count and names <= {"topic", "partition_count", "force"}:
+        # An older leader would refuse a request without settings.
+        if grows:
+            await add_partitions(topic, partition_count=count, force=force)
+        return
+    response = await send()
+    check_configured(request, response)
+    if grows and not response.partition_count:
+        try:
+            await add_partitions(topic, partition_count=count, force=force)
+        except DistlogError as error:
+            cause = f"the settings were changed, but then this failed: {error}"
+            raise OutcomeUnknown(cause) from None
+
+
+def _grows(topic: TopicRange, request: log_pb2.ConfigureTopicRequest) -> bool:
+    """Tell whether the topic needs more partitions.  Raises InvalidRequest if it has too many, or would be compacted."""
+    found = len(topic.partitions)
+    if request.partition_count < found:
+        problem = f"{topic.name} has {found}, and the number can only grow"
+        raise InvalidRequest("partition_count", problem)
+    kept = "" if POLICY in request.reset_configs else topic.cleanup_policy
+    is_compacted = "compact" in request.configs.get(POLICY, kept)
+    if request.partition_count > found and is_compacted and not request.force:
+        problem = "the topic is compacted, and keys that move would keep old values in their old partitions: pass force to accept that"
+        raise InvalidRequest("partition_count", problem)
+    return request.partition_count > found
