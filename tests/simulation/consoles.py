@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from base64 import b64encode
+from collections.abc import Sequence
 from random import Random
 from types import SimpleNamespace
 from typing import Any
@@ -17,6 +18,7 @@ from distlog.security.policy import Permission
 from distlog.server.common.authorization import follow_policy
 from distlog.server.common.gate import Gate
 from distlog.server.grpc.services import Services
+from distlog.server.http.limits import ConsoleLimits
 from tests.support.fake_users import user_with
 from tests.support.partitions import DEFAULT
 from tests.support.secured_server import RecordedAudit
@@ -35,13 +37,19 @@ def basic(name: str) -> dict[str, str]:
 class Console:
     """The console of a machine, without a socket.  The user `rescue` is from the node's settings."""
 
-    def __init__(self, cluster: SimulatedCluster, machine: Machine) -> None:
+    def __init__(
+        self,
+        cluster: SimulatedCluster,
+        machine: Machine,
+        limits: ConsoleLimits | None = None,
+        local_names: Sequence[str] = ("rescue",),
+    ) -> None:
         log, authorizer, random_bytes = log_of(machine), Authorizer(), Random(1).randbytes
         self._following = asyncio.create_task(
             follow_policy(log.policy, authorizer, is_strict=False, users=log.users)
         )
         worker: Any = Worker()
-        local_users = [user_with("rescue", "a password")]
+        local_users = [user_with(name, "a password") for name in local_names]
         logins = Logins(
             log.users, worker, random_bytes, takes_open_passwords=True, local_users=local_users
         )
@@ -51,18 +59,25 @@ class Console:
         config, node = load({"node_id": machine.name}, {}), machine.node
         interfaces = ConsoleInterfaces(VirtualClock(cluster.loop), worker, worker)
         assert node is not None
-        self._app = ConsolePort(config, node, gate, self.services, interfaces)._server.app
+        self._app = ConsolePort(config, node, gate, self.services, interfaces, limits)._server.app
         self.cookie: dict[str, str] = {}
 
     async def ask(self, method: str, path: str, login: dict[str, str], body: Any = None) -> int:
-        """Return the status of a request, and keep the cookie that it sets."""
+        """Return the status of a request."""
+        return (await self.call(method, path, login, body))[0]
+
+    async def call(
+        self, method: str, url: str, login: dict[str, str], body: Any = None
+    ) -> tuple[int, Any]:
+        """Return the status and the JSON of a request, and keep the cookie that it sets."""
+        path, _, query = url.partition("?")
         headers = {"host": "localhost", "content-type": "application/json", **login}
         scope = {
             "type": "http",
             "method": method,
             "path": path,
             "raw_path": path.encode(),
-            "query_string": b"",
+            "query_string": query.encode(),
             "headers": [(name.encode(), value.encode()) for name, value in headers.items()],
             "state": {"tls": None, "connection": SimpleNamespace(trust=lambda: None)},
         }
@@ -77,7 +92,7 @@ class Console:
         await self._app(scope, receive, send)
         if cookie := dict(sent[0]["headers"]).get(b"set-cookie"):
             self.cookie = {"cookie": cookie.decode().partition(";")[0]}
-        return int(sent[0]["status"])
+        return int(sent[0]["status"]), json.loads(sent[1]["body"] or "null")
 
     async def log_in(self, name: str) -> int:
         return await self.ask("POST", "/v1/session", {}, {"user": name, "password": "a password"})

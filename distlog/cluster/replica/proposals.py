@@ -67,6 +67,7 @@ from distlog.state.cleaning_commands import (
 from distlog.state.commands import (
     COMMAND_COUNT_MAX,
     ENTRY_HEADER,
+    AddPartitions,
     Append,
     Atomic,
     Command,
@@ -253,6 +254,14 @@ class Proposals:
     def repeats(self, command: Command) -> bool:
         """Tell whether a command is a retry of one that is in flight or applied.  A retry needs no room."""
         return self._admission.repeats(command)
+
+    def adds_partitions(self, topic_id: int) -> bool:
+        """Tell whether a command that adds partitions to a topic is waiting or in flight."""
+        return any(
+            isinstance(each.command, AddPartitions) and each.command.topic_id == topic_id
+            for proposals in (self.waiting, *self._proposed.values())
+            for each in proposals
+        )
 
     def _require_room(self, command: Command, size: int) -> None:
         """Raise StorageFull, DescriptorsExhausted or Overloaded if there is no room for a command."""

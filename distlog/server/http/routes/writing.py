@@ -20,11 +20,16 @@ from msgspec import UNSET, UnsetType
 
 from distlog.api.log.v1 import log_pb2
 from distlog.cluster.replica.replicated_log import ATOMIC_APPEND_COUNT_MAX, NewAppend
-from distlog.errors import DistlogError, InvalidRequest, Overloaded
+from distlog.errors import DistlogError, InvalidRequest, NoLeader, Overloaded
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition, partition_of_key
 from distlog.security.operations import Operation
-from distlog.server.common.deadlines import confirm, confirmed_refusal, write_deadline
+from distlog.server.common.deadlines import (
+    RETRY_DELAY_S,
+    confirm,
+    confirmed_refusal,
+    write_deadline,
+)
 from distlog.server.grpc.blocks import block_of, block_of_records
 from distlog.server.grpc.requests import FIELD_COUNT_MAX, check_topic, parse
 from distlog.server.http import schemas
@@ -75,8 +80,8 @@ class WriteRoutes:
         self._log = gateway.log
         self._limits = limits
         self._turns = count()
-        # The idempotency keys of the present period, and its end.
-        self._key_count, self._period_ends_at_s = 0, 0.0
+        # The idempotency keys of the present period, those of strangers among them, and its end.
+        self._key_count, self._strangers_key_count, self._period_ends_at_s = 0, 0, 0.0
         gateway.handlers[APPEND] = self._append_as_leader
         headers = {KEY_HEADER: "A repeat of the request with the same key writes nothing."}
         self.routes = [
@@ -131,7 +136,7 @@ class WriteRoutes:
             partitions, stamp = self._place(caller, call, request)
             appends = self._appends(request, partitions, stamp)
             if stamp is not None:
-                self._count_keys(len(appends))
+                self._count_keys(caller, len(appends))
             proposed = self._log.propose_append(*appends[0]) if len(appends) == 1 else None
         except DistlogError as error:
             raise await confirmed_refusal(self._log, error, limits.read_timeout_s) from None
@@ -166,13 +171,17 @@ class WriteRoutes:
         stamp = ProducerStamp(_producer_id(identity), 0, 0, is_kafka=True)
         if call.partition is not None:
             return Placement([call.partition] * len(records), stamp)
+        topic_id = self._log.topic_id(topic)
+        if self._log.proposals.adds_partitions(topic_id):
+            # While this attempt is in flight, a repeat could find more partitions, but no window yet.  The gateway tries again.
+            raise NoLeader("the topic is gaining partitions", RETRY_DELAY_S)
         if window := self._log.kafka_window(topic, stamp.producer_id):
             return Placement([window[0]] * len(records), stamp)
         partitions = self._partitions(call, records, partition_count)
         if len(records) == 1:
             return Placement(partitions, stamp)
         # With the topic's id, because the epoch of a deleted topic would fence a new one with fewer partitions.
-        spread_id = _producer_id((stamp.producer_id, self._log.topic_id(topic)))
+        spread_id = _producer_id((stamp.producer_id, topic_id))
         if window := self._log.kafka_window(topic, spread_id):
             partition_count = window[1]
             partitions = self._partitions(call, records, partition_count)
@@ -230,14 +239,20 @@ class WriteRoutes:
             records, size_max, produce.limits.batch_size_max, produce.time(topic)
         )
 
-    def _count_keys(self, key_count: int) -> None:
+    def _count_keys(self, caller: Caller, key_count: int) -> None:
         """A key counts once for each partition, because it takes a window there.  Raises Overloaded."""
         now_s, limits = asyncio.get_running_loop().time(), self._limits
         if now_s >= self._period_ends_at_s:
-            self._key_count, self._period_ends_at_s = 0, now_s + limits.idempotency_period_s
-        if self._key_count + key_count > limits.idempotency_key_count_max:
-            name = f"the number of idempotency keys in {limits.idempotency_period_s:g} s"
-            raise Overloaded(name, limits.idempotency_key_count_max)
+            self._key_count = self._strangers_key_count = 0
+            self._period_ends_at_s = now_s + limits.idempotency_period_s
+        name = f"the number of idempotency keys in {limits.idempotency_period_s:g} s"
+        limit = limits.idempotency_key_count_max
+        if self._key_count + key_count > limit:
+            raise Overloaded(name, limit)
+        if not (caller.subject or self._gateway.gate.is_open):
+            if self._strangers_key_count + key_count > limit // 2:
+                raise Overloaded(f"{name}, for anonymous callers,", limit // 2)
+            self._strangers_key_count += key_count
         self._key_count += key_count
 
 
