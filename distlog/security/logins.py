@@ -112,6 +112,12 @@ class Logins:
         """Tell whether a user is from the settings of this node, so that other nodes do not know the password."""
         return name in self._local_users
 
+    async def look_for_users(self) -> bool:
+        """As `is_used`, but ask the leader first if this node knows no user.  Raises NoLeader."""
+        if not self.is_used:
+            await self._find("")
+        return self.is_used
+
     async def begin_scram(
         self, mechanism: Mechanism, message: bytes
     ) -> tuple[str, StoredUser | None, ServerExchange]:

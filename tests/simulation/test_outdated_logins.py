@@ -9,10 +9,10 @@ import pytest
 from distlog.cluster.replica.staleness import LAG_MAX_S, LEADERLESS_S
 from distlog.errors import NoLeader, NotLeader
 from distlog.server.http.gateway import Caller
-from tests.simulation.consoles import basic, consoles_of, fill
+from tests.simulation.consoles import Console, basic, consoles_of, fill
 from tests.support.fake_users import user_with
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import led, log_of, records_of, simulated
+from tests.support.stories import followers, led, log_of, records_of, simulated
 
 RECORDS = "/v1/topics/default/records"
 
@@ -100,5 +100,18 @@ def test_full_follower_of_an_idle_cluster_is_not_stale() -> None:
         follower.disk.capacity = follower.disk.used
         await asyncio.sleep(2 * LAG_MAX_S)
         assert await consoles[follower.name].ask("GET", "/v1/topics", basic("bob")) == 200
+
+    simulated(story)
+
+
+def test_first_user_logs_in_at_a_follower_at_once() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log, follower = await led(cluster), followers(cluster)[0]
+        console = Console(cluster, follower, local_names=())
+        await asyncio.sleep(1)
+        assert await console.log_in("alice") == 401
+        await log.users.set(user_with("alice", "a password"))
+        assert not log_of(follower).users.all()
+        assert await console.log_in("alice") == 200
 
     simulated(story)

@@ -67,8 +67,6 @@ def test_relay_passes_only_present_logins(
     script, browser = Api(url, auth=("alice", PASSWORD)), Api(url)
     with SyncClient(cluster["n1"].address) as admin:
         admin.set_user("alice", PASSWORD)
-        # A read makes the follower catch up, so that it knows the first user.
-        browser.get("topics")
         browser.call("POST", "session", {"user": "alice", "password": PASSWORD})
         for number, caller in enumerate((script, browser, Api(url))):
             assert caller.call("POST", RECORDS, data=b"allowed")["offset"] == str(number)

@@ -98,7 +98,7 @@ class Sessions:
 
         Scripts can use Basic authentication instead.
         """
-        if not self._gate.has_users:
+        if not (self._gate.logins and await self._gate.logins.look_for_users()):
             raise NotAuthenticated("the cluster has no users: add one with `distlog user add`")
         user = await log_in(self._gate, (body.user, body.password), call.method, call.caller)
         self._end(call.request)
