@@ -6,12 +6,13 @@ distlog() { on 1 /opt/distlog/bin/distlog "$@"; }
 # write FIRST: write 20,000 numbers, in several batches.
 write() { for n in 0 1 2 3; do seq $(($1 + n * 5000)) $(($1 + n * 5000 + 4999)) | distlog produce - --topic history; done; }
 has_archived() { prints "^distlog_archive_segments(\{.*\})? [1-9]" curl --silent http://10.200.0.11:8404/metrics > /dev/null; }
-has_dropped() { local files; files=$(find m1/var/lib/distlog -path '*history*.store'); [[ $files && $files != */00000000000000000000.store* ]]; }
+# Tell whether the first node lacks the first segment of the newest topic.
+has_dropped() { local logs=(m1/var/lib/distlog/n1/groups/0/topics/*); prints '^0*[1-9][0-9]*\.' sh -c "ls ${logs[-1]} | head -n 1"; }
 has_logged() { for n in 1 2 3; do on $n journalctl --unit "distlog@n$n"; done | grep -- "$1"; }
 
 for n in 1 2 3; do
   mkdir m$n upper$n spare$n; mount -t overlay -o lowerdir=/engines/guest,upperdir=upper$n,workdir=spare$n overlay m$n
-  cp -r /engines/new m$n/source; cp /etc/resolv.conf m$n/etc/; : > m$n/etc/machine-id
+  cp -r /engines/new m$n/source; echo nameserver 127.0.0.1 > m$n/etc/resolv.conf; : > m$n/etc/machine-id
   { echo 127.0.0.1 localhost; printf '10.200.0.1%s node%s.example.com\n' 1 1 2 2 3 3; } > m$n/etc/hosts
   ip netns add m$n; ip link add m$n master lan up type veth peer name eth0 netns m$n
   ip -n m$n address add 10.200.0.1$n/24 dev eth0; ip -n m$n link set eth0 up; ip -n m$n link set lo up
