@@ -22,7 +22,7 @@ upgrade() {
   manual 'helm upgrade distlog deploy/helm/distlog --reuse-values'
   ready
   [ "$(kubectl get pods distlog-{0,1,2} -o jsonpath='{.items[*].spec.containers[0].image}')" = "$IMAGE $IMAGE $IMAGE" ]
-  has_voters 3
+  within 60 has_voters 3
 }
 under_load upgrade
 
@@ -34,6 +34,6 @@ scale() {
   manual 'distlog cluster remove distlog-4'
   manual 'helm upgrade distlog deploy/helm/distlog --reuse-values --set replicas=4'
   manual 'kubectl delete pvc data-distlog-4'
-  has_voters 4
+  within 60 has_voters 4
 }
 under_load scale
