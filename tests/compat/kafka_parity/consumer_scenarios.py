@@ -7,8 +7,10 @@ from typing import Any
 from tests.compat.kafka_parity.conversation import Conversation
 from tests.compat.kafka_parity.scenarios import (
     JOIN,
+    TIMEOUT,
     committing,
     nested,
+    new_topic,
     reading_offsets,
     scenario,
     with_member,
@@ -82,6 +84,40 @@ async def consumer_group_heartbeat(c: Conversation) -> None:
     await with_member(c)
     await c.ask("classic group", **JOINING | {"group_id": "$g"})
     c.compare("classic member", await c.call("JoinGroup", 3, **JOIN | {"group_id": "$c"}))
+    await release_slowly(c)
+
+
+async def release_slowly(c: Conversation) -> None:
+    """While b releases partitions, another one moves to it, and then all move back."""
+    await c.call("CreateTopics", 4, topics=[new_topic("$u", 6)], **TIMEOUT)
+    joining = JOINING | {"subscribed_topic_names": ["$u"], "server_assignor": "range"}
+    epochs, told = dict.fromkeys("abc", 0), dict.fromkeys("abc", ())
+
+    async def beat(name: str, *, reports: bool = True, **values: Any) -> Values:
+        report = {"rebalance_timeout_ms": -1, "topic_partitions": told[name] if reports else None}
+        own = {"group_id": "$slow", "member_id": name, "member_epoch": epochs[name]}
+        first = joining | {"instance_id": name}
+        answer = await c.call(
+            c.api, c.version, **(report if epochs[name] else first) | own | values
+        )
+        epochs[name] = answer["member_epoch"]
+        told[name] = (
+            answer["assignment"]["topic_partitions"] if answer["assignment"] else told[name]
+        )
+        return {"told": [number for topic in told[name] for number in topic["partitions"]]}
+
+    for name in "abababab":
+        await beat(name)
+    await beat("c")
+    c.compare("slow member must release", await beat("b"))
+    for name in "aaa":
+        await beat(name)
+    c.compare("slow member gets nothing new", await beat("b", reports=False))
+    await beat("c", member_epoch=-1)
+    c.compare("slow member gets nothing back", await beat("b", reports=False))
+    for name in "bab":
+        await beat(name)
+    c.compare("slow member has released", await beat("b"))
 
 
 @scenario("ConsumerGroupDescribe")
