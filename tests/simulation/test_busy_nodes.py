@@ -6,22 +6,17 @@ import asyncio
 from collections.abc import Callable
 from pathlib import Path
 from random import Random
-from typing import Any
 
 import pytest
 
 import distlog
-from distlog.api.log.v1 import log_pb2
 from distlog.base.disk import RealDisk
-from distlog.cli.backup.node_stream import NodeStream
 from distlog.cli.backup.repository import Repository
 from distlog.cli.backup.restore import Target, restore
-from distlog.cli.backup.upload import Upload
-from distlog.cluster.replica.backups import FrozenState
 from distlog.cluster.replica.replicated_log import ReplicatedLog
 from distlog.cluster.snapshot.scrub import ScrubSettings
 from distlog.records.partitions import TopicPartition
-from distlog.storage.segment_object import encode_segments
+from tests.simulation.backups.instants import Instant, take
 from tests.simulation.short_journals import LIMITS, simulated
 from tests.support.faulty_store import FaultyStore
 from tests.support.simulated_cluster import Machine, SimulatedCluster
@@ -84,31 +79,6 @@ def test_scrub_finds_no_damage_on_busy_node() -> None:
     simulated(story, scrub=ScrubSettings(interval_s=0.5, rate_max=64 << 20))
 
 
-class Recorded(NodeStream):
-    """Replays what a simulated node has read out for a backup."""
-
-    def __init__(self, state: FrozenState, listed: bytes, objects: list[bytes]) -> None:
-        self.address, self._state, self._listed, self._objects = "n1:1", state, listed, objects
-
-    def ask(self, step: Any, segment: int = 0, position: int = 0) -> log_pb2.BackupResponse:
-        state = self._state
-        whole = {
-            log_pb2.BACKUP_STEP_CHECKPOINT: state.checkpoint,
-            log_pb2.BACKUP_STEP_LIST: self._listed,
-        }
-        return log_pb2.BackupResponse(
-            cluster_id=state.cluster_id,
-            raft_index=state.raft_index,
-            time_ms=state.time_ms,
-            checkpoint_size=len(state.checkpoint),
-            segment_count=state.segment_count,
-            data=whole.get(step, self._objects[segment])[position:],
-        )
-
-    def keep_alive(self) -> None:
-        return
-
-
 def test_backup_has_buffered_records_and_no_later_ones(tmp_path: Path) -> None:
     repository, records = Repository(FaultyStore()), []
 
@@ -121,9 +91,8 @@ def test_backup_has_buffered_records_and_no_later_ones(tmp_path: Path) -> None:
             segments = await state.next_segments()
             await asyncio.gather(*[log.propose_append(each, block(b"late")) for each in PARTITIONS])
             objects = [await state.read(number, 0) for number in range(len(segments))]
-        Upload(repository, lambda *_: None).take(
-            Recorded(state, encode_segments(segments), objects)
-        )
+        head = state.cluster_id, state.raft_index, state.time_ms, state.checkpoint
+        take(repository.store, Instant(*head, dict(zip(segments, objects, strict=True))))
 
     simulated(story)
     contents, target = repository.contents(repository.choose(None)), tmp_path / "restored"
