@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import struct
 from collections import defaultdict
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
+from typing import NamedTuple
 
 from distlog.base.disk import Disk
 from distlog.cli.offline.journal_survey import entry_of, operations_of
@@ -22,13 +24,21 @@ from distlog.cli.offline.stored_records import (
 )
 from distlog.errors import CorruptBatch, DistlogError, EntryCorrupt, EntryUnknown
 from distlog.records.block import crc32c
+from distlog.state.commands import Append, Command, ProducerStamp
 from distlog.state.groups.stored import GroupTable
-from distlog.state.transaction_commands import ProducerCommand
+from distlog.state.transaction_commands import BeginTransaction, ProducerCommand, StageOffsets
 from distlog.state.transactions.aborted import Aborted, spilled_ranges
 from distlog.state.transactions.table import TransactionState, TransactionTable
 from distlog.storage.journal.format import OperationKind
 from distlog.storage.segment_files import STORE, segment_path
 from distlog.storage.stored_batch import StoredBatch
+
+
+class Joining(NamedTuple):
+    """A write that may begin its transaction by itself (transaction.version=2)."""
+
+    producer_id: int
+    epoch: int
 
 
 class TransactionOutcomes:
@@ -109,7 +119,7 @@ class TransactionOutcomes:
 
     def _ends(self, table: TransactionTable, journal_path: str) -> dict[int, list[tuple[int, str]]]:
         """Apply the journal's commands about transactions.  Return the entry and the outcome of each end, by producer id."""
-        entries: list[tuple[int, list[ProducerCommand]]] = []
+        entries: list[tuple[int, list[ProducerCommand | Joining]]] = []
         for operation in operations_of(self._disk, journal_path):
             if operation.kind == OperationKind.TRUNCATE_FROM:
                 entries = [each for each in entries if each[0] < operation.raft_index]
@@ -119,15 +129,15 @@ class TransactionOutcomes:
             ):
                 with suppress(EntryCorrupt, EntryUnknown):
                     commands = entry_of(operation.payload).commands
-                    entries.append(
-                        (
-                            operation.raft_index,
-                            [each for each in commands if isinstance(each, ProducerCommand)],
-                        )
-                    )
+                    entries.append((operation.raft_index, list(_steps_of(commands))))
         ends: dict[int, list[tuple[int, str]]] = defaultdict(list)
         for raft_index, wanted in entries:
             for command in wanted:
+                if isinstance(command, Joining):
+                    row = table.by_producer(command.producer_id)
+                    if row and row.is_joinable and row.epoch == command.epoch:
+                        table.apply(BeginTransaction(row.producer, ()), 0)
+                    continue
                 before = table.find(command.producer.transactional_id)
                 if table.check(command) is None:
                     table.apply(command, 0)
@@ -138,3 +148,15 @@ class TransactionOutcomes:
                         (raft_index, "committed" if is_commit else "aborted")
                     )
         return ends
+
+
+def _steps_of(commands: Iterable[Command]) -> Iterator[ProducerCommand | Joining]:
+    """Yield what begins or ends a transaction.  Writes cannot be applied without their topics and groups."""
+    for each in commands:
+        match each:
+            case Append(producer=ProducerStamp(may_join=True) as stamp):
+                yield Joining(stamp.producer_id, stamp.epoch)
+            case StageOffsets(may_join=True):
+                yield Joining(each.producer.producer_id, each.producer.epoch)
+            case _ if isinstance(each, ProducerCommand):
+                yield each

@@ -8,13 +8,21 @@ from random import Random
 from distlog.base.disk import RealDisk
 from distlog.cli.main import main
 from distlog.records.block import Block
-from distlog.state.commands import Append, Atomic, CommitOffsets, ProducerStamp, RaiseLevel
-from distlog.state.groups.stored import CommittedOffset
+from distlog.state.commands import (
+    Append,
+    Atomic,
+    CommitOffsets,
+    ProducerStamp,
+    RaiseLevel,
+    StoreGroup,
+)
+from distlog.state.groups.stored import CommittedOffset, StoredGroup, StoredMember
 from distlog.state.transaction_commands import (
     BeginTransaction,
     EndTransaction,
     OpenTransactionalProducer,
     SpillAborted,
+    StageOffsets,
     TransactionalProducer,
 )
 from tests.support.directories import Capture, json_of
@@ -65,6 +73,35 @@ def test_outcomes_come_from_all_three_places(tmp_path: Path, capsys: Capture) ->
         "committed by entry 13",
         "open",
     ]
+
+
+def test_write_may_begin_its_transaction(tmp_path: Path, capsys: Capture) -> None:
+    node = NodeFiles(RealDisk(), str(tmp_path / "n1"), random=Random(1))
+    opening = OpenTransactionalProducer(TransactionalProducer("app"), 1000, 7)
+    node.commit(RaiseLevel(5), opening, timestamp_ms=1)
+
+    def write(epoch: int) -> Append:
+        batch = kafka_batch([b"v"], producer=(7, epoch, 0), is_transactional=True)
+        return Append(1, Block.from_kafka(batch), ProducerStamp(7, epoch, 0, True, True, True))
+
+    def end(epoch: int, is_commit: bool, forced_number: int = 0) -> EndTransaction:
+        return EndTransaction(PRODUCER._replace(epoch=epoch), is_commit, forced_number, 8)
+
+    member = StoredMember("m", "", "", "", 1000, 1000, b"", b"")
+    node.commit(
+        StoreGroup(StoredGroup("g", 1, "consumer", "range", "m", (member,))), timestamp_ms=1
+    )
+    offsets = StageOffsets(PRODUCER, "g", "m", 1, (CommittedOffset(1, 0, 0),), may_join=True)
+    node.commit(offsets, end(0, True), timestamp_ms=1)
+    node.commit(write(1), end(1, True), timestamp_ms=1)
+    # An abort of nothing takes an epoch, but no number.
+    node.commit(end(2, False), timestamp_ms=1)
+    node.commit(write(3), end(3, False, forced_number=3), timestamp_ms=1)
+    node.commit(write(4), timestamp_ms=1)
+    node.close()
+    _, shown = json_of(capsys, "inspect", str(tmp_path / "n1"), "--batches")
+    outcomes = [each["transaction"] for row in shown["batches"] for each in row["kafka_batches"]]
+    assert [each.split()[0] for each in outcomes] == ["committed", "aborted", "open"]
 
 
 def test_journal_shows_the_parts_of_an_atomic_command(tmp_path: Path, capsys: Capture) -> None:
