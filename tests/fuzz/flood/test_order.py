@@ -136,6 +136,26 @@ def test_no_batch_overtakes_a_refused_one(seed: int, code: Code) -> None:
     simulated(story, ("n1",), seed, replicated_log=SMALL)
 
 
+def test_requests_behind_a_refusal_do_not_wait_again() -> None:
+    """Their client would give the connection up, and repeat batches that the node may still store."""
+
+    async def story(cluster: SimulatedCluster) -> None:
+        log, port = await led(cluster), Port(cluster.leader(), Authorizer.open_to_all())
+        await log.create_topic(TOPIC, SegmentLimits(), partition_count=PRODUCER_COUNT)
+        await port.start()
+        log.proposals.size_max = 1000
+        connection, began_s = await port.connect(), cluster.loop.time()
+        batch, timeout = kafka_batch([bytes(2000)]), {"timeout_ms": 4000}
+        requests = (producing({TOPIC: [each]}, batch) | timeout for each in range(PRODUCER_COUNT))
+        connection.send(b"".join(encoded(SCHEMAS["Produce"], 8, each) for each in requests))
+        for _ in range(PRODUCER_COUNT):
+            assert await connection.receive()
+        assert cluster.loop.time() - began_s < 3
+        assert not await connection.receive()
+
+    simulated(story, ("n1",))
+
+
 def test_batches_wait_until_a_new_leader_is_ready() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         log = await led(cluster)

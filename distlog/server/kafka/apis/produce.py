@@ -6,7 +6,7 @@ An invalid batch fails alone.  Whatever `acks` says, the response leaves after a
 
 A busy node must not refuse a batch and take the next one, because a producer without idempotence would repeat the first behind the second.
 So a request waits for room, and the node does not read its connection meanwhile.  If the wait is too long, or the disk is full, the node
-refuses all later batches for that partition, and closes the connection after its responses.  The client then repeats them in order.
+refuses all later batches for that partition, and closes the connection after its responses.  librdkafka then repeats them in order.
 
 One step of the event loop leads from the socket to `propose_append`, and another from the result to the response.  Only a request with
 many partitions takes more steps.  Every record passes this code, so it reads and writes its fields by hand, which is faster than the codec.
@@ -492,6 +492,9 @@ async def _finish(produce: Produce, checked: Checked, refused: Refusals) -> None
 async def _propose_in_turn(produce: Produce, checked: Checked) -> Refusals:
     """Wait in line, and propose batches until none is left, or some are refused."""
     context = produce.context
+    if produce.request.caller.refused_for_room:
+        # The connection is closing, and its client has waited long enough for these responses.
+        return _propose(produce, checked, waits=False)
     timeout_s = min(produce.timeout_s, context.limits.write_timeout_s)
     with suppress(TimeoutError):
         until_s = produce.request.began_at_s + timeout_s * ROOM_WAIT_SHARE
