@@ -53,7 +53,9 @@ tear_down() {
   [ -z "$left" ] || echo "Cannot remove these cgroups: $left"
   rm -rf "$work/scratch"
 }
-sandbox=; trap tear_down EXIT
+# A second signal, as make sends it, must not interrupt the cleanup.
+sandbox=; trap "trap '' INT TERM; tear_down" EXIT
+trap "trap '' INT TERM; exit 1" INT TERM
 
 failed=0
 for scenario; do
