@@ -22,6 +22,7 @@ from distlog.storage.segment_files import SegmentLimits
 from tests.compat.kafka_parity.conversation import SCHEMAS
 from tests.compat.kafka_parity.scenarios import configured_topic
 from tests.compat.kafka_parity.wire import encoded
+from tests.simulation.consoles import Console, basic
 from tests.simulation.load import Load
 from tests.simulation.member_changes import upgrade
 from tests.support.kafka_batches import kafka_batch
@@ -355,6 +356,35 @@ def test_client_repeats_a_write_until_the_member_connects() -> None:
             await away.start()
             await created
             assert await written == 0
+
+    simulated(story)
+
+
+def test_stream_may_try_again_at_a_leader_that_has_just_started() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log, away = await restart_without_one(cluster)
+        with pytest.raises(UpgradeNeeded) as refused:
+            await log.propose_append(DEFAULT, new_block())
+        TIME_LEFT.set(lambda: 0.0)
+        early = await log.confirmed_refusal(refused.value)
+        assert isinstance(early, NoLeader) and away.name in early.problem
+        await asyncio.sleep(8.0)
+        assert await log.confirmed_refusal(refused.value) is refused.value
+
+    simulated(story)
+
+
+def test_http_write_waits_for_a_member_that_connects() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log, away = await restart_without_one(cluster)
+        await log.policy.change([Permission("rescue", "*", "*")], ())
+        console, path = Console(cluster, cluster.leader()), "/v1/topics/default/records"
+        await asyncio.sleep(0.1)
+        headers = basic("rescue") | {"idempotency-key": "k"}
+        status = asyncio.ensure_future(console.ask("POST", path, headers, "value"))
+        await asyncio.sleep(5.0)
+        await away.start()
+        assert await status == 201
 
     simulated(story)
 

@@ -174,6 +174,8 @@ class ClusterLevel:
         self._lacking = lacking
         # The level that this node has proposed as leader, whether or not it is applied yet.
         self._proposed = FIRST_LEVEL
+        # Until then, a member that has not reported is most likely still connecting.
+        self._starting_until_s = asyncio.get_running_loop().time() + REPORT_WAIT_S
 
     @property
     def reached(self) -> int:
@@ -204,7 +206,8 @@ class ClusterLevel:
     async def await_reports(self, nodes: str) -> bool:
         """Wait for the members in a result of `lacking`, within the time of the running request.  Tell whether they have reported.
 
-        Returns False at once if one of them is known to be too old.  Raises NoLeader if the client has time to ask again.
+        Returns False at once if one of them is known to be too old.  Raises NoLeader, after which all clients ask again, if the client
+        has time for that, or if the request cannot wait and this node has only just started.
         """
         # Every release supports the first level, so only members that have not reported lack it.
         if nodes != self.lacking(FIRST_LEVEL):
@@ -214,8 +217,10 @@ class ClusterLevel:
         while nodes and loop.time() < end_s:
             await asyncio.sleep(REPORT_POLL_S)
             nodes = self.lacking(FIRST_LEVEL)
-        if nodes and left_s is not None and left_s > REPORT_WAIT_S + 2 * ANSWER_TIME_S:
-            raise no_leader(f"the first use of a feature waits for {nodes}")
+        if nodes and left_s is not None:
+            is_early = left_s <= 0 and loop.time() < self._starting_until_s
+            if is_early or left_s > REPORT_WAIT_S + 2 * ANSWER_TIME_S:
+                raise no_leader(f"the first use of a feature waits for {nodes}")
         return not nodes
 
     def proposed(self, level: int) -> None:

@@ -20,7 +20,7 @@ from msgspec import UNSET, UnsetType
 
 from distlog.api.log.v1 import log_pb2
 from distlog.cluster.replica.replicated_log import ATOMIC_APPEND_COUNT_MAX, NewAppend
-from distlog.errors import DistlogError, InvalidRequest, NoLeader, Overloaded
+from distlog.errors import DistlogError, InvalidRequest, NoLeader, Overloaded, UpgradeNeeded
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition, partition_of_key
 from distlog.security.operations import Operation
@@ -125,7 +125,9 @@ class WriteRoutes:
         ]
         return schemas.Appended(found.partition, found.offset, found.duplicate, places)
 
-    async def _append_as_leader(self, caller: Caller, data: bytes) -> bytes:
+    async def _append_as_leader(
+        self, caller: Caller, data: bytes, is_repeat: bool = False
+    ) -> bytes:
         call, limits = msgspec.msgpack.decode(data, type=AppendCall), self._gateway.services.limits
         request = parse(log_pb2.ProduceBatchRequest, call.records)
         if not self._log.is_leader:
@@ -139,7 +141,11 @@ class WriteRoutes:
                 self._count_keys(caller, len(appends))
             proposed = self._log.propose_append(*appends[0]) if len(appends) == 1 else None
         except DistlogError as error:
-            raise await confirmed_refusal(self._log, error, limits.read_timeout_s) from None
+            refusal = await confirmed_refusal(self._log, error, limits.read_timeout_s)
+            if isinstance(error, UpgradeNeeded) and refusal is not error and not is_repeat:
+                # The members have connected meanwhile, perhaps later than the gateway would try again.
+                return await self._append_as_leader(caller, data, is_repeat=True)
+            raise refusal from None
         async with write_deadline(limits.write_timeout_s):
             if proposed is not None:
                 result = await proposed
