@@ -112,6 +112,8 @@ TOPIC_CONFIGS_LEVEL = 4
 PARTICIPANTS_LEVEL = 5
 # Below this level, nodes refuse a SCRAM salt of fewer bytes.
 SHORT_SALTS_LEVEL, OLD_SALT_SIZE_MIN = 5, 8
+# From this level on, a trim seals the active segment if it removes records of it.
+SEALING_LEVEL = 5
 # From this level on, the appends of an atomic command can have a Kafka producer.
 ATOMIC_KAFKA_LEVEL = 5
 

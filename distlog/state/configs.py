@@ -24,13 +24,14 @@ DAY_MS = 86_400_000
 AHEAD_MAX_S = 3600
 
 CLEANUP_POLICY, COMPACT, DELETE = "cleanup.policy", "compact", "delete"
+SEGMENT_AGE = "segment.ms"
 # The config behind each field of `Compaction`.
 COMPACTION_CONFIGS = {
     "delete_retention_ms": "delete.retention.ms",
     "min_lag_ms": "min.compaction.lag.ms",
     "max_lag_ms": "max.compaction.lag.ms",
     "dirty_ratio": "min.cleanable.dirty.ratio",
-    "segment_ms": "segment.ms",
+    "segment_ms": SEGMENT_AGE,
 }
 REMOTE_STORAGE = "remote.storage.enable"
 LOCAL_RETENTION_SIZE, LOCAL_RETENTION_AGE = "local.retention.bytes", "local.retention.ms"

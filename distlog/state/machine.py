@@ -78,6 +78,7 @@ from distlog.state.commands import (
     GROUP_LIFETIME_LEVEL,
     NO_OP,
     ORPHANS_LEVEL,
+    SEALING_LEVEL,
     AddPartitions,
     Append,
     Atomic,
@@ -725,10 +726,7 @@ class StateMachine:
             case ChangePolicy():
                 return self._apply_policy(command)
             case TrimTopic(partition_id, start_offset):
-                partition = self._topics.partitions[partition_id]
-                self._topics.trim(partition, start_offset, self.last_applied_index)
-                self.transactions.partitions.trimmed(partition_id, partition.uncleaned_offset)
-                return TopicTrimmed(partition.start_offset)
+                return self._apply_trim(self._topics.partitions[partition_id], start_offset)
             case BeginCleaning() | AppendCleaned() | FinishCleaning() | AbandonCleaning():
                 return self._apply_cleaning(command)
             case ArchiveSegment() | TrimLocal():
@@ -830,6 +828,14 @@ class StateMachine:
             self.last_applied_index + (number << PARTITION_ID_SHIFT)
             for number in range(first, first + count)
         ]
+
+    def _apply_trim(self, partition: Partition, start_offset: int) -> TopicTrimmed:
+        if self.level >= SEALING_LEVEL:
+            # Only sealed segments are ever removed, and a quiet topic would never fill its active one.
+            partition.log.roll_above(start_offset)
+        self._topics.trim(partition, start_offset, self.last_applied_index)
+        self.transactions.partitions.trimmed(partition.partition_id, partition.uncleaned_offset)
+        return TopicTrimmed(partition.start_offset)
 
     def _apply_configure(self, command: ConfigureTopic) -> TopicConfigured:
         topic = self._topics.by_id[command.topic_id]

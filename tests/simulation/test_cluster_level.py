@@ -367,7 +367,8 @@ def test_stream_may_try_again_at_a_leader_that_has_just_started() -> None:
             await log.propose_append(DEFAULT, new_block())
         TIME_LEFT.set(lambda: 0.0)
         early = await log.confirmed_refusal(refused.value)
-        assert isinstance(early, NoLeader) and away.name in early.problem
+        assert isinstance(early, NoLeader)
+        assert away.name in early.problem
         await asyncio.sleep(8.0)
         assert await log.confirmed_refusal(refused.value) is refused.value
 

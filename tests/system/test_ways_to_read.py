@@ -16,14 +16,17 @@ import urllib.request
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from itertools import islice
 from typing import Any, NamedTuple
 
+import grpc
 import pytest
 from aiokafka.record.memory_records import MemoryRecords
 from confluent_kafka import Producer
 
 from benchmarks.cluster import free_ports
 from distlog import SyncClient
+from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.cli.main import main
 from distlog.errors import OffsetInGap
 from distlog.testing.cluster import Cluster
@@ -121,6 +124,11 @@ class Topic:
 
     def page(self, path: str) -> list[str]:
         return keys_in(json.loads(self.http(f"topics/{self.name}/{path}"))["records"])
+
+    def tail(self, query: str) -> list[str]:
+        events = self.http(f"topics/{self.name}/tail?partition=1&follow=false&{query}")
+        pages = map(json.loads, re.findall("^data: (.*)", events, re.MULTILINE))
+        return [key for page in pages for key in keys_in(page)]
 
     def kafka(self, api: str, version: int, **values: Any) -> Any:
         """Return the response for the only partition of a request with read_committed."""
@@ -333,6 +341,17 @@ def _(t: Topic) -> Iterator[Any]:
         yield t.reset(timestamp_ms=time_ms), [t.offset_at(each, time_ms) for each in PARTITIONS]
 
 
+@way("ConsumeStream")
+def _(t: Topic) -> Iterator[Any]:
+    with grpc.insecure_channel(t.cluster.address) as channel:
+        for partition, offset in t.offsets():
+            request = log_pb2.ConsumeRequest(topic=t.name, partition=partition, offset=offset)
+            stream = log_pb2_grpc.LogStub(channel).ConsumeStream(request, timeout=TIMEOUT_S)
+            wanted = [(x.offset, x.time_ms) for x in t.records(partition, offset)]
+            yield [(x.offset, x.timestamp_ms) for x in islice(stream, len(wanted))], wanted
+            stream.cancel()
+
+
 @way("distlog consume --json")
 def _(t: Topic) -> Iterator[Any]:
     lines = map(json.loads, t.command("consume", t.name, "--json"))
@@ -379,15 +398,34 @@ def _(t: Topic) -> Iterator[Any]:
     yield sorted(t.consumed("--follow", "--count", len(t.all_keys()))), t.all_keys()
 
 
+@way("distlog consume --last --follow")
+def _(t: Topic) -> Iterator[Any]:
+    yield t.consumed("--last", 5, "--follow", "--count", 5, "--partition", 0), t.keys(0)[-5:]
+
+
 @way("distlog consume --group")
 def _(t: Topic) -> Iterator[Any]:
     yield sorted(t.consumed("--group", new_group())), t.all_keys()
+
+
+@way("distlog consume --group --from end")
+def _(t: Topic) -> Iterator[Any]:
+    yield t.consumed("--group", new_group(), "--from", "end"), []
 
 
 @way("distlog get")
 def _(t: Topic) -> Iterator[Any]:
     if t.end(0) == t.high_watermark(0):
         yield t.command("get", t.name, t.keys(1)[0]), [t.keys(1)[0] + PADDING]
+
+
+@way("distlog group reset --to earliest")
+def _(t: Topic) -> Iterator[Any]:
+    for to, offset in (("earliest", 0), ("latest", t.end(1)), ("3", 3)):
+        group = new_group()
+        t.command("group", "reset", group, "--topic", t.name, "--partition", "1", "--to", to)
+        offsets = {x.partition: x.offset for x in t.client.describe_group(group).partitions}
+        yield offsets[1], offset
 
 
 @way("distlog group reset --to TIME")
@@ -443,9 +481,13 @@ def _(t: Topic) -> Iterator[Any]:
 
 @way("GET tail")
 def _(t: Topic) -> Iterator[Any]:
-    events = t.http(f"topics/{t.name}/tail?partition=1&offset=0&follow=false")
-    pages = map(json.loads, re.findall("^data: (.*)", events, re.MULTILINE))
-    yield [key for page in pages for key in keys_in(page)], t.keys(1)
+    yield t.tail("offset=0"), t.keys(1)
+
+
+@way("GET tail?last=")
+def _(t: Topic) -> Iterator[Any]:
+    for count in (1, 6, 7):
+        yield t.tail(f"last={count}"), t.keys(1, t.end(1) - count)
 
 
 @way("POST reset")

@@ -4,8 +4,8 @@ A node must be able to apply every entry in its journal, even if the disk fills 
 within the reserve.  The reserve is *whole* while none of it is used.  Otherwise the node is *full*:
 
 - A full leader proposes only commands that free space, and only while half of the reserve remains.
-- A full follower accepts entries while half of the reserve remains.  After that it accepts only the no-op that begins a leader's term,
-  so that a leader can confirm reads even when all disks are full.
+- A full follower accepts entries while half of the reserve remains.  After that it accepts only no-ops.  One begins each term,
+  so a leader can confirm reads even when all disks are full.
 - A full node continues to vote, read, apply and compact.  The other half of the reserve is kept for this.
 
 base/reserve.py implements the reserve and the writes that draw on it.
@@ -23,8 +23,8 @@ from distlog.errors import DescriptorsExhausted, DistlogError
 from distlog.state.commands import COMMAND_HEADER, ENTRY_HEADER, NO_OP
 
 # These limits bound the cost of an entry: the partitions that it writes to, and the partitions whose files it creates.  Creating a topic
-# creates the files of partition 0.  Any other partition gets its files with its first append.  A command of compaction counts as
-# a creation, because it may begin a hidden log or a segment.
+# creates the files of partition 0.  Any other partition gets its files with its first append.  A trim and a command of compaction count as
+# a creation, because they may begin a hidden log or a segment.
 ENTRY_TOPIC_COUNT_MAX = 256
 ENTRY_CREATED_COUNT_MAX = 16
 # How often an entry may start another batch for a partition instead of extending the last.  With small segments, each batch is a segment.

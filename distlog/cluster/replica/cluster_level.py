@@ -31,6 +31,7 @@ from distlog.state.commands import (
     OLD_SALT_SIZE_MIN,
     ORPHANS_LEVEL,
     PARTICIPANTS_LEVEL,
+    SEALING_LEVEL,
     SHORT_SALTS_LEVEL,
     TOPIC_CONFIGS_LEVEL,
     TRANSACTIONS_LEVEL,
@@ -50,7 +51,9 @@ from distlog.state.commands import (
     SetTopicSettings,
     SetUser,
     StoreGroup,
+    TrimTopic,
 )
+from distlog.state.configs import SEGMENT_AGE
 from distlog.state.machine import StateMachine
 from distlog.state.settings import NO_SETTINGS
 from distlog.state.transaction_commands import (
@@ -189,6 +192,11 @@ class ClusterLevel:
         better = GROUP_LIFETIME_LEVEL if need is GROUPS else 0
         if isinstance(command, DeleteTopic) and self._state_machine.kafka_producers:
             better = ORPHANS_LEVEL
+        if isinstance(command, TrimTopic):
+            # Most clusters trim, and must still be able to go back to their old version.  So only a topic that asks for it counts.
+            partition = self._state_machine.partition_by_id(command.partition_id)
+            if partition is not None and partition.topic.settings.configs.get(SEGMENT_AGE):
+                better = SEALING_LEVEL
         if self.reached < better and not self._lacking(better):
             return better
         return need.level if need.level > FIRST_LEVEL and need.level > self.reached else 0

@@ -475,7 +475,7 @@ def _end_of_entry(
                     attributes[partition_id] = found
         else:
             attributes.clear()
-            created_count += isinstance(command, CreateTopic | CleaningCommand)
+            created_count += isinstance(command, CreateTopic | TrimTopic | CleaningCommand)
         if position > first and (
             size + waiting[position].size > ENTRY_SIZE_TARGET
             or batch_count + created_count > ENTRY_TOPIC_COUNT_MAX
