@@ -11,8 +11,10 @@ from typing import Any
 import pytest
 
 from distlog.cluster.discovery.backend import Backend
+from distlog.cluster.discovery.view import DiscoveredNode, Liveness, NodeDescription
 from distlog.errors import ConfigurationInvalid
 from distlog.node.membership.joining import SPARES_WAIT_S
+from distlog.node.membership.node_discovery import NodeDiscovery
 from distlog.node.settings import DiscoverySettings
 from distlog.storage.data_directory import DataDirectory
 from tests.simulation.member_changes import voters
@@ -269,6 +271,23 @@ def test_namesake_with_data_prevents_agreement() -> None:
         assert cluster_ids(cluster) == {"", cluster_id}
 
     unstarted(story, 1, FIVE[:4])
+
+
+def test_failed_member_prevents_agreement_while_discovered(monkeypatch: pytest.MonkeyPatch) -> None:
+    """An agent of Serf keeps the tags of a stopped node."""
+    old = NodeDescription("n9", "d9", "n9:8401", "n9:8400", cluster_id="c1")
+    view = {"n9": DiscoveredNode(old, Liveness.FAILED, 1, 0.0)}
+    monkeypatch.setattr(NodeDiscovery, "members", lambda _: view)
+
+    async def story(cluster: SimulatedCluster) -> None:
+        for machine in cluster.machines.values():
+            await start(cluster, machine)
+        await asyncio.sleep(2 * SPARES_WAIT_S)
+        assert cluster_ids(cluster) == {""}
+        view.clear()
+        await all_belong(cluster)
+
+    unstarted(story, 1, FIVE[:3])
 
 
 def test_dns_discovery_needs_no_list() -> None:

@@ -293,7 +293,7 @@ class Agreement:
         if self._silent and not self.proposal.is_agreed:
             return (
                 f"an answer from {', '.join(self._silent)}, where a cluster may exist already (start each node there; if it is gone for "
-                "good, remove it from --join, --serf-join or DNS)"
+                "good, remove it from --join, --serf-join, Serf or DNS)"
             )
         if self._node_id not in self.proposal.voters:
             return f"{', '.join(self.proposal.names)} to form the cluster, which it then joins"

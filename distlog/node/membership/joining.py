@@ -172,11 +172,7 @@ class JoinProcess:
         agreement = self._formation.agreement
         if agreement is None or self._formation.configuration is not None:
             return
-        # A member that has failed still proves that its cluster exists.
-        seen = (
-            each for each in self._discovery.members().values() if each.status is not Liveness.LEFT
-        )
-        for each in (*answers.values(), *(each.description for each in seen)):
+        for each in answers.values():
             if each.cluster_id:
                 agreement.found(each.cluster_id)
         empty = {
@@ -199,7 +195,12 @@ class JoinProcess:
         # A node need not reach its own advertised address, which may be behind a NAT.
         own = host_and_port(self._known_peers.client_address)
         unreached = [address_text(*each) for each in settings.join if each not in (*answered, own)]
-        required: list[str] = []
+        # A failed member may return.  But its entry may also have outlived its data, so it counts only until discovery replaces it.
+        required = [
+            each.description.client_address
+            for each in self._discovery.members().values()
+            if each.description.cluster_id and each.status is not Liveness.LEFT
+        ]
         spare: list[str] = []
         for given, silent in (
             (settings.join, unreached),
