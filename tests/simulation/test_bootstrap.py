@@ -226,6 +226,35 @@ def test_two_halves_of_empty_machines_form_one_cluster(way: str, seed: int) -> N
     unstarted(story, seed, SIX, **({"discovery": BY_NAME} if way == "alone" else {}))
 
 
+@pytest.mark.parametrize("names", [FIVE, SIX])
+def test_listed_machines_form_before_smaller_ids(names: tuple[str, ...]) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        cluster.join_names = names[-3:]
+        for name in names[:-1]:
+            await start(cluster, cluster.machines[name])
+        await asyncio.sleep(10.0)
+        log = cluster.machines[names[-2]].log
+        assert log is not None
+        with pytest.raises(Exception, match=f"an answer from {names[-1]}:8400, where"):
+            log.propose_append(DEFAULT, block(b"too early"))
+        await start(cluster, cluster.machines[names[-1]])
+        await all_belong(cluster)
+        assert tuple(voters(cluster)) == names[-3:]
+
+    unstarted(story, 1, names)
+
+
+@pytest.mark.parametrize("listed", [("n1", "n2"), ("n1", "n2", "n2")])
+def test_unlisted_machine_completes_a_short_list(listed: tuple[str, ...]) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        cluster.join_names = listed
+        for machine in cluster.machines.values():
+            await start(cluster, machine)
+        await all_belong(cluster)
+
+    unstarted(story, 1, FIVE[:3])
+
+
 @pytest.mark.parametrize("fault", ["late", "cut off"])
 def test_wiped_majority_of_fixed_set_forms_nothing(fault: str) -> None:
     async def story(cluster: SimulatedCluster) -> None:
@@ -277,7 +306,8 @@ def test_failed_member_prevents_agreement_while_discovered(monkeypatch: pytest.M
     """An agent of Serf keeps the tags of a stopped node."""
     old = NodeDescription("n9", "d9", "n9:8401", "n9:8400", cluster_id="c1")
     view = {"n9": DiscoveredNode(old, Liveness.FAILED, 1, 0.0)}
-    monkeypatch.setattr(NodeDiscovery, "members", lambda _: view)
+    members = NodeDiscovery.members
+    monkeypatch.setattr(NodeDiscovery, "members", lambda self: {**members(self), **view})
 
     async def story(cluster: SimulatedCluster) -> None:
         for machine in cluster.machines.values():
@@ -336,7 +366,7 @@ def test_different_expect_counts_form_nothing(
     )
 
 
-def test_waiting_machines_report_missing_count(
+def test_waiting_machines_report_silent_address(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     caplog.set_level(logging.INFO)
@@ -347,10 +377,10 @@ def test_waiting_machines_report_missing_count(
         await asyncio.sleep(10.0)
         log = cluster.machines["n1"].log
         assert log is not None
-        with pytest.raises(Exception, match="3 nodes, of which it knows n1, n2"):
+        with pytest.raises(Exception, match="an answer from n3:8400, where"):
             log.propose_append(DEFAULT, block(b"too early"))
 
     unstarted(story, 1, ("n1", "n2", "n3"))
     told = [each.getMessage() for each in caplog.records]
-    assert told.count("looking for the other nodes missing=3 nodes, of which it knows n1, n2") == 2
+    assert sum("the other nodes missing=an answer from n3:8400," in each for each in told) == 2
     assert not any("connection lost" in each for each in told), "they hang up to greet again"

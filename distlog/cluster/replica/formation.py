@@ -248,10 +248,15 @@ class Agreement:
         self._silent: tuple[str, ...] | None = None
         # The id of an existing cluster; "" if none is known.
         self._cluster_id = ""
+        # Whether this node also proposes nodes that its search does not find.  Such nodes do not meet each other, so a set with two of
+        # them never forms.  False while the addresses may yield enough nodes.
+        self.takes_unlisted = True
         self._advance()
 
     def hear(self, node_id: str, directory_id: str, proposal: FormationProposal) -> None:
         """Process the proposal of another node with the same --expect.  Raises StorageFull, DiskFailed: repeat the call later."""
+        if not self.takes_unlisted and node_id not in self._heard:
+            return
         self._heard[node_id] = directory_id
         self._said[node_id] = (directory_id, proposal)
         try:
@@ -287,14 +292,14 @@ class Agreement:
         """Say what this node waits for."""
         if self._cluster_id:
             return f"cluster {self._cluster_id} to add this node"
-        if not self.proposal.voters:
-            names = ", ".join(sorted(self._heard))
-            return f"{self.expect} nodes, of which it knows {names}"
         if self._silent and not self.proposal.is_agreed:
             return (
                 f"an answer from {', '.join(self._silent)}, where a cluster may exist already (start each node there; if it is gone for "
                 "good, remove it from --join, --serf-join, Serf or DNS)"
             )
+        if not self.proposal.voters:
+            names = ", ".join(sorted(self._heard))
+            return f"{self.expect} nodes, of which it knows {names}"
         if self._node_id not in self.proposal.voters:
             return f"{', '.join(self.proposal.names)} to form the cluster, which it then joins"
         waiting = [

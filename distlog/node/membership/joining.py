@@ -59,13 +59,15 @@ def make_agreement(settings: NodeSettings, directory: DataDirectory) -> Agreemen
     if not settings.joins or not settings.expect or directory.cluster_id is not None:
         return None
     voters, is_agreed = directory.proposal
-    return Agreement(
+    agreement = Agreement(
         settings.node_id,
         directory.directory_id,
         settings.expect,
         FormationProposal(voters, is_agreed),
         lambda proposal: directory.propose(proposal.voters, is_agreed=proposal.is_agreed),
     )
+    agreement.takes_unlisted = len(settings.join) < settings.expect
+    return agreement
 
 
 class JoinProcess:
@@ -180,7 +182,11 @@ class JoinProcess:
             for each in answers.values()
             if each.expect == agreement.expect
         }
-        if agreement.searched(empty, self._silent(answers, len({*empty, self._settings.node_id}))):
+        empty_count = len({*empty, self._settings.node_id})
+        silent = self._silent(answers, empty_count)
+        if not silent and empty_count < agreement.expect:
+            agreement.takes_unlisted = True
+        if agreement.searched(empty, silent):
             # This node may now agree to a proposal that it received earlier.
             self._known_peers.peers.restart_connections()
         self._say_what_is_missing()
