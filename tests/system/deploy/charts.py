@@ -8,6 +8,7 @@ Each file begins with a stamp of the chart that it came from, so a test notices 
 from __future__ import annotations
 
 import hashlib
+import re
 import shutil
 import subprocess
 import sys
@@ -179,7 +180,8 @@ def render(helm: str, case: Case, defaults: str = "") -> str:
         )
     assert (done.returncode != 0) == case.is_refused, done.stderr
     if not case.is_refused:
-        return done.stdout
+        # Helm 4 ends some documents with an empty line.
+        return re.sub(r"\s*\n(?=---\n|\Z)", "\n", done.stdout)
     # The location in the message depends on Helm's version.
     return "".join(f"# {line}\n" for line in done.stderr.splitlines() if line.strip())
 
