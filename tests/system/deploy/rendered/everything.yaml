@@ -1,4 +1,4 @@
-# By Helm from the chart with the digest b924b6f4ff6fc095b5bdee173fe3c6f352a619550b6f79996be46fa047d58d03
+# By Helm from the chart with the digest 008438770aeb51848691a5e292312ed404be7551f011ad4f100662e6273a5463
 ---
 # Source: distlog/templates/disruption-budget.yaml
 apiVersion: policy/v1
@@ -289,7 +289,7 @@ notes: |
   
   Clients in the cluster connect to distlog.default.svc:8400, and Kafka clients to port 9092 there.
   For the console, forward port 8405 of distlog-0 with `kubectl port-forward`.
-  Once the cluster runs, upgrade with --set expect=0.  Otherwise the first 3 pods may form a second cluster if they all lose their volumes.
+  Once the cluster runs, upgrade with --reuse-values --set expect=0.  Otherwise the first 3 pods may form a second cluster if they all lose their volumes.
 ---
 # Source: distlog/templates/service-monitor.yaml
 apiVersion: monitoring.coreos.com/v1

@@ -1,4 +1,4 @@
-# By Helm from the chart with the digest b924b6f4ff6fc095b5bdee173fe3c6f352a619550b6f79996be46fa047d58d03
+# By Helm from the chart with the digest 008438770aeb51848691a5e292312ed404be7551f011ad4f100662e6273a5463
 ---
 # Source: distlog/templates/disruption-budget.yaml
 apiVersion: policy/v1

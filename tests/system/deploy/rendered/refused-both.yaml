@@ -1,3 +1,3 @@
-# By Helm from the chart with the digest b924b6f4ff6fc095b5bdee173fe3c6f352a619550b6f79996be46fa047d58d03
+# By Helm from the chart with the digest 008438770aeb51848691a5e292312ed404be7551f011ad4f100662e6273a5463
 # Error: execution error at (distlog/templates/statefulset.yaml:2:4): tls.secretName and insecure are two ways to listen: give one of them
 # Use --debug flag to render out invalid YAML

@@ -32,6 +32,7 @@ ready
 kubectl create job now --from cronjob/distlog-backup
 kubectl wait --for condition=Complete job/now --timeout 120s; kubectl delete job now
 
+manual 'helm get values distlog --output yaml > my-values.yaml'
 manual 'helm uninstall distlog --wait'
 manual 'kubectl delete pvc --selector app.kubernetes.io/name=distlog,app.kubernetes.io/instance=distlog'
 sed -i s/REGISTRY/registry.test/ deploy/helm/restore.yaml
@@ -50,8 +51,7 @@ for n in 1 2 3 4; do log=$(kubectl logs distlog-$n); [[ $log != *'cluster formed
 
 # Now as the manual says.
 helm uninstall distlog --wait; within 60 prints 'No resources' kubectl get pods; mv "$volume.late" "$volume"
-manual 'helm install distlog deploy/helm/distlog --set image.repository=REGISTRY/distlog --set tls.secretName=distlog-tls --set expect=0' \
-  "${values[@]}" --set replicas=5
+manual 'helm install distlog deploy/helm/distlog --values my-values.yaml --set expect=0' --set replicas=5,storage.size=10Gi
 ready
 within 90 has_voters 5
 seq 1001 1100 | distlog produce -
