@@ -224,6 +224,7 @@ class FakeBackups:
             topics=[],
             checkpoint=b"",
             segment_count=0,
+            skip=lambda _numbers: None,
         )
 
 

@@ -132,7 +132,9 @@ async def is_shown(node: NodeProcess, visitor: Visitor, path: str) -> bool:
         reader, writer = await asyncio.open_connection(
             node.host, node.http_port, ssl=visitor.context
         )
-        writer.write(f"GET {path} HTTP/1.1\r\nHost: n1\r\nConnection: close\r\n\r\n".encode())
+        writer.write(
+            f"GET {path} HTTP/1.1\r\nHost: {node.http_address}\r\nConnection: close\r\n\r\n".encode()
+        )
         answer = await reader.read()
     except OSError:
         return False
