@@ -70,8 +70,10 @@ class DirectoryStore:
         failure_count = 0
         for number in range(PARTIALS_MAX):
             partial = f"{path}{PARTIAL}{number}"
+            # These two are never repeated after a failure: a directory whose sync has failed would then count as durable.
+            self._require_root()
+            self._disk.make_directory(directory)
             try:
-                self._disk.make_directory(directory)
                 return self._disk.open(partial, create=True)
             except DiskFailed:
                 failure_count += not self._disk.exists(partial)

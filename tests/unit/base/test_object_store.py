@@ -151,6 +151,20 @@ def test_failed_system_call_is_no_absence(tmp_path: Path) -> None:
                 assert found in (expected, "unavailable"), fault
 
 
+def test_put_reports_every_failed_sync(tmp_path: Path) -> None:
+    store = store_at(str(tmp_path))
+    with (counted := SingleFault()).in_system_calls(tmp_path):
+        store.put("first/b/key", [b"x"])
+    syncs = [number for number, (name, _) in enumerate(counted.calls) if "sync" in name]
+    assert len(syncs) == 4
+    for number in syncs:
+        with (
+            SingleFault(number, "error").in_system_calls(tmp_path),
+            pytest.raises(ObjectStoreFailed, match="sync"),
+        ):
+            store.put(f"{number}/b/key", [b"x"])
+
+
 def test_put_survives_a_power_cut(seed: int) -> None:
     disk = SimulatedDisk()
     disk.make_directory("/store")
