@@ -36,8 +36,13 @@ READ_ONLY = (
 class DirectoryStore:
     """Files below `root`.  The root must exist: if it does not, a volume is probably not mounted."""
 
-    def __init__(self, disk: Disk, root: str) -> None:
+    def __init__(self, disk: Disk, root: str, first_partial: int = 0) -> None:
+        """first_partial: the first number for unfinished uploads.  Make it random if rivals remove each other's uploads of one key.
+
+        Otherwise a new upload may get the name of a removed one, whose stalled writer then publishes it incomplete.
+        """
         self._disk = disk
+        self._first_partial = first_partial
         self._root = root.rstrip("/")
         self.url = self._root or "/"
 
@@ -70,7 +75,7 @@ class DirectoryStore:
         """Create a file that no other writer of the same key uses."""
         failure_count = 0
         for number in range(PARTIALS_MAX):
-            partial = f"{path}{PARTIAL}{number}"
+            partial = f"{path}{PARTIAL}{self._first_partial + number}"
             # These two are never repeated after a failure: a directory whose sync has failed would then count as durable.
             self._require_root()
             self._disk.make_directory(directory)

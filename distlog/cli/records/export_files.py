@@ -6,8 +6,8 @@
     TOPIC-ID/_export/claims/OWNER-P-FIRST-END the owner is writing this file
 
 The names say where to continue.  A new export takes over at once, although the upload of a killed or stalled one may still arrive.  So an
-export claims each file, and only then checks that it is the owner.  Its successor sees that claim, and writes the same offsets under the
-same name.  No clock is involved.
+export claims each file, and only then checks that it is the owner.  Its successor first removes it as an owner, then sees that claim, and
+writes the same offsets under the same name.  No clock is involved.
 """
 
 from __future__ import annotations
@@ -67,8 +67,6 @@ class ExportFiles:
         # By partition: the end of its last file, and the offsets of a file that an earlier export may still write.
         self.ends: dict[int, int] = {}
         self.claimed: dict[int, range] = {}
-        # The unfinished uploads of earlier exports, in a directory.
-        self._partials: list[str] = []
 
     def _names(self, directory: str) -> list[str]:
         prefix = self._prefix + directory
@@ -97,12 +95,15 @@ class ExportFiles:
         earlier = self._owners()
         self._owner = f"{int(earlier[-1][:10]) + 1 if earlier else 0:010}.{secrets.token_hex(8)}"
         self._store.put(self._prefix + OWNERS + self._owner, [b""])
+        # A listing misses names that are deleted meanwhile.  The oldest goes first, so an export that misses its successor is gone too.
+        for owner in self._check_owner()[:-1]:
+            self._store.delete(self._prefix + OWNERS + owner)
         # Claims before files: a claim ends only when its file exists.
         claims, names = self._names(CLAIMS), self._names("")
         for found in filter(None, map(FILE.fullmatch, names)):
             self.ends[int(found[1])] = int(found[3])
-        self._partials = [each for each in names if PARTIAL in each]
-        needless = [OWNERS + each for each in earlier]
+        # In a directory, earlier exports may have left unfinished uploads.
+        needless = [each for each in names if PARTIAL in each]
         for found in filter(None, map(CLAIM.fullmatch, claims)):
             partition, first, end = map(int, found.groups())
             if first < self.ends.get(partition, 0):
@@ -113,35 +114,22 @@ class ExportFiles:
         self._check_owner()
         for name in needless:
             self._store.delete(self._prefix + name)
-        self._remove_partials()
 
-    def _remove_partials(self) -> None:
-        """Remove the unfinished uploads of names that this export will not write.
-
-        Its own upload would take the place of a removed one.  A stalled export could then rename it while it is incomplete.
-        """
-        pending = {SETTINGS, *(_file_name(*each) for each in self.claimed.items())}
-        for name in [each for each in self._partials if each.partition(PARTIAL)[0] not in pending]:
-            self._store.delete(self._prefix + name)
-            self._partials.remove(name)
-
-    def _check_owner(self) -> None:
-        if self._owners()[-1:] != [self._owner]:
+    def _check_owner(self) -> list[str]:
+        """Return all owners, if this export is the last of them."""
+        owners = self._owners()
+        if owners[-1:] != [self._owner]:
             problem = "another export of this topic has taken over: run only one at a time"
             raise ObjectStoreFailed(self.url, UNAVAILABLE, problem)
+        return owners
 
     def write(self, partition: int, offsets: range, chunks: Iterable[bytes]) -> str:
         """Write a file, and return its location."""
-        name = _file_name(partition, offsets)
+        name = f"partition={partition}/{offsets.start:020}-{offsets.stop:020}.parquet"
         claim = f"{self._prefix}{CLAIMS}{self._owner}-{partition}-{offsets.start}-{offsets.stop}"
         self._store.put(claim, [b""])
         self._check_owner()
         self._store.put(self._prefix + name, chunks)
         self._store.delete(claim)
-        if self.claimed.pop(partition, None):
-            self._remove_partials()
+        self.claimed.pop(partition, None)
         return self.url + name
-
-
-def _file_name(partition: int, offsets: range) -> str:
-    return f"partition={partition}/{offsets.start:020}-{offsets.stop:020}.parquet"

@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -14,10 +15,9 @@ from typing import Any
 import pytest
 
 from distlog import Client
-from distlog.base.disk import RealDisk
-from distlog.base.object_store.directory import DirectoryStore
+from distlog.base.object_store.interface import ObjectInfo
 from distlog.cli.records import export, produce
-from distlog.cli.records.export_files import ExportFiles
+from distlog.cli.records.export_files import FILE, ExportFiles
 from distlog.errors import InvalidRequest, ObjectStoreFailed
 from distlog.records.block import Block
 from tests.support.commands import parsed
@@ -122,22 +122,77 @@ def test_killed_export_leaves_each_offset_once(
     serve(body)
 
 
-def test_stalled_export_cannot_publish_the_upload_of_its_successor(tmp_path: Path) -> None:
-    store = DirectoryStore(RealDisk(), str(tmp_path))
-    stalled, killed, last = (ExportFiles(store, "t", 1) for _ in range(3))
+def test_stalled_export_cannot_publish_the_upload_of_another(tmp_path: Path) -> None:
+    *stores, store = (export.store_of(str(tmp_path)) for _ in range(3))
+    stalled, successor = (ExportFiles(each, "t", 1) for each in stores)
     path = tmp_path / f"t-1/partition=0/{0:020}-{5:020}.parquet"
 
     def chunks() -> Iterator[bytes]:
         yield b"whole"
-        killed.take_over()
-        # It begins the claimed file, and writes no more.
+        successor.take_over()
+        successor.write(0, successor.claimed[0], [b"again"])
+        # A third export begins the claimed file, and is killed.
         store._create_partial(str(path.parent), str(path)).close()
 
     stalled.take_over()
-    stalled.write(0, range(5), chunks())
-    assert path.read_bytes() == b"whole"
-    last.take_over()
+    with pytest.raises(ObjectStoreFailed):
+        stalled.write(0, range(5), chunks())
+    assert path.read_bytes() == b"again"
+    ExportFiles(store, "t", 1).take_over()
     assert list(path.parent.iterdir()) == [path]
+
+
+class SteppingStore:
+    """Lets another export run before each step.  As in a directory, a listing misses the names that are deleted meanwhile."""
+
+    url = "store"
+
+    def __init__(self, pause):
+        self.keys, self._pause = set(), pause
+
+    def put(self, key, _chunks):
+        self._pause()
+        self.keys.add(key)
+
+    def delete(self, key):
+        self._pause()
+        self.keys.discard(key)
+
+    def list(self, prefix):
+        self._pause()
+        for key in sorted(each for each in self.keys if each.startswith(prefix)):
+            self._pause()
+            if key in self.keys:
+                yield ObjectInfo(key, 0)
+
+
+@pytest.mark.seeds(40, sample=1)
+def test_rival_exports_leave_each_offset_once(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    from greenlet import getcurrent, greenlet
+
+    def run(size):
+        files = ExportFiles(store, "t", 1)
+        with suppress(ObjectStoreFailed):
+            files.take_over()
+            end = files.ends.get(0, 0)
+            for _ in range(2):
+                offsets = files.claimed.get(0) or range(end, end + size)
+                files.write(0, offsets, [])
+                end = offsets.stop
+
+    source = Random(seed)
+    monkeypatch.setattr("secrets.token_hex", lambda size: source.randbytes(size).hex())
+    for _ in range(1000):
+        store = SteppingStore(getcurrent().switch)
+        rivals = [greenlet(partial(run, size)) for size in (2, 3, 5, 7)]
+        while rivals := [each for each in rivals if not each.dead]:
+            rival = source.choice(rivals[:3])
+            for _ in range(source.choice((1, 2, 3, 4, 5, 6, 20))):
+                if not rival.dead:
+                    rival.switch()
+        found = filter(None, map(FILE.search, sorted(store.keys)))
+        offsets = [offset for each in found for offset in range(int(each[2]), int(each[3]))]
+        assert offsets == list(range(len(offsets)))
 
 
 def test_damaged_export_is_not_produced(tmp_path: Path) -> None:
