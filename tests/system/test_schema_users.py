@@ -171,6 +171,22 @@ def test_encoded_copy_loses_the_header_of_its_old_schema(node, log, tmp_path):
     assert [log.decode(each) for each in log.consume("guids", end="latest")] == [7]
 
 
+def test_parquet_rows_get_the_schema(node, log, tmp_path, capsys):
+    import pyarrow as pa
+    import pyarrow.parquet as pq
+
+    log.create_topic("rows")
+    log.register_schema("rows-value", json.dumps(record(a="int")))
+    flags = arguments(
+        produce, node, file := tmp_path / "rows", "-t", "rows", "--schema", "rows-value"
+    )
+    for column, code in (([1, 2], 0), ([1 << 40], 1)):
+        pq.write_table(pa.table({"a": column}), file)
+        assert produce.run(flags) == code
+    assert "column 'a'" in capsys.readouterr().err
+    assert [log.decode(each) for each in log.consume("rows", end="latest")] == [{"a": 1}, {"a": 2}]
+
+
 def test_check_names_the_field(node, log, tmp_path, capsys):
     log.register_schema("checked", json.dumps(record()))
     (file := tmp_path / "a.avsc").write_text(json.dumps(record(a="int")))

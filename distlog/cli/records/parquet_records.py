@@ -6,12 +6,18 @@ import argparse
 import os
 import stat
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
 from distlog.cli.common.terminal import print_remark
 from distlog.cli.records.input_records import InputRecord
 from distlog.errors import InvalidRequest
+
+if TYPE_CHECKING:
+    from distlog.client import Encoder
+    from distlog.client.frames.writing import Encoding
 
 MAGIC = b"PAR1"
 # Hive's name for a directory of rows whose column is null.
@@ -37,7 +43,7 @@ def parquet_records(file: int, namespace: argparse.Namespace) -> Iterator[InputR
     import pyarrow as pa
     import pyarrow.parquet as pq
 
-    from distlog.client.frames.writing import Roles, json_encoding, runs_of
+    from distlog.client.frames.writing import Roles, runs_of
 
     keep, has_remarked = namespace.keep or (), False
     given_key = None if namespace.key is None else os.fsencode(namespace.key)
@@ -71,7 +77,9 @@ def parquet_records(file: int, namespace: argparse.Namespace) -> Iterator[InputR
                     )
                     for each in parquet.iter_batches(BATCH_COUNT, use_threads=False)
                 )
-                for run in runs_of(schema, batches, roles, json_encoding):
+                for run in runs_of(
+                    schema, batches, roles, _encoding(namespace.encoders.get("value"))
+                ):
                     for value, key, headers, *others in run:
                         key = key if given_key is None else given_key
                         yield InputRecord(value, key, [*headers, *namespace.header], *others)
@@ -81,6 +89,16 @@ def parquet_records(file: int, namespace: argparse.Namespace) -> Iterator[InputR
             raise InvalidRequest(
                 "the input", f"{place}cannot be read as Parquet: {error}"
             ) from None
+
+
+def _encoding(encoder: Encoder | None) -> Encoding:
+    from distlog.client.frames.writing import json_encoding
+
+    if encoder is None:
+        return json_encoding
+    from distlog.client.frames.registered import encoded_rows
+
+    return partial(encoded_rows, encoder.version.schema_id, encoder.schema)
 
 
 def _sources(file: int, path: str) -> list[tuple[str, int | Path, dict[str, str | None]]]:

@@ -16,8 +16,8 @@ The format csv converts each row to a JSON object, with the headings as names. Q
 separator and the headings in the first 100 lines. If they are ambiguous, it writes nothing, and asks for --separator or --header-line.
 If the headings might be data, it says which line it takes.
 
-The format parquet converts each row of a file, or of the files in a directory, to a JSON object. The files of distlog export become the
-same records again. The command recognises a Parquet file by itself.
+The format parquet converts each row of a file, or of the files in a directory, to a JSON object, or to a value of --schema. The files of
+distlog export become the same records again. The command recognises a Parquet file by itself.
 """
 
 from __future__ import annotations
@@ -245,7 +245,8 @@ def reader_of(namespace: argparse.Namespace) -> RecordReader | None:
 
 def counted_as(namespace: argparse.Namespace) -> str:
     """Return the format whose unit counts the records.  With a schema, empty lines do not count."""
-    return "json" if namespace.schema or namespace.key_schema else str(namespace.format)
+    has_schema = namespace.schema or namespace.key_schema
+    return "json" if has_schema and namespace.format == "lines" else str(namespace.format)
 
 
 def format_reader_of(namespace: argparse.Namespace) -> RecordReader | None:

@@ -92,8 +92,11 @@ def check_schema_arguments(namespace: argparse.Namespace) -> None:
         )
     if (namespace.schema_version or 0) >= 1 << 31:
         raise ConfigurationInvalid("--schema-version", "must be below 2**31")
-    if (namespace.schema or namespace.key_schema) and namespace.format not in ("lines", "json"):
-        raise ConfigurationInvalid("--schema", "needs --format lines or json")
+    if namespace.schema and namespace.format == "csv":
+        raise ConfigurationInvalid("--schema", "needs --format lines, json or parquet")
+    if (namespace.key_schema or namespace.message) and namespace.format not in ("lines", "json"):
+        flag = "--message" if namespace.message else "--key-schema"
+        raise ConfigurationInvalid(flag, "needs --format lines or json")
 
 
 async def encoders_of(client: Client, namespace: argparse.Namespace) -> dict[str, Encoder]:

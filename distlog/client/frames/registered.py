@@ -83,7 +83,7 @@ class RegisteredValues:
     async def encoding(self) -> Callable[[pa.RecordBatch], Any]:
         """Return the `Encoding` with the latest schema of the subject.  Raises SchemaNotFound."""
         latest = await self._get(subject=self._subject)
-        return partial(_encoded, latest.schema_id, parsed(latest))
+        return partial(encoded_rows, latest.schema_id, parsed(latest))
 
     async def _schemas(self, raw: pa.Table) -> Schemas:
         """Return the schemas that these records name."""
@@ -290,7 +290,7 @@ def _message_object(message: Any, outer: tuple[str, ...]) -> Any:
     return found
 
 
-def _encoded(
+def encoded_rows(
     schema_id: int, schema: Schema, fields: pa.RecordBatch
 ) -> tuple[list[bytes], list[tuple[str, bytes]]]:
     """An `Encoding` with a schema."""

@@ -51,7 +51,7 @@ def scan_json(good: bytes, types: bytes, value: bytes) -> None:
     decoder = FieldDecoder(inferred_fields(raw), is_inferred=True)
     fast, slow = decoder.json_table(raw), decoder.object_table(raw, decoder.loaded)
     fast.validate(full=True)
-    if fast["_error"][1].is_valid != slow["_error"][1].is_valid:
+    if slow["_error"][1].is_valid and not fast["_error"][1].is_valid:
         # Arrow takes a few more forms of a value.
         fast, slow = fast.take([0, 2]), slow.take([0, 2])
     for one, other in zip(fast.columns, slow.columns, strict=True):
@@ -107,7 +107,7 @@ def parquet_file(table: Any) -> bytes:
 
 
 def read_parquet(data: bytes) -> None:
-    flags = Namespace(file="", keep=(), key=None, key_column=None, header=[])
+    flags = Namespace(file="", keep=(), key=None, key_column=None, header=[], encoders={})
     with open(os.memfd_create("parquet"), "wb", buffering=0) as file:
         file.write(data)
         # A small file may validly hold billions of rows.
