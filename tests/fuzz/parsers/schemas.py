@@ -34,7 +34,11 @@ def encode(schema: Schema, line: bytes) -> None:
         value = json.loads(line)
     except (ValueError, RecursionError):
         return
-    schema.read(schema.encode(value))
+    payload = schema.encode(value)
+    try:
+        schema.read(payload)
+    except SchemaMismatch as error:
+        raise AssertionError("nobody can read what was encoded") from error
 
 
 def schema_parsers() -> list[Parser[Any]]:
