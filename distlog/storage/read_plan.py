@@ -18,12 +18,13 @@ CorruptBatch: the next best answer would skip records silently.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
 from distlog.errors import CorruptBatch
-from distlog.records.block import ATTRIBUTE_KAFKA, kafka_timestamp_ms
-from distlog.records.kafka import BatchRefused, KafkaRecord, records_of
+from distlog.records.block import ATTRIBUTE_KAFKA, PREFIX_SIZE, kafka_timestamp_ms
+from distlog.records.kafka import BatchRefused, records_of
+from distlog.records.kafka.reading import LazyBatch
 from distlog.storage.seed import SeedSegment
 from distlog.storage.segment import NO_LIMIT_MS, Segment
 from distlog.storage.stored_batch import StoredBatch
@@ -206,23 +207,23 @@ def first_not_before(
             return None
         return FoundRecord(max(start_offset, batch.base_offset), batch.timestamp_ms)
     for frame in batch.split():
-        first = max(start_offset, frame.base_offset)
-        if (
-            first < frame.next_offset
-            and kafka_timestamp_ms(batch.frames, frame.position) >= timestamp_ms
-        ):
-            for record in records_in(batch, range(first, frame.next_offset), path):
-                if record.timestamp_ms >= timestamp_ms:
-                    return FoundRecord(record.offset, record.timestamp_ms)
+        kept = range(max(start_offset, frame.base_offset), frame.next_offset)
+        if kept and kafka_timestamp_ms(batch.frames, frame.position) >= timestamp_ms:
+            data = batch.frames[frame.position + PREFIX_SIZE : frame.end_position]
+            with _as_corruption(path, kept.start):
+                found = LazyBatch(data, frame.base_offset).first_at(timestamp_ms, kept)
+            if found is not None:
+                return FoundRecord(found.offset, found.timestamp_ms)
     return None
 
 
-def records_in(batch: StoredBatch, offsets: range, path: str) -> Iterator[KafkaRecord]:
-    """Yield the records of a batch with these offsets.  Raises CorruptBatch, with `path`, if they cannot be read."""
+@contextmanager
+def _as_corruption(path: str, offset: int) -> Iterator[None]:
+    """Raise CorruptBatch if the body cannot read the Kafka batch with this offset."""
     try:
-        yield from records_of(batch, offsets)
+        yield
     except BatchRefused as error:
-        problem = f"the Kafka batch of offset {offsets.start} cannot be read: {error}"
+        problem = f"the Kafka batch of offset {offset} cannot be read: {error}"
         raise CorruptBatch(path=path, position=0, problem=problem) from error
 
 
@@ -357,8 +358,9 @@ class LatestSearch:
                 times.append(kafka_timestamp_ms(batch.frames, frame.position))
             elif frame.next_offset > start:
                 # The record with the greatest time of the frame may be trimmed.
-                kept = records_in(batch, range(start, frame.next_offset), path)
-                times += [record.timestamp_ms for record in kept]
+                with _as_corruption(path, start):
+                    kept = records_of(batch, range(start, frame.next_offset))
+                    times += [record.timestamp_ms for record in kept]
         return max(times, default=-1)
 
     def release(self) -> None:

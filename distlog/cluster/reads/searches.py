@@ -38,6 +38,7 @@ class Searches:
         remote: RemoteReads,
         find: Callable[[TopicPartition], Partition],
         read: Callable[[TopicPartition, int, int], Awaitable[list[StoredBatch]]],
+        has_aborts: Callable[[Partition], bool],
         confirm: Callable[[], Awaitable[None]],
     ) -> None:
         """find(name): raises TopicNotFound.  confirm(): waits for a read index.
@@ -49,6 +50,7 @@ class Searches:
         self._remote = remote
         self._find = find
         self._read = read
+        self._has_aborts = has_aborts
         self._confirm = confirm
 
     async def offset_for_time(
@@ -93,8 +95,13 @@ class Searches:
     async def _first_at(
         self, name: TopicPartition, timestamp_ms: int, uncommitted: bool
     ) -> OffsetAtTime:
-        first = await self._first_stored(self._find(name), timestamp_ms)
+        partition = self._find(name)
+        # Ask before the search: a compaction may drop the aborted ranges while it reads the old log.
+        has_aborts = self._has_aborts(partition)
+        first = await self._first_stored(partition, timestamp_ms)
         if uncommitted or not first.found:
+            return first
+        if not has_aborts and first.offset >= self._find(name).start_offset:
             return first
         # The logs know nothing of transactions.  Usually the first read confirms their result.
         offset, size_max = first.offset, 1

@@ -57,7 +57,9 @@ class TopicReads:
         self.served = ServedReads()
         self._spills = Spills(worker, remote)
         read = partial(self._read, uncommitted=False, has_open=True)
-        searches = Searches(worker, remote, attachment.partition, read, self.confirm)
+        searches = Searches(
+            worker, remote, attachment.partition, read, self._has_aborts, self.confirm
+        )
         self.offset_for_time, self.latest_record = searches.offset_for_time, searches.latest_record
 
     async def confirm(self) -> None:
@@ -225,6 +227,10 @@ class TopicReads:
             aborted = Aborted(ranges, max(first, partition.uncleaned_offset), end)
             if await self._spills.complete(partition, aborted):
                 return aborted
+
+    def _has_aborts(self, partition: Partition) -> bool:
+        partitions = self._attachment.state.transactions.partitions
+        return partitions.aborted(partition.partition_id) is not None
 
     def _end(self, partition: Partition, uncommitted: bool) -> int:
         return self._attachment.state.readable_end(partition, committed=not uncommitted)

@@ -115,13 +115,13 @@ class ColumnReader:
         done, guess_count, walk_count = 0, WALK_COUNT_MIN, WALK_COUNT_MIN
         while done < count:
             # Records of one size lie at equal distances, and their first bytes are the same.
-            distance = _walk(self._data, position, 1)[1] - position
+            distance = walk(self._data, position, 1)[1] - position
             mask = BYTE_MASKS[1 if distance <= 64 else 2 if distance <= 8193 else 5]
             behind = position + distance * min(guess_count, count - done)
             words = self._words[position:behind:distance]
             if not len(words):
                 # The last record is shorter than a word.
-                starts[done:], position = _walk(self._data, position, count - done)
+                starts[done:], position = walk(self._data, position, count - done)
                 break
             equal_count = int(((words ^ words[0]) & mask).astype(bool).argmax()) or len(words)
             starts[done : done + equal_count] = position + distance * np.arange(equal_count)
@@ -130,7 +130,7 @@ class ColumnReader:
                 guess_count *= 8
             elif equal_count < WALK_COUNT_MIN:
                 # Walk further each time before looking again.
-                walked, position = _walk(self._data, position, min(walk_count, count - done))
+                walked, position = walk(self._data, position, min(walk_count, count - done))
                 starts[done : done + len(walked)] = walked
                 done, guess_count, walk_count = done + len(walked), WALK_COUNT_MIN, 2 * walk_count
         return starts, position
@@ -184,7 +184,7 @@ class ColumnReader:
         for row, slot, count in zip(
             rows.tolist(), slots[rows].tolist(), field_counts[rows].tolist(), strict=True
         ):
-            fields, ends[row] = _walk(self._data, int(ends[row]), count - number)
+            fields, ends[row] = walk(self._data, int(ends[row]), count - number)
             places += range(slot + number, slot + count)
             walked += fields
         if places:
@@ -203,7 +203,7 @@ class ColumnReader:
         return all(map(_is_text, texts))
 
 
-def _walk(data: bytes | memoryview, position: int, count: int) -> tuple[list[int], int]:
+def walk(data: bytes | memoryview, position: int, count: int) -> tuple[list[int], int]:
     """Return the positions of `count` sizes, each followed by as many bytes, and where the last one ends.
 
     Null has no bytes.  Other negative sizes lead anywhere behind them: whoever reads the sizes refuses them.

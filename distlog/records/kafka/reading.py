@@ -9,6 +9,7 @@ The batches of a log cover its offsets without a break, but an offset need not h
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -24,15 +25,17 @@ from distlog.records.block import (
     PREFIX_SIZE,
     kafka_offset_count,
 )
-from distlog.records.kafka.columns import COLUMNS_COUNT_MIN, ColumnReader, Columns, Malformed
+from distlog.records.kafka.columns import COLUMNS_COUNT_MIN, ColumnReader, Columns, Malformed, walk
 from distlog.records.kafka.encoding import encode_fields
 from distlog.records.kafka.header import CODEC_MASK, CONTROL, HEADER, HEADER_SIZE, LOG_APPEND_TIME
-from distlog.records.kafka.records import Headers, KafkaRecord, read_records
+from distlog.records.kafka.records import Headers, KafkaRecord, read_records, timestamp_delta
 from distlog.records.kafka.refusals import BatchMalformed
 from distlog.records.kafka.unpacking import UNPACKED_SIZE_MAX, unpack
 
 # `records_if` decodes runs of so many records.  That takes about this many times longer for a record than decoding the whole batch.
 RUN_COUNT, RUN_COST = 8, 3
+# Decoding so many records one by one takes as long as decoding a usual batch at once.
+LAZY_COUNT_MAX = 64
 
 
 class StoredRecords(Protocol):
@@ -236,6 +239,47 @@ def records_if(
             )
             return chain.from_iterable(found), len(data)
     return _records(unpacked, base_offset), len(data)
+
+
+class LazyBatch:
+    """One Kafka batch, of which only the records that somebody asks for are decoded.  That pays up to LAZY_COUNT_MAX of them.
+
+    A row is the number of a record in the batch.  All methods raise BatchRefused.
+    """
+
+    def __init__(self, batch: bytes, base_offset: int) -> None:
+        self._unpacked, self._base_offset = _unpacked(batch), base_offset
+        data, position, count = self._unpacked[:3]
+        self.size = len(data)
+        try:
+            self._starts, _ = walk(data, position, count)
+        except (Malformed, IndexError):
+            raise BatchMalformed("the sizes of its records do not add up") from None
+
+    def record(self, row: int) -> KafkaRecord:
+        return self._unpacked.records(self._starts[row], 1, self._base_offset, row)[0]
+
+    def rows(self, offsets: range) -> range:
+        """Return the rows of the records with these offsets."""
+        return range(self._row_at(offsets.start), self._row_at(offsets.stop))
+
+    def first_at(self, timestamp_ms: int, offsets: range) -> KafkaRecord | None:
+        """Return the first of the records with these offsets whose time is `timestamp_ms` or later."""
+        data, starts, rows = self._unpacked.data, self._starts, self.rows(offsets)
+        delta = timestamp_ms - self._unpacked.first_timestamp
+        if self._unpacked.has_append_time:
+            return self.record(rows[0]) if rows and delta <= 0 else None
+        for row in rows:
+            if timestamp_delta(data, starts[row]) >= delta:
+                return self.record(row)
+        return None
+
+    def _row_at(self, offset: int) -> int:
+        """Return the number of records before an offset.  Only gaps leave a choice."""
+        rows, delta = range(len(self._starts)), offset - self._base_offset
+        gap_count = self._unpacked.offset_count - len(rows)
+        low, high = (max(0, min(each, len(rows))) for each in (delta - gap_count, delta))
+        return bisect_left(rows, offset, low, high, key=lambda row: self.record(row).offset)
 
 
 class _Unpacked(NamedTuple):

@@ -83,6 +83,16 @@ def largest_record_size(data: bytes | memoryview, position: int) -> int:
     return largest
 
 
+def timestamp_delta(data: bytes, position: int) -> int:
+    """Return the timestamp delta of the record at `position`, and read no other field.  Raises BatchMalformed."""
+    try:
+        while data[position] > 127:
+            position += 1
+        return _varint(data, position + 2, TIME_GROUPS)[0]
+    except (_Malformed, IndexError):
+        raise BatchMalformed("the time of a record cannot be read") from None
+
+
 def _read_record(
     data: bytes, position: int, base_offset: int, first_timestamp: int
 ) -> tuple[KafkaRecord, int]:

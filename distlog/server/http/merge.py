@@ -94,13 +94,19 @@ class Merge:
         *,
         is_backward: bool = False,
         is_gapless: bool = False,
+        times_ms: Sequence[int | None] = (),
     ) -> None:
-        """is_gapless: a step raises OffsetOutOfRange if retention or a trim has removed records before the scan reached them."""
+        """is_gapless: a step raises OffsetOutOfRange if retention or a trim has removed records before the scan reached them.
+
+        times_ms: the time of the first record that the pass meets in each range, where the caller knows it.
+        """
         self._is_gapless = is_gapless
         self._scanner = scanner
         self._wanted = wanted
         self._is_backward = is_backward
         self._lanes = [_Lane(name, offsets) for name, offsets in ranges.items()]
+        for lane, time_ms in zip(self._lanes, times_ms, strict=False):
+            lane.time_ms = time_ms
         # The rank and the number of each lane that is not done.  None: the first step has not begun.
         self._heap: list[tuple[float, int, int]] | None = None
         # The bytes of the matches in all lanes.
@@ -152,8 +158,9 @@ class Merge:
         heap: list[tuple[float, int, int]] = []
         for number, lane in enumerate(self._lanes):
             if lane.rest:
-                offset = lane.rest[-1 if self._is_backward else 0]
-                lane.time_ms = await self._scanner.peek(lane.name, offset, self._is_backward)
+                if lane.time_ms is None:
+                    offset = lane.rest[-1 if self._is_backward else 0]
+                    lane.time_ms = await self._scanner.peek(lane.name, offset, self._is_backward)
                 heapq.heappush(heap, self._rank(number))
                 if len(heap) % PEEKS_PER_STEP == 0:
                     await asyncio.sleep(0)
@@ -193,7 +200,7 @@ class Merge:
         """
         from_ms = self._wanted.times.start
         if lane.floor is None and lane.time_ms is not None and lane.time_ms < from_ms:
-            lane.floor = await self._scanner.offset_at(lane.name, from_ms)
+            lane.floor = (await self._scanner.first_at(lane.name, from_ms)).offset
         start, stop = lane.rest.start, lane.rest.stop
         if lane.floor is not None and not self._is_backward:
             lane.rest = range(min(max(start, lane.floor), stop), stop)

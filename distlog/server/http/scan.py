@@ -15,13 +15,19 @@ from functools import partial
 from typing import Any
 
 from distlog.base.runtime import Worker
-from distlog.cluster.reads.status import Consistency
+from distlog.cluster.reads.status import Consistency, OffsetAtTime
 from distlog.cluster.replica.attachment import not_found
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.records.block import ATTRIBUTE_KAFKA
 from distlog.records.kafka import KafkaRecord
 from distlog.records.kafka.fetching import native_records
-from distlog.records.kafka.reading import kafka_batches, records_if, times_of
+from distlog.records.kafka.reading import (
+    LAZY_COUNT_MAX,
+    LazyBatch,
+    kafka_batches,
+    records_if,
+    times_of,
+)
 from distlog.records.partitions import TopicPartition
 from distlog.server.common.deadlines import read_deadline
 from distlog.server.http.filters import EVERYTHING, Filter
@@ -104,13 +110,12 @@ class Scanner:
         extent = self._log.reads.extent(name)
         return range(extent.start_offset, max(extent.start_offset, extent.stable_offset))
 
-    async def offset_at(self, name: TopicPartition, time_ms: int) -> int:
-        """Return the first offset whose record has this time or a later one, or else the end."""
+    async def first_at(self, name: TopicPartition, time_ms: int) -> OffsetAtTime:
+        """Find the first record that has this time or a later one, or else the end."""
         async with read_deadline(self._read_timeout_s):
-            found = await self._log.reads.offset_for_time(
+            return await self._log.reads.offset_for_time(
                 name, time_ms, consistency=Consistency.LOCAL
             )
-        return found.offset
 
     async def peek(self, name: TopicPartition, offset: int, is_backward: bool) -> int | None:
         """Return the best time that a scan from `offset` can begin with, by the header of its batch alone.  None: unknown."""
@@ -255,13 +260,9 @@ def select_records(
             if end <= rest.start or first >= rest.stop:
                 continue
             if is_kafka:
-                records, size = records_if(batch.frames[start:stop], first, wanted.may_match)
+                data = batch.frames[start:stop]
+                records, size = _kafka_candidates(data, first, scan, wanted, budget.count)
                 unpacked_size += size
-                if scan.is_backward:
-                    matches = (
-                        each for each in records if each.offset in rest and wanted.matches(each)
-                    )
-                    records = reversed(deque(matches, maxlen=budget.count))
             else:
                 records = native_records(batch, rest, wanted.may_match, order)
             for record in records:
@@ -275,6 +276,21 @@ def select_records(
                 scan.advance(first, end)
                 return False
     return True
+
+
+def _kafka_candidates(
+    batch: bytes, base_offset: int, scan: Scan, wanted: Filter, count: int
+) -> tuple[Iterable[KafkaRecord], int]:
+    """Return records of one Kafka batch that include the next `count` matches, in the order of the scan; and its unpacked size."""
+    rest = scan.rest
+    if wanted is EVERYTHING and count <= LAZY_COUNT_MAX:
+        lazy = LazyBatch(batch, base_offset)
+        return map(lazy.record, lazy.rows(rest)[:: -1 if scan.is_backward else 1]), lazy.size
+    records, size = records_if(batch, base_offset, wanted.may_match)
+    if scan.is_backward:
+        matches = (each for each in records if each.offset in rest and wanted.matches(each))
+        records = reversed(deque(matches, maxlen=count))
+    return records, size
 
 
 def size_of(record: KafkaRecord, field_size_max: int = 1 << 31) -> int:

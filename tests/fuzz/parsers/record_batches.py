@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import struct
+from contextlib import suppress
 from random import Random
 
 from distlog.records.block import Block
 from distlog.records.kafka import BatchRefused, check_batch, records_of
 from distlog.records.kafka.header import HEADER_SIZE
-from distlog.records.kafka.reading import has_gaps, is_gap
+from distlog.records.kafka.reading import LazyBatch, has_gaps, is_gap
 from tests.fuzz.parsers.parser import Parser, changed_bytes
 from tests.support.batch_readers import READERS, seen, stored
 from tests.support.gaps import control_batch, sparse_batch
@@ -63,12 +64,24 @@ def read_sparse(data: bytes) -> object:
     if len(data) < HEADER_SIZE:
         return None
     batch = stored(Block.from_kafka(data))
-    offsets = [record.offset for record in records_of(batch)]
+    lazily = read_lazily(data, batch.base_offset)
+    records = list(records_of(batch))
+    assert lazily == (records, next((each for each in records if each.timestamp_ms >= 1), None))
+    offsets = [record.offset for record in records]
     assert offsets == sorted(set(offsets))
     assert all(batch.base_offset <= offset < batch.next_offset for offset in offsets)
     assert has_gaps(batch) == (len(offsets) < batch.record_count)
     assert is_gap(batch, range(batch.base_offset, batch.next_offset)) == (not offsets)
     return offsets
+
+
+def read_lazily(data: bytes, base_offset: int) -> object:
+    """Return the records and the first one with a time; None if the batch is refused."""
+    with suppress(BatchRefused):
+        lazy, offsets = LazyBatch(data, base_offset), range(1 << 62)
+        first = lazy.first_at(1, offsets)
+        return list(map(lazy.record, lazy.rows(offsets))), first
+    return None
 
 
 def batch_field(data: bytes, source: Random) -> bytes:

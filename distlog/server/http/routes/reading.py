@@ -130,10 +130,19 @@ class ReadRoutes:
         access, topic_id = await self._admit(call, topic), self._log.reads.topic_id(topic)
         readable = await readable_ranges(self._gateway, self._scanner, topic, query.partition)
         starts, stops = zip(*((each.start, each.stop) for each in readable.values()), strict=True)
-        origin = await self._origin(query, topic_id, readable)
+        if query.time_ms is UNSET:
+            firsts, offsets = [], _origin(query, topic_id, readable)
+        else:
+            firsts = [await self._scanner.first_at(name, query.time_ms) for name in readable]
+            offsets = [each.offset for each in firsts]
+        origin = list(map(max, starts, map(min, offsets, stops)))
         ranges = map(range, starts, origin) if is_backward else map(range, origin, stops)
         merge = Merge(
-            self._scanner, dict(zip(readable, ranges, strict=True)), wanted, is_backward=is_backward
+            self._scanner,
+            dict(zip(readable, ranges, strict=True)),
+            wanted,
+            is_backward=is_backward,
+            times_ms=() if is_backward else [each.timestamp_ms for each in firsts],
         )
         found = await merge.step(self._budget(query.limit, query.size_max))
         records = await show(self._decoder, call, found, query)
@@ -150,27 +159,6 @@ class ReadRoutes:
             remaining_count=distance(place, starts if is_backward else stops),
             held_count=self._held_count(readable),
         )
-
-    async def _origin(
-        self, query: schemas.PageQuery, topic_id: int, readable: dict[TopicPartition, range]
-    ) -> list[int]:
-        """Return the readable offset at which a merged page begins in each partition."""
-        offsets = [INT64_MAX if query.order == "newest" else 0] * len(readable)
-        if query.time_ms is not UNSET:
-            offsets = [await self._scanner.offset_at(name, query.time_ms) for name in readable]
-        elif query.cursor:
-            cursor = parse_merge_cursor(query.cursor)
-            if cursor.topic_id != topic_id:
-                raise TopicNotFound(f"{next(iter(readable)).topic} with id {cursor.topic_id}")
-            partition = UNSET if cursor.partition is None else cursor.partition
-            if partition != query.partition or len(cursor.differences) > len(readable):
-                raise InvalidRequest("cursor", "is from a page of other partitions")
-            # All records of a new partition come after the cursor.
-            offsets = cursor.offsets + [0] * (len(readable) - len(cursor.differences))
-            if any(at > each.stop for at, each in zip(offsets, readable.values(), strict=True)):
-                raise InvalidRequest("cursor", AHEAD)
-        places = zip(offsets, readable.values(), strict=True)
-        return [max(each.start, min(offset, each.stop)) for offset, each in places]
 
     def _held_count(self, names: Iterable[TopicPartition]) -> int:
         extents = map(self._log.reads.extent, names)
@@ -270,7 +258,7 @@ class ReadRoutes:
         return cursor
 
     async def _start_at(self, name: TopicPartition, time_ms: int | UnsetType) -> int:
-        return 0 if time_ms is UNSET else await self._scanner.offset_at(name, time_ms)
+        return 0 if time_ms is UNSET else (await self._scanner.first_at(name, time_ms)).offset
 
     async def _continue(
         self,
@@ -296,6 +284,25 @@ class ReadRoutes:
         later = partitions[cursor.done_count + (cursor.rest is not None) :]
         count = sum(len(self._scanner.readable(TopicPartition(topic, each))) for each in later)
         return count + (len(range(*cursor.rest)) if cursor.rest else 0), cursor.text()
+
+
+def _origin(
+    query: schemas.PageQuery, topic_id: int, readable: dict[TopicPartition, range]
+) -> list[int]:
+    """Return the offset at which a merged page without a time begins in each partition."""
+    if not query.cursor:
+        return [INT64_MAX if query.order == "newest" else 0] * len(readable)
+    cursor = parse_merge_cursor(query.cursor)
+    if cursor.topic_id != topic_id:
+        raise TopicNotFound(f"{next(iter(readable)).topic} with id {cursor.topic_id}")
+    partition = UNSET if cursor.partition is None else cursor.partition
+    if partition != query.partition or len(cursor.differences) > len(readable):
+        raise InvalidRequest("cursor", "is from a page of other partitions")
+    # All records of a new partition come after the cursor.
+    offsets = cursor.offsets + [0] * (len(readable) - len(cursor.differences))
+    if any(at > each.stop for at, each in zip(offsets, readable.values(), strict=True)):
+        raise InvalidRequest("cursor", AHEAD)
+    return offsets
 
 
 async def admit_reader(gateway: Gateway, call: Call, topic: str) -> Access:

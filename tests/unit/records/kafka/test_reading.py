@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import product
 
 import pytest
 
@@ -14,9 +15,10 @@ from distlog.records.kafka import (
     check_batch,
     records_of,
 )
+from distlog.records.kafka.append_time import with_append_time
 from distlog.records.kafka.encoding import encode_record, encode_values
 from distlog.records.kafka.fetching import kafka_frames
-from distlog.records.kafka.reading import has_gaps, records_from
+from distlog.records.kafka.reading import LazyBatch, has_gaps, records_from
 from distlog.storage.stored_batch import StoredBatch
 from tests.support.batch_readers import READERS, seen, stored
 from tests.support.gaps import control_batch, sparse_batch
@@ -48,6 +50,28 @@ def expected(*batches: Sequence[InputRecord], base_offset: int = 100) -> list[Ka
 def test_records_match_produced_ones(codec: int) -> None:
     batch = produced(MANY, FEW, MANY, codec=codec)
     assert list(records_of(batch)) == expected(MANY, FEW, MANY)
+
+
+@pytest.mark.parametrize(
+    "batch",
+    [
+        encoded(ENCODERS["aiokafka"], FEW, 0),
+        encoded(ENCODERS["aiokafka"], MANY[::-1] + MANY, 3),
+        bytes(with_append_time(encoded(ENCODERS["aiokafka"], MANY, 0), 1_010)),
+        sparse_batch(dict.fromkeys(range(1, 90, 2), (b"k", b"v")), 95),
+        control_batch(30),
+    ],
+    ids=["few", "many", "append time", "sparse", "control"],
+)
+def test_lazy_batch_gives_the_same_records(batch: bytes) -> None:
+    records, lazy = list(records_of(stored(Block.from_kafka(batch)))), LazyBatch(batch, 100)
+    for start, stop in product(range(98, 203, 3), (0, 101, 130, 151, 1 << 63)):
+        offsets = range(start, stop)
+        wanted = [each for each in records if each.offset in offsets]
+        assert list(map(lazy.record, lazy.rows(offsets))) == wanted
+        for time_ms in (-1, 1_010, 1_011, 1_600):
+            first = next((each for each in wanted if each.timestamp_ms >= time_ms), None)
+            assert lazy.first_at(time_ms, offsets) == first
 
 
 def test_only_requested_records_are_read() -> None:
