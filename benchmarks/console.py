@@ -18,6 +18,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import closing, contextmanager
 from functools import partial
 from http.client import HTTPConnection
+from random import Random
 from typing import Any
 
 from confluent_kafka import Producer
@@ -32,6 +33,7 @@ VIEWER_COUNT = 20
 # As the page does it.
 POLL_INTERVAL_S, POLLS_PER_FINDINGS = 2.0, 3
 TAIL = "tail?last=1&sample=100&size_max=512"
+PAGE = "records?merge=true&limit=25&size_max=512"
 SECONDS = 4.0
 BATCH_COUNT = 1000
 # Prints the memory that the libraries and the code of both HTTP ports take.
@@ -273,8 +275,7 @@ def read_for(cluster: BenchCluster, path: str, seconds: float, rates: list[float
 
 
 def merged_figures(bench: Bench, cluster: BenchCluster, topic: str, middle_ms: int) -> list[Figure]:
-    base, figures = f"/v1/topics/{topic}", []
-    page = f"{base}/records?merge=true&limit=25&size_max=512"
+    page, figures = f"/v1/topics/{topic}/{PAGE}", []
     with connect(cluster) as connection:
         cursor = json.loads(fetch(connection, f"{page}&time_ms={middle_ms}"))["cursor"]
         for name, query in (
@@ -285,6 +286,12 @@ def merged_figures(bench: Bench, cluster: BenchCluster, topic: str, middle_ms: i
             read = partial(fetch, connection, f"{page}&{query}")
             runs = [timed_ms(read) for _ in range(bench.runs)]
             figures.append(Figure(f"{topic}: {name}", "ms", runs, at_most=200))
+    return figures + reading_figures(bench, cluster, topic)
+
+
+def reading_figures(bench: Bench, cluster: BenchCluster, topic: str) -> list[Figure]:
+    base, figures = f"/v1/topics/{topic}", []
+    page = f"{base}/{PAGE}"
     for name, path in (
         ("search for a text", f"{page}&order=newest&q=refund"),
         ("search for a JSON field", f"{page}&order=newest&field=customer.id&field_value=-1"),
@@ -293,21 +300,19 @@ def merged_figures(bench: Bench, cluster: BenchCluster, topic: str, middle_ms: i
     ):
         rates: list[float] = []
         read = partial(read_for, cluster, path, bench.size(0.05, 1.5), rates)
-        pause_ms = longest_pause_ms(cluster, read)
+        pauses_ms = [longest_pause_ms(cluster, read) for _ in range(bench.runs)]
         figures.append(Figure(f"{topic}: {name}", "records/s", rates))
-        figures.append(Figure(f"{topic}: {name}, longest block", "ms", [pause_ms], at_most=20))
+        figures.append(Figure(f"{topic}: {name}, longest block", "ms", pauses_ms, at_most=20))
     return figures
 
 
 def merged(bench: Bench) -> list[Figure]:
     """Two wide topics: one in native batches, and one in compressed batches of Kafka."""
     count, partition_count, figures = bench.size(300, 10_000_000), bench.size(3, 256), []
-    # Python takes minutes to give ten million records to librdkafka.
-    kafka_count = bench.size(300, 2_000_000, 10_000_000)
     with running_cluster(bench.directory) as cluster:
         for topic, write in (
             ("native", lambda: cluster.call(partial(fill_natively, count, partition_count))),
-            ("kafka", partial(fill_by_kafka, cluster, kafka_count, partition_count)),
+            ("kafka", partial(fill_by_kafka, cluster, count, partition_count)),
         ):
             began_s = time.time()
             write()
@@ -315,10 +320,31 @@ def merged(bench: Bench) -> list[Figure]:
     return figures
 
 
+def large(bench: Bench) -> list[Figure]:
+    """Records of nearly 1 MiB, the default limit: JSON, lines like formulas, text with a separator and an emoji, and random bytes."""
+    size = bench.size(1000, 1_040_000)
+    values = [
+        b'{"customer": [%b]}' % b",".join([order(1)] * (size // 51)),
+        b"=1+1;-2\r\n" * (size // 9),
+        "\N{PARTY POPPER};".encode().ljust(size, b"x"),
+        Random(0).randbytes(size),
+    ]
+
+    async def write(client: Client) -> None:
+        await client.create_topic("large")
+        for value in values * bench.size(1, 10):
+            await client.produce("large", value)
+
+    bench.cluster.call(write)
+    # The rate of an export counts lines, and these values have many.
+    return [each for each in reading_figures(bench, bench.cluster, "large") if each.unit == "ms"]
+
+
 SECTIONS = {
     "viewers": viewers,
     "records": records,
     "merged": merged,
+    "large": large,
     "partitions": partitions,
     "memory": memory,
 }

@@ -12,6 +12,7 @@ import resource
 import secrets
 import shutil
 import signal
+import sys
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -82,6 +83,8 @@ DESCRIPTORS_OF_MACOS = 10_240
 LEAVE_TIMEOUT_S = 10.0
 # How many new container objects trigger a garbage collection.
 GARBAGE_THRESHOLD = 20_000
+# While a worker runs Python code, the event loop waits this long after each system call.  The default is 5 ms.
+SWITCH_INTERVAL_S = 0.001
 KAFKA_HANDSHAKE_COUNT_MAX = 1000
 CONSOLE_CONNECTIONS_MIN = 256
 # The audit file in the data directory, if the settings name no other.
@@ -120,6 +123,7 @@ def run_node(
     open_max = _raise_descriptor_limit()
     keep_buffers()
     _tune_garbage_collector()
+    sys.setswitchinterval(SWITCH_INTERVAL_S)
     # A program that reads JSON expects no other lines.
     told = None if is_json(config.log_format) else announce
     return uvloop.run(_run(config, told, open_max, log))

@@ -34,10 +34,12 @@ STEP_RECORD_COUNT = 500
 CSV_HEAD = "\ufeffpartition,offset,time,key,key_encoding,value,value_encoding,headers\r\n".encode()
 # A spreadsheet computes a cell that begins with one of these signs, also after blanks and in their East Asian forms.  One that expects
 # another separator begins further cells after semicolons, tabs and line breaks, because it does not see the quotes as quotes.
-FORMULA = re.compile(r'[ \0"\xa0\u3000\ufeff]*+[=+\-@\uff1d\uff0b\uff0d\uff20]')
+# A text that begins with more than 1,000 blanks counts as a formula, so that no match takes long.
+BLANK = r'[ \0"\xa0\u3000\ufeff]'
+FORMULA = re.compile(rf"{BLANK}{{0,1000}}+(?:[=+\-@\uff1d\uff0b\uff0d\uff20]|{BLANK})")
 INNER_FORMULA = re.compile(rf"([;\t\r\n])(?={FORMULA.pattern})")
-# A part of a long text that ends before a separator.  Other threads can run between two parts.
-SLICE = re.compile(r".{1,8192}[^;\t\r\n]*", re.DOTALL)
+# A part of a long text, with all that decides about its last separator.  Other threads can run between two parts.
+SLICE = re.compile(rf".{{1,8192}}{BLANK}{{0,1000}}+[^;\t\r\n]?", re.DOTALL)
 
 Found = Sequence[tuple[int, KafkaRecord]]
 
@@ -125,26 +127,30 @@ def csv_rows(topic: str, found: Found) -> bytes:
     for partition, record in found:
         fields = _fields(topic, partition, record)
         headers = msgspec.json.encode(fields["headers"]).decode() if record.headers else ""
-        cells = f"{_cells(fields, 'key')},{_cells(fields, 'value')},{cell(headers)}"
-        rows.append(f"{partition},{record.offset},{_time(record.timestamp_ms)},{cells}\r\n")
-    return "".join(rows).encode()
+        place = f"{partition},{record.offset},{_time(record.timestamp_ms)}".encode()
+        cells = _cells(fields, "key"), _cells(fields, "value"), cell(headers)
+        rows.append(b"%b,%b,%b,%b\r\n" % (place, *cells))
+    return b"".join(rows)
 
 
-def _cells(fields: dict[str, Any], name: str) -> str:
+def _cells(fields: dict[str, Any], name: str) -> bytes:
     if name not in fields:
-        return f"{cell(fields[f'{name}_base64'])},base64"
-    return ",null" if fields[name] is None else f"{cell(fields[name])},text"
+        return cell(fields[f"{name}_base64"]) + b",base64"
+    return b",null" if fields[name] is None else cell(fields[name]) + b",text"
 
 
-def cell(text: str) -> str:
+def cell(text: str) -> bytes:
     """Quote a text, and put an apostrophe before whatever a spreadsheet could take for a formula.
 
-    The module `csv` would hold the interpreter's lock several times as long for a large value.
+    The module `csv` would hold the interpreter's lock for a whole large value.
     """
-    guard = "'" if FORMULA.match(text) or text.startswith(("\t", "\r", "\n")) else ""
-    if any(each in text for each in ";\t\r\n"):
-        text = "".join([INNER_FORMULA.sub(r"\1'", each[0]) for each in SLICE.finditer(text)])
-    return '"' + guard + text.replace('"', '""') + '"'
+    parts = [b"\"'" if FORMULA.match(text) or text.startswith(("\t", "\r", "\n")) else b'"']
+    for found in SLICE.finditer(text):
+        part = found[0]
+        if any(each in part for each in ";\t\r\n"):
+            part = INNER_FORMULA.sub(r"\1'", part)
+        parts.append(part.replace('"', '""').encode())
+    return b"".join([*parts, b'"'])
 
 
 def _time(timestamp_ms: int) -> str:

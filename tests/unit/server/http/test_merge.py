@@ -197,7 +197,7 @@ def test_no_cell_becomes_a_formula(separator: str) -> None:
     random = Random(1)
     for _ in range(2000):
         text = "".join(random.choices('=+-@ ;,"\t\r\na', k=random.randint(1, 5)))
-        line = f"0,{cell(text)},text\r\n"
+        line = f"0,{cell(text).decode()},text\r\n"
         rows = list(csv.reader(io.StringIO(line, newline=""), delimiter=separator))
         assert not any(each.lstrip(" ").startswith(tuple("=+-@")) for row in rows for each in row)
         assert separator != "," or rows[0][1].replace("'", "") == text
@@ -206,4 +206,7 @@ def test_no_cell_becomes_a_formula(separator: str) -> None:
 def test_long_cell_is_guarded_across_its_slices() -> None:
     for lead in range(1, 8):
         text = "a" * lead + ";    =b" * 3000
-        assert cell(text) == '"' + text.replace(";", ";'") + '"'
+        assert cell(text).decode() == '"' + text.replace(";", ";'") + '"'
+    for blank_count in (0, 1, 999, 1000, 1001, 20_000):
+        for lead in (8189, 8190, 8191, 8192):
+            assert b";'" in cell("a" * lead + ";" + " " * blank_count + "=")
