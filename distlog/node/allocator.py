@@ -37,6 +37,13 @@ def keep_buffers() -> None:
             library.mallopt(option, value)
 
 
+def return_buffers() -> None:
+    """Return large buffers to the system at once, for a command that prefers little memory.  By default glibc stops doing so."""
+    library = ctypes.CDLL(None)
+    if hasattr(library, "mallopt"):
+        library.mallopt(MMAP_THRESHOLD, MIB // 8)
+
+
 async def return_memory(worker: Worker, process_time: Callable[[], float]) -> None:
     """Return free memory to the system each time a load is over, until cancelled.
 

@@ -92,7 +92,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(namespace: argparse.Namespace) -> int:
     # Imported here, so that a mistake in the flags is reported without loading gRPC and Arrow.
     from distlog.client.frames import require_arrow
+    from distlog.node.allocator import return_buffers
 
+    # Otherwise both allocators keep freed buffers: 130 MB, and more in a longer run.
+    os.environ.setdefault("ARROW_DEFAULT_MEMORY_POOL", "system")
+    return_buffers()
     require_arrow("distlog export")
     from distlog.cli.records.exporter import ExportSummary
 

@@ -18,7 +18,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from distlog.base.display import count_text
-from distlog.base.object_store.interface import RANGE_SIZE, Chunks
+from distlog.base.object_store.interface import Chunks
 from distlog.cli.common.terminal import print_remark
 from distlog.cli.records.export_files import ExportFiles, Settings
 from distlog.client.frames import SAMPLE_COUNT
@@ -35,6 +35,7 @@ from distlog.errors import InvalidRequest, OffsetOutOfRange
 BUFFERED_SIZE_MAX, OPEN_SIZE_MAX, OPEN_COUNT_MAX = 16 << 20, 512 << 20, 256
 # Each small table costs this many bytes beside its data.
 TABLE_COST = 8 << 10
+CHUNK_SIZE = 1 << 20
 
 
 @dataclass(slots=True)
@@ -100,8 +101,8 @@ class OpenFile:
             self._file.flush()
 
         def chunks() -> Iterator[bytes]:
-            for position in range(0, self.size, RANGE_SIZE):
-                yield os.pread(self._file.fileno(), RANGE_SIZE, position)
+            for position in range(0, self.size, CHUNK_SIZE):
+                yield os.pread(self._file.fileno(), CHUNK_SIZE, position)
 
         return Chunks(chunks)
 
