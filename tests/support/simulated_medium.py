@@ -8,6 +8,7 @@ As on Linux, a failed sync leaves the pages readable and marks them clean.  No l
 
 from __future__ import annotations
 
+import mmap
 from collections.abc import Collection, Iterable, Iterator
 from random import Random
 from typing import NamedTuple, Protocol
@@ -118,7 +119,7 @@ class MediumFile:
             assert not self.map_count, (
                 "close the maps of a file before it grows: their bytes would not follow"
             )
-            content = bytearray(max(_whole_pages(size), min(2 * len(self.content), 1 << 26)))
+            content = _zeros(max(_whole_pages(size), min(2 * len(self.content), 1 << 26)))
             content[: self.size] = memoryview(self.content)[: self.size]
             self.content = content
         if size < self.size:
@@ -287,6 +288,11 @@ class MediumDirectory:
                     )
                 target[name] = twins[id(node)]
         return twin
+
+
+def _zeros(size: int) -> bytearray | mmap.mmap:
+    """Return a buffer.  A large one costs only for the pages that are used, and nobody writes those of a reserve."""
+    return bytearray(size) if size < 1 << 18 else mmap.mmap(-1, size, mmap.MAP_PRIVATE)
 
 
 def _whole_pages(size: int) -> int:

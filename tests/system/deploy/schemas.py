@@ -167,7 +167,7 @@ def values_problems(schema: Any, values: Any) -> list[str]:
     return _problems(_validator(schema), values)
 
 
-class _UniqueLoader(yaml.SafeLoader):
+class _UniqueLoader(yaml.CSafeLoader):
     """A YAML loader that refuses duplicate keys."""
 
     def construct_mapping(self, node: Any, deep: bool = False) -> Any:
