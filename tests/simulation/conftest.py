@@ -14,7 +14,7 @@ from tests.support import counted, sample
 from tests.support.summary import Summary
 
 # All seeds, and those that `make test` runs.
-SEED_COUNT, SAMPLE_COUNT = 200, 12
+SEED_COUNT, SAMPLE_COUNT = 200, 25
 
 
 class Campaign:
