@@ -308,6 +308,7 @@ def test_mutations_cover_decoders_and_handlers() -> None:
     )
 
 
+@pytest.mark.full_only
 def test_refused_frames_leak_no_memory() -> None:
     recording, source = recorded(), Random(1)
 

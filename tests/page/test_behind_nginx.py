@@ -17,7 +17,7 @@ from tests.page.nginx import PREFIX, needs_nginx, nginx
 from tests.support.console import Api
 from tests.support.process_cluster import ProcessCluster, tls_flags
 
-pytestmark = [needs_chromium, needs_nginx]
+pytestmark = [needs_chromium, needs_nginx, pytest.mark.full_only]
 
 DAY_MS = 86_400_000
 VALUES = ".opens td:last-child"
@@ -177,7 +177,6 @@ def test_console_works_under_a_prefix(proxy):
     )
 
 
-@pytest.mark.full_only
 def test_live_tails_leave_connections_free(proxy):
     run(proxy, seven_tabs_follow_a_topic)
 
@@ -194,7 +193,6 @@ def test_proxy_passes_streams_large_bodies_and_origins(proxy):
         assert api.send("GET", "topics", headers={"Origin": origin}).status_code == status
 
 
-@pytest.mark.full_only
 def test_login_works_with_tls_on_both_sides(make_cluster, tmp_path):
     cluster, pki, password = make_cluster(["n1"]), tmp_path / "pki", tmp_path / "password"
     node = cluster["n1"]

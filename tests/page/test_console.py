@@ -260,6 +260,7 @@ def test_login_by_keyboard_gives_the_rights_of_the_user(make_cluster):
     at_follower(make_cluster(NODE_IDS, "--insecure-passwords"), story)
 
 
+@pytest.mark.full_only
 def test_jobs_by_http_and_their_dead_letters(make_cluster):
     async def story(page, client):
         async def ask(method, path, status=200, **body):

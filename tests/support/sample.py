@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from pathlib import Path
 
 import hypothesis
 import pytest
@@ -47,10 +48,12 @@ def first_of(cases: Iterable[object], count: int) -> list[object]:
 
 
 def is_left_out(item: pytest.Item) -> bool:
-    """Tell whether the sample leaves out a test.  It has every test that the command line asks for with `-m` or `::`."""
+    """Tell whether the sample leaves out a test.  It has every test that the command line asks for with `-m`, its file or `::`."""
     if item.get_closest_marker("full_only") is None or item.config.getoption("--full-counts"):
         return False
     if "full_only" in item.config.getoption("markexpr"):
+        return False
+    if any(Path(each).resolve() == item.path for each in item.config.args):
         return False
     named = {each.partition("::")[2].partition("[")[0] for each in item.config.args}
     return item.name.partition("[")[0] not in named

@@ -177,6 +177,7 @@ def create(address: str, topic: str) -> AdminClient:
     return admin
 
 
+@pytest.mark.full_only
 def test_no_skips_and_only_uncommitted_repeats(
     address: str, running_cluster: ProcessCluster, make_members: Callable[[str], Members]
 ) -> None:

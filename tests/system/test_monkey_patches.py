@@ -21,6 +21,8 @@ from distlog.client.monkey_patches import real_wall_s
 from distlog.errors import InvalidRequest, Unreachable
 from distlog.testing import Cluster
 
+pytestmark = pytest.mark.full_only
+
 Patch = Callable[[], AbstractContextManager[object]]
 PAST_S, FUTURE_S = 1_500_000_000, 4_000_000_000
 # These leave the timers of asyncio running.

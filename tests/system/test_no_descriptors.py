@@ -114,6 +114,7 @@ def test_too_low_limit_is_refused_at_start(
     asyncio.run(scenario())
 
 
+@pytest.mark.full_only
 def test_excess_connections_leave_files_available(
     make_cluster: MakeCluster, figure: Callable[[str], None]
 ) -> None:

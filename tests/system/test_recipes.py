@@ -16,7 +16,8 @@ import pytest
 from distlog import SyncClient
 from distlog.testing import Cluster, node
 from tests.support.paths import ROOT
-from tests.support.sample import full_only
+
+pytestmark = pytest.mark.full_only
 
 PAGE = ROOT / "docs" / "use" / "recipes.md"
 # Each program by the heading above it.
@@ -48,7 +49,7 @@ def environment(log: Cluster) -> dict[str, str]:
         ("A configuration store", "b'debug' b'3'"),
         ("CSV in, CSV out", ""),
         ("From a topic to SQL and a plot", "7.0"),
-        full_only("A million messages, with progress", "1,000,000 of 1,000,000 are safe"),
+        ("A million messages, with progress", "1,000,000 of 1,000,000 are safe"),
     ],
 )
 def test_program_runs_to_completion(title: str, output: str, log: Cluster, tmp_path: Path) -> None:
@@ -166,7 +167,6 @@ exec(PROGRAMS["Tests with real nodes"])
 
 
 # `make check` runs it.
-@pytest.mark.full_only
 def test_type_checkers_accept_every_program(tmp_path: Path) -> None:
     assert len(PROGRAMS) == 11
     for number, program in enumerate([*PROGRAMS.values(), QUEUE_PROGRAM]):

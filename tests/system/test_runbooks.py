@@ -14,6 +14,8 @@ from tests.system.member_changes import all_vote
 from tests.system.runbooks import FOLLOWED, Steps, books, filled, follows, node_lines
 from tests.system.short_journals import JOURNAL, check_equal, copies, flip, load
 
+pytestmark = pytest.mark.full_only
+
 ALONE = "Most voters are lost"
 # Sections that need a failing disk or a Kafka client, and the tests that cover them.
 ELSEWHERE = {

@@ -15,6 +15,8 @@ import pytest
 
 from tests.support.paths import ROOT
 
+pytestmark = pytest.mark.full_only
+
 
 @dataclass(frozen=True, slots=True)
 class Installation:

@@ -38,6 +38,8 @@ from benchmarks.usual_loads import LOADS, Load
 from tests.support import prepared
 from tests.support.process_cluster import DISTLOG
 
+pytestmark = pytest.mark.full_only
+
 SECTIONS = {
     **{f"storage-{name}": section for name, section in storage.SECTIONS.items()},
     "scrape": scrape.SECTIONS["pages"],
@@ -82,20 +84,17 @@ def test_section_measures(section: Section, bench: Bench) -> None:
     assert len({figure.name for figure in figures}) == len(figures)
 
 
-@pytest.mark.full_only
 @pytest.mark.parametrize("job", ["deletion", "compaction"])
 def test_pauses_are_measured(job: str, bench: Bench) -> None:
     assert all(figure.median > 0 for figure in pauses.SECTIONS[job](bench))
 
 
-@pytest.mark.full_only
 def test_overhead_runs_every_load(bench: Bench) -> None:
     found = overhead.loads(bench, bench.cluster)
     assert list(found) == list(overhead.UNITS)
     assert min(found.values()) > 0
 
 
-@pytest.mark.full_only
 def test_speed_leaves_out_missing_peers(
     bench: Bench, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -127,21 +126,18 @@ def test_usual_loads_survive_failure_and_missing_java(
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.full_only
 def test_transactions_run_without_kafka(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transactions, "missing_peers", lambda: {"Kafka": "run `make kafka-broker`"})
     monkeypatch.setattr(transactions, "PARTITION_COUNTS", (2,))
     assert [figure.median > 0 for figure in transactions.commits(bench)] == [True, True]
 
 
-@pytest.mark.full_only
 def test_queues_run_without_peers(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queues, "missing_peers", lambda: {"Kafka": "", "NATS": ""})
     figures = [*queues.peers(bench), *queues.delays(bench)]
     assert [each.median > 0 for each in figures[:-1]] == [True] * 6
 
 
-@pytest.mark.full_only
 def test_quotas_are_measured(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(quotas, "LOADS", dict([*quotas.LOADS.items()][2:4]))
     assert [each.unit for each in quotas.request_time(bench)] == ["%"] * 4

@@ -11,13 +11,14 @@ from pathlib import Path
 import pytest
 
 from tests.support.process_cluster import CALL_TIMEOUT_S, ProcessCluster, until
-from tests.support.sample import full_only
 from tests.system.commands import run as run_command
 from tests.system.conftest import MakeCluster
 from tests.system.deploy.charts import CASES, objects_of
 from tests.system.deploy.confined import Network, at, command, confined
 from tests.system.deploy.containers import Run, pod_runs, read_image
 from tests.system.file_systems import require_root
+
+pytestmark = pytest.mark.full_only
 
 IMAGE = read_image()
 NODES = "distlog-nodes.default.svc"
@@ -118,7 +119,7 @@ def get(scheme: str, host: str, port: int, path: str) -> tuple[int, str]:
         connection.close()
 
 
-@pytest.mark.parametrize("case_name", [full_only("insecure"), "everything"])
+@pytest.mark.parametrize("case_name", ["insecure", "everything"])
 def test_pods_find_each_other_and_answer_probes(
     case_name: str, make_cluster: MakeCluster, tmp_path: Path
 ) -> None:

@@ -117,6 +117,7 @@ def test_promtool_accepts_rules_and_configuration() -> None:
         assert checked.returncode == 0, checked.stdout + checked.stderr
 
 
+@pytest.mark.full_only
 @needs_prometheus
 @pytest.mark.slow
 def test_every_rule_has_a_passing_unit_test() -> None:
@@ -127,6 +128,7 @@ def test_every_rule_has_a_passing_unit_test() -> None:
     assert list(dict.fromkeys(fired)) == ALERTS
 
 
+@pytest.mark.full_only
 @needs_prometheus
 @pytest.mark.slow
 def test_rule_that_never_fires_fails_unit_test(tmp_path: Path) -> None:
