@@ -19,9 +19,16 @@ from random import Random
 from distlog.base.disk import Disk
 from distlog.cluster.replica.checkpoints import Recovered, begin_anew_unless_fit
 from distlog.cluster.snapshot.install import open_state, settle_install
-from distlog.errors import CorruptBatch, DataDirectoryUnusable, DiskFailed, JournalDirectoryUnusable
+from distlog.errors import (
+    CorruptBatch,
+    CorruptJournal,
+    DataDirectoryUnusable,
+    DiskFailed,
+    JournalDirectoryUnusable,
+)
 from distlog.state.checkpoint import read_checkpoint, write_checkpoint
 from distlog.state.configuration import Configuration
+from distlog.state.machine import FIRST_INDEX
 from distlog.state.tables import TERM_JUMP
 from distlog.storage.data_directory import IDENTITY_NAME, DataDirectory, DirectoryIdentity
 from distlog.storage.incoming import Incoming
@@ -89,7 +96,8 @@ def move_journal(
     """Move the journal to the journal directory `target`, or back into the data directory if that is None.  Blocks.
 
     journal_dir: where the journal directory is, if it has moved.  After an interruption the node has one complete journal, and the
-    command can be repeated.  Raises DataDirectoryInUse, DataDirectoryUnusable, JournalDirectoryUnusable, StorageFull, DiskFailed.
+    command can be repeated.  Raises DataDirectoryInUse, DataDirectoryUnusable, JournalDirectoryUnusable, StorageFull, DiskFailed;
+    and CorruptJournal or CorruptCheckpoint if the journal directory does not fit the checkpoint.
     """
     identity = identity_at(disk, path)
     if identity is None or not disk.exists(f"{path}/{IDENTITY_NAME}"):
@@ -99,12 +107,29 @@ def move_journal(
         DataDirectory.open_without_journal(disk, path, identity.node_id, random)
     ) as directory:
         if target is None:
+            if directory.is_split:
+                directory.attach_journal(journal_dir)
+                _require_no_older_copy(disk, directory)
             directory.move_journal_back(journal_dir)
         elif directory.is_split and examine(disk, target, path) is None:
             problem = f"it is empty, and {path} already has a journal directory. To change that, move the journal --back first"
             raise JournalDirectoryUnusable(target, problem)
         else:
             directory.move_journal_to(target, random)
+
+
+def _require_no_older_copy(disk: Disk, directory: DataDirectory) -> None:
+    """Refuse directories of one generation that a checkpoint separates.  A move back would take the latest one from its partner."""
+    image, path = read_checkpoint(disk, directory.checkpoint_path), directory.journal_path
+    sequence, index = (image.durable_sequence, image.previous.raft_index) if image else (0, 0)
+    with (
+        directory.naming_older_copies(),
+        closing(Journal.open(disk, path, known_durable_sequence=sequence)) as journal,
+    ):
+        # The journal may end before the checkpoint: the next start finishes an interrupted install.
+        if journal.first_index > max(index, FIRST_INDEX):
+            problem = f"it begins at entry {journal.first_index}, after the checkpoint"
+            raise CorruptJournal(path, 0, problem)
 
 
 def identity_at(disk: Disk, path: str) -> DirectoryIdentity | None:

@@ -225,6 +225,15 @@ def test_copies_from_before_a_checkpoint_are_refused() -> None:
         assert "is an older copy, mount the latest" in refusal(disk)
 
 
+def test_move_back_refuses_copies_from_before_a_checkpoint() -> None:
+    old, new = copies_of_one_run()
+    for disk in (mounted(new, old), mounted(old, new)):
+        before = files_of(disk, PATH), files_of(disk, JOURNAL_DIR)
+        with pytest.raises(CorruptJournal, match="is an older copy, mount the latest"):
+            move_back(disk, Random(1))
+        assert (files_of(disk, PATH), files_of(disk, JOURNAL_DIR)) == before
+
+
 def test_old_snapshot_install_keeps_a_later_journal() -> None:
     disk = mounted(*copies_of_one_run())
     before = files_of(disk, JOURNAL_DIR)
