@@ -234,6 +234,12 @@ def _check_checkpoint(
     if configuration.raft_index == FIRST_INDEX:
         # Only while the configuration is still the first one.
         compared.insert(0, ("voters", dict(configuration.voters), directory.voters))
+    # The voters in node.json are the founders, and a new member may have the name of one.  So only the checkpoint can tell.
+    founder_id = (directory.voters or {}).get(directory.node_id)
+    if founder_id is not None and founder_id == configuration.directory_of(directory.node_id):
+        compared.append(
+            (f"directory ids of {directory.node_id}", founder_id, directory.directory_id)
+        )
     for what, found, expected in compared:
         if found != expected:
             problem = f"its {what} differ from those in node.json"
@@ -244,10 +250,6 @@ def _misfit(directory: DataDirectory) -> str:
     """Return what is inconsistent in node.json; "" if nothing is."""
     if directory.voters is None:
         return ""
-    # A node that joined later is not among the first voters.
-    own_id = directory.voters.get(directory.node_id, directory.directory_id)
-    if own_id != directory.directory_id:
-        return f"its voters do not include {directory.node_id} with the id of this directory"
     if directory.cluster_id != Configuration.form(directory.voters).cluster_id:
         return "its cluster id does not match its voters"
     return ""

@@ -9,6 +9,7 @@ import os
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 
@@ -19,6 +20,7 @@ from distlog.cli.common.terminal import CLEAR_LINE, line
 from distlog.cli.main import main
 from distlog.errors import DiskFailed
 from distlog.records.block import Block
+from distlog.state.checkpoint import read_checkpoint, write_checkpoint
 from distlog.storage.batch_table import decode_row
 from distlog.storage.data_directory import DataDirectory
 from distlog.storage.journal.format import HEADER
@@ -302,6 +304,18 @@ def test_a_changed_identity_is_a_fault(
     assert code == 1
     assert {fault["invariant"] for fault in faults} == {"identity-fits"}
     assert {fault["offset"] for fault in faults} == {None}
+
+
+def test_new_member_with_a_founders_name_passes(node: Path) -> None:
+    identity = json.loads((node / "node.json").read_text())
+    del identity["crc32c"]
+    (node / "node.json").write_text(json.dumps({**identity, "directory_id": "ab" * 16}))
+    path = f"{node}/groups/0/checkpoint"
+    image = read_checkpoint(RealDisk(), path)
+    assert image is not None
+    configuration = replace(image.configuration, voters={"n1": "ab" * 16}, raft_index=2)
+    write_checkpoint(RealDisk(), path, replace(image, configuration=configuration))
+    assert main(["verify", str(node)]) == 0
 
 
 def test_mark_behind_checkpoint_is_a_fault(node: Path, capsys: Capture) -> None:
