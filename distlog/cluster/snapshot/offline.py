@@ -244,7 +244,7 @@ def force_new_cluster(
     All entries of its journal count, as if it had been elected.  The other members of the old cluster can never connect to the new one.
     without_journal: the journal is lost, so continue from the checkpoint, with a new journal in the data directory.
 
-    Raises DataDirectoryInUse, DataDirectoryUnusable and JournalDirectoryUnusable before it changes anything, and the errors of a start
+    Raises DataDirectoryInUse and DataDirectoryUnusable before it changes anything, JournalDirectoryUnusable, and the errors of a start
     for damaged files.
     """
     with DataDirectory.hold(disk, path) as directory:
