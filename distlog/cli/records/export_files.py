@@ -115,11 +115,14 @@ class ExportFiles:
         for name in needless:
             self._store.delete(self._prefix + name)
 
-    def _check_owner(self) -> list[str]:
-        """Return all owners, if this export is the last of them."""
+    def _check_owner(self, claim: str = "") -> list[str]:
+        """Return all owners, if this export is the last of them.  Otherwise withdraw the claim with this key."""
         owners = self._owners()
         if owners[-1:] != [self._owner]:
-            problem = "another export of this topic has taken over: run only one at a time"
+            if claim:
+                # If the files were removed, the next export would begin at this claim, without the earlier records.
+                self._store.delete(claim)
+            problem = "another export of this topic has taken over, or _export was removed: run only one at a time"
             raise ObjectStoreFailed(self.url, UNAVAILABLE, problem)
         return owners
 
@@ -128,7 +131,7 @@ class ExportFiles:
         name = f"partition={partition}/{offsets.start:020}-{offsets.stop:020}.parquet"
         claim = f"{self._prefix}{CLAIMS}{self._owner}-{partition}-{offsets.start}-{offsets.stop}"
         self._store.put(claim, [b""])
-        self._check_owner()
+        self._check_owner(claim)
         self._store.put(self._prefix + name, chunks)
         self._store.delete(claim)
         self.claimed.pop(partition, None)

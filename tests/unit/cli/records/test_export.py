@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import shutil
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -140,6 +141,17 @@ def test_stalled_export_cannot_publish_the_upload_of_another(tmp_path: Path) -> 
     assert path.read_bytes() == b"again"
     ExportFiles(store, "t", 1).take_over()
     assert list(path.parent.iterdir()) == [path]
+
+
+def test_removed_export_begins_again(tmp_path: Path) -> None:
+    running, successor = (ExportFiles(store_at(str(tmp_path)), "t", 1) for _ in range(2))
+    running.take_over()
+    running.write(0, range(5), [b""])
+    shutil.rmtree(running.url)
+    with pytest.raises(ObjectStoreFailed, match="removed"):
+        running.write(0, range(5, 9), [b""])
+    successor.take_over()
+    assert (successor.ends, successor.claimed) == ({}, {})
 
 
 class SteppingStore:
