@@ -391,7 +391,7 @@ class Client(AdminMethods):
 
         if format not in FORMATS[1:]:
             raise InvalidRequest("format", f'must be "json" or "registry", not {format!r}')
-        encoding: writing.Encoding = writing.json_encoding
+        encoding = writing.Encoding(writing.json_encoding)
         if format == "registry":
             encoding = await registered.RegisteredValues(
                 self._routing, topic, self._timeout_s

@@ -6,7 +6,6 @@ import argparse
 import os
 import stat
 from collections.abc import Iterator
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import unquote
@@ -92,13 +91,13 @@ def parquet_records(file: int, namespace: argparse.Namespace) -> Iterator[InputR
 
 
 def _encoding(encoder: Encoder | None) -> Encoding:
-    from distlog.client.frames.writing import json_encoding
+    from distlog.client.frames.writing import Encoding, json_encoding
 
     if encoder is None:
-        return json_encoding
-    from distlog.client.frames.registered import encoded_rows
+        return Encoding(json_encoding)
+    from distlog.client.frames.registered import schema_encoding
 
-    return partial(encoded_rows, encoder.version.schema_id, encoder.schema)
+    return schema_encoding(encoder.version.schema_id, encoder.schema)
 
 
 def _sources(file: int, path: str) -> list[tuple[str, int | Path, dict[str, str | None]]]:

@@ -6,9 +6,11 @@ a JSON Schema is JSON behind the id, so its types are found as for other JSON.
 
 from __future__ import annotations
 
+import json
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
+from decimal import Decimal
 from functools import partial
 from typing import Any
 
@@ -29,7 +31,7 @@ from distlog.client.frames.column_types import (
     widened,
 )
 from distlog.client.frames.decoding import FieldDecoder, Misfit
-from distlog.client.frames.writing import json_scalars, objects_of, types_header
+from distlog.client.frames.writing import Encoding, json_scalars, objects_of, types_header
 from distlog.client.schema_admin import SchemaAdmin, SchemaVersion
 from distlog.client.schema_values import SchemaCache, parsed
 from distlog.client.transport.attempts import Deadline
@@ -80,10 +82,10 @@ class RegisteredValues:
         request = log_pb2.GetSchemaRequest(with_dependencies=True, **which)
         return await self._admin.get(request, Deadline(self._timeout_s))
 
-    async def encoding(self) -> Callable[[pa.RecordBatch], Any]:
+    async def encoding(self) -> Encoding:
         """Return the `Encoding` with the latest schema of the subject.  Raises SchemaNotFound."""
         latest = await self._get(subject=self._subject)
-        return partial(encoded_rows, latest.schema_id, parsed(latest))
+        return schema_encoding(latest.schema_id, parsed(latest))
 
     async def _schemas(self, raw: pa.Table) -> Schemas:
         """Return the schemas that these records name."""
@@ -290,10 +292,30 @@ def _message_object(message: Any, outer: tuple[str, ...]) -> Any:
     return found
 
 
-def encoded_rows(
+def schema_encoding(schema_id: int, schema: Schema) -> Encoding:
+    """Return an encoding whose values all name a schema."""
+    return Encoding(
+        partial(_encoded_rows, schema_id, schema), partial(_encoded_value, schema_id, schema)
+    )
+
+
+def _encoded_value(schema_id: int, schema: Schema, value: bytes, headers: Any) -> bytes:
+    """Encode a JSON value, unless it names a schema already.  Raises ValueError."""
+    if unframe(value, headers):
+        return value
+    try:
+        # A float would round the digits of Avro's decimals.
+        loaded = json.loads(value, parse_float=Decimal if schema.type == AVRO else float)
+        return frame(schema_id, schema.encode(loaded))
+    except (ValueError, ArithmeticError, RecursionError, SchemaMismatch) as error:
+        raise ValueError(
+            f"{value!r:.60} is not JSON that fits schema {schema_id}: {error}"
+        ) from None
+
+
+def _encoded_rows(
     schema_id: int, schema: Schema, fields: pa.RecordBatch
 ) -> tuple[list[bytes], list[tuple[str, bytes]]]:
-    """An `Encoding` with a schema."""
     objects = objects_of(fields, json_scalars)
     try:
         payloads = [schema.encode(each) for each in objects]

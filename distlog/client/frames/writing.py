@@ -44,8 +44,14 @@ UNNAMED_INDEX = re.compile(r"__index_level_\d+__")
 # These headers describe a value, so they are wrong for one that is encoded again.
 ENCODING_HEADERS = (TYPES_HEADER, VALUE_HEADER)
 
-# Gets the fields of some rows.  Returns their values, and the headers that each one needs.
-Encoding = Callable[[pa.RecordBatch], tuple[list[bytes], list[tuple[str, bytes]]]]
+
+class Encoding(NamedTuple):
+    """How rows become values."""
+
+    # Gets the fields of some rows.  Returns their values, and the headers that each one needs.
+    of_fields: Callable[[pa.RecordBatch], tuple[list[bytes], list[tuple[str, bytes]]]]
+    # Gets a `_value` and its headers, and returns the value to write.  None: each stays as it is.
+    of_value: Callable[[bytes, Any], bytes] | None = None
 
 
 class Row(NamedTuple):
@@ -114,13 +120,19 @@ def _rows(batch: pa.RecordBatch, names: list[str], roles: Roles, encoding: Encod
             return convert(batch[name])
 
     values, headers = column("_value", _bytes), column("_headers", _headers)
+    if encoding.of_value:
+        with naming("_value"):
+            values = [
+                None if value is None else encoding.of_value(value, given or ())
+                for value, given in zip(values, headers, strict=True)
+            ]
     # With `_value`, a row without any field is a tombstone.
     has_fields = np.full(len(batch), "_value" not in batch.schema.names)
     for name in names:
         has_fields |= batch[name].is_valid().to_numpy(zero_copy_only=False)
     rows = [row for row in np.flatnonzero(has_fields).tolist() if values[row] is None]
     if rows:
-        encoded, added = encoding(
+        encoded, added = encoding.of_fields(
             batch.select(names).take(rows) if len(rows) < len(batch) else batch.select(names)
         )
         for row, value in zip(rows, encoded, strict=True):
@@ -195,7 +207,7 @@ def _grouped(lists: pa.Array, items: list[Any]) -> list[Any]:
 
 
 def json_encoding(fields: pa.RecordBatch) -> tuple[list[bytes], list[tuple[str, bytes]]]:
-    """An `Encoding` of rows as JSON objects."""
+    """Return rows as JSON objects, for an `Encoding`."""
     return list(map(msgspec.json.encode, objects_of(fields, json_scalars))), types_header(fields)
 
 

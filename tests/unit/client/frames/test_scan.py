@@ -400,6 +400,17 @@ def test_other_schemas_come_back(log: SyncClient, text: str, schema_type: str) -
     assert log.scan(topic, format="registry").to_arrow().select(frame.column_names).equals(frame)
 
 
+def test_value_without_a_schema_is_encoded_or_refused(log: SyncClient) -> None:
+    source, target = topic_with(log, [b'{"id":7}', None]), topic_with(log, [])
+    log.register_schema(f"{target}-value", json.dumps({**ORDER, "fields": ORDER["fields"][:1]}))
+    for topic in (source, target):
+        log.write_frame(target, log.scan(topic), format="registry")
+    for bad in (b"bad", b'{"id":"7"}'):
+        with pytest.raises(InvalidRequest, match="column '_value'"):
+            log.write_frame(target, log.scan(topic_with(log, [bad])), format="registry")
+    assert log.scan(target, format="registry").to_arrow()["id"].to_pylist() == [7, None] * 2
+
+
 def test_written_scan_forgets_the_schema_in_its_headers(log: SyncClient) -> None:
     topics = topic_with(log, []), topic_with(log, [])
     old, _ = (
