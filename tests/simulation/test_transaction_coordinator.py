@@ -10,6 +10,8 @@ import pytest
 from distlog.client.values import TimePosition
 from distlog.cluster.coordinators.transaction_coordinator import ConnectionOutdated
 from distlog.cluster.reads.read_replicas import ReadOffer
+from distlog.cluster.reads.searches import Searches
+from distlog.cluster.reads.status import Consistency
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import (
     OffsetOutOfRange,
@@ -198,6 +200,24 @@ def test_search_by_time_skips_aborted_records() -> None:
                     DEFAULT, Block.from_kafka(kafka_batch([b"x"], time_ms))
                 )
             assert await client.offset_for_time(1000) == TimePosition(2, True)
+
+    simulated(story, ("n1",))
+
+
+def test_search_by_time_sees_an_abort_while_it_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await led(cluster)
+        producer = await written(log)
+
+        async def slowly(*arguments: Any) -> Any:
+            await end(log, producer, commit=False)
+            return await first_stored(*arguments)
+
+        first_stored = Searches._first_stored
+        monkeypatch.setattr(Searches, "_first_stored", slowly)
+        assert not (
+            await log.reads.offset_for_time(DEFAULT, 1000, consistency=Consistency.LOCAL)
+        ).found
 
     simulated(story, ("n1",))
 

@@ -96,12 +96,14 @@ class Searches:
         self, name: TopicPartition, timestamp_ms: int, uncommitted: bool
     ) -> OffsetAtTime:
         partition = self._find(name)
-        # Ask before the search: a compaction may drop the aborted ranges while it reads the old log.
+        # Also ask before the search: a compaction may drop the aborted ranges while it reads the old log.
         has_aborts = self._has_aborts(partition)
         first = await self._first_stored(partition, timestamp_ms)
         if uncommitted or not first.found:
             return first
-        if not has_aborts and first.offset >= self._find(name).start_offset:
+        partition = self._find(name)
+        has_aborts = has_aborts or self._has_aborts(partition)
+        if not has_aborts and first.offset >= partition.start_offset:
             return first
         # The logs know nothing of transactions.  Usually the first read confirms their result.
         offset, size_max = first.offset, 1
