@@ -8,7 +8,7 @@ from functools import partial
 
 from msgspec import UNSET, UnsetType
 
-from distlog.cluster.schemas.decoder import Decoded
+from distlog.cluster.schemas.decoder import TOO_MUCH, Decoded
 from distlog.records.kafka import KafkaRecord
 from distlog.schemas.wire import unframe
 from distlog.security.operations import Operation
@@ -61,12 +61,16 @@ class RecordDecoder:
         def plain(data: bytes | None, decoded: Decoded | None) -> bytes | None:
             return decoded.json.encode() if decoded and decoded.json else data
 
-        return [
-            each._replace(key=plain(each.key, key), value=plain(each.value, value))
-            if key or value
-            else each
-            for each, (key, value) in zip(records, await self.decode(call, records), strict=True)
-        ]
+        found: list[KafkaRecord] = []
+        for each, (key, value) in zip(records, await self.decode(call, records), strict=True):
+            if found and TOO_MUCH in (key and key.problem, value and value.problem):
+                break
+            found.append(
+                each._replace(key=plain(each.key, key), value=plain(each.value, value))
+                if key or value
+                else each
+            )
+        return found
 
     async def add_to(
         self,

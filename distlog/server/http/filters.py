@@ -49,7 +49,8 @@ class Filter:
     may_match: Callable[[bytes], Any] | None = None
     # The times of all matches.
     times: range = range(-INT64_MAX - 1, INT64_MAX + 1)
-    # Returns the records with JSON in place of the keys and values that have a schema.  None: only the stored bytes count.
+    # Returns the records with JSON in place of the keys and values that have a schema: only the first ones, if all are too much for
+    # one job.  None: only the stored bytes count.
     decode: Callable[[Sequence[KafkaRecord]], Awaitable[Sequence[KafkaRecord]]] | None = None
 
 

@@ -21,6 +21,7 @@ from typing import Annotated
 
 import msgspec
 
+from distlog.cluster.reads.status import OffsetAtTime
 from distlog.errors import InvalidRequest, OffsetOutOfRange
 from distlog.records.kafka import KafkaRecord
 from distlog.records.partitions import TopicPartition
@@ -214,6 +215,18 @@ class Merge:
         if self._is_backward:
             return range(lane.rest.start, offset + 1)
         return range(offset, lane.rest.stop)
+
+
+async def firsts_at(
+    scanner: Scanner, names: Iterable[TopicPartition], time_ms: int
+) -> list[OffsetAtTime]:
+    """Find the first record of each partition that has this time or a later one."""
+    firsts = []
+    for name in names:
+        firsts.append(await scanner.first_at(name, time_ms))
+        if len(firsts) % PEEKS_PER_STEP == 0:
+            await asyncio.sleep(0)
+    return firsts
 
 
 def distance(lows: Sequence[int], highs: Sequence[int]) -> int:

@@ -196,14 +196,18 @@ class Scanner:
                 ends = (read.rest.start, begun) if is_backward else (begun, read.rest.stop)
                 scan = Scan(range(*ends), is_backward, range(begun, begun))
             decoded = await wanted.decode(read.records)
-            for record in await self._worker.submit(_matching, read.records, decoded, wanted):
+            stored = read.records[: len(decoded)]
+            for record in await self._worker.submit(_matching, stored, decoded, wanted):
                 scan.records.append(record)
                 budget.spend(record)
                 if not budget.has_room:
                     scan.advance(record.offset, record.offset + 1)
                     return scan
-            scan.advance(read.covered.start, read.covered.stop)
-            scan.time_ms = read.records[-1].timestamp_ms if read.records else read.time_ms
+            if len(stored) < len(read.records):
+                scan.advance(stored[-1].offset, stored[-1].offset + 1)
+            else:
+                scan.advance(read.covered.start, read.covered.stop)
+            scan.time_ms = stored[-1].timestamp_ms if stored else read.time_ms
         return scan
 
     async def _select(

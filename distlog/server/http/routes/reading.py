@@ -26,7 +26,7 @@ from distlog.server.http.decoding import RecordDecoder
 from distlog.server.http.filters import EVERYTHING, Filter, bytes_of, text_filter
 from distlog.server.http.gateway import Gateway
 from distlog.server.http.limits import ConsoleLimits, Quota
-from distlog.server.http.merge import Merge, MergeCursor, distance, parse_merge_cursor
+from distlog.server.http.merge import Merge, MergeCursor, distance, firsts_at, parse_merge_cursor
 from distlog.server.http.routing import Call, Route
 from distlog.server.http.scan import Budget, Scan, Scanner
 from distlog.server.http.schemas import INT64_MAX, int64
@@ -133,7 +133,7 @@ class ReadRoutes:
         if query.time_ms is UNSET:
             firsts, offsets = [], _origin(query, topic_id, readable)
         else:
-            firsts = [await self._scanner.first_at(name, query.time_ms) for name in readable]
+            firsts = await firsts_at(self._scanner, readable, query.time_ms)
             offsets = [each.offset for each in firsts]
         origin = list(map(max, starts, map(min, offsets, stops)))
         ranges = map(range, starts, origin) if is_backward else map(range, origin, stops)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import csv
 import heapq
 import io
@@ -13,11 +14,13 @@ from urllib.parse import urlencode
 import pytest
 
 from distlog.cli.records.input_records import InputRecord, JsonReader
+from distlog.cluster.schemas import jobs
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
 from distlog.server.http import merge as merge_module
 from distlog.server.http.limits import ConsoleLimits
 from distlog.server.http.routes.export import cell
+from distlog.server.http.scan import Scanner
 from tests.simulation.consoles import Console
 from tests.support.kafka_batches import kafka_batch
 from tests.support.simulated_cluster import SimulatedCluster
@@ -156,6 +159,40 @@ def test_cursor_outlasts_changes_of_its_topic() -> None:
         await topic.ask("POST", "", {"name": "t", "partition_count": 2})
         assert await refusal(**cursor) == 404
 
+    simulated(story, ("n1",))
+
+
+def test_jump_lets_other_requests_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    first_at, waiting, longest = Scanner.first_at, [], [0]
+
+    async def counted(*arguments: Any) -> Any:
+        waiting.append(None)
+        longest[0] = max(longest[0], len(waiting))
+        asyncio.get_running_loop().call_soon(waiting.clear)
+        return await first_at(*arguments)
+
+    async def story(cluster: SimulatedCluster) -> None:
+        topic = await Topic().create(cluster, 3 * merge_module.PEEKS_PER_STEP)
+        await topic.page(time_ms=5)
+
+    monkeypatch.setattr(Scanner, "first_at", counted)
+    simulated(story, ("n1",))
+    assert longest == [merge_module.PEEKS_PER_STEP]
+
+
+def test_search_decodes_what_one_job_leaves_over(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        topic = await Topic().create(cluster, 1)
+        _, added = await topic.console.call("POST", "/subjects/s/versions", {}, {"schema": '"int"'})
+        for number in range(10, 30):
+            # Avro doubles a small number.
+            value = b"\0" + added["id"].to_bytes(4) + bytes([2 * number])
+            await topic.log.writes.propose_append(TopicPartition("t", 0), block(value))
+        for order, offsets in (("oldest", [2, *range(10, 20)]), ("newest", [*range(19, 9, -1), 2])):
+            rows, _ = await topic.walk(Random(0), order=order, q="2", decode="true")
+            assert [row[2] for row in rows] == offsets
+
+    monkeypatch.setattr(jobs, "DECODED_SIZE_MAX", 5)
     simulated(story, ("n1",))
 
 
