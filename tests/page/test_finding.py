@@ -178,6 +178,29 @@ def test_record_is_copied_downloaded_resent_and_exported(desk: Desk) -> None:
     desk.run(story(desk.page))
 
 
+def test_binary_value_loads_in_columns_and_survives_an_edit(desk: Desk) -> None:
+    # It names the schema 13, which is a carriage return.
+    desk.fill("framed", [[record("\0\0\0\0\r" + "x" * 40)]])
+
+    async def story(page: Any) -> None:
+        held: asyncio.Queue[Any] = asyncio.Queue()
+        await page.route("**/framed/records?*", lambda route: held.put_nowait(route), times=1)
+        await page.goto("/topics/framed?partition=0&offset=0&open=1")
+        route = await held.get()
+        await shows(page, "Loading…")
+        await route.continue_()
+        await expect(page.locator(".record pre")).to_have_css("white-space", "pre")
+        await expect(page.locator("#view")).not_to_contain_text("Loading…")
+        await press(page, "Edit and send again")
+        await page.locator("[name=value]").press("Control+End")
+        await page.keyboard.type("eHh4")
+        await press(page, "Write")
+        await expect(page.locator(VALUES)).to_have_count(2)
+        assert desk.stored("framed")[1]["value"]["text"] == "\0\0\0\0\r" + "x" * 43
+
+    desk.run(story(desk.page))
+
+
 def test_lists_sort_and_dialogs_name_the_loss(desk: Desk) -> None:
     for topic, count in (("s-a", 2), ("s-b", 9), ("s-c", 5)):
         desk.fill(topic, [[record("x")] * count] * 2)
@@ -225,7 +248,8 @@ def test_lists_sort_and_dialogs_name_the_loss(desk: Desk) -> None:
         await expect(dialog).to_contain_text("written to 1 partition are lost")
         await press(dialog, "Abort")
         await shows(page, "No open transactions")
-        assert desk.stored("s-b") == []
+        await page.goto("/topics/s-b")
+        await shows(page, "No records here")
 
     desk.run(story(desk.page))
 

@@ -44,6 +44,7 @@ export function browse(topic, { query, rights, signal }) {
     table.formats,
   );
   const show = query.has("key") ? showLatest : isLive ? showTail : partition ? showPage : showMerged;
+  patch(browsing.status, muted("Loading…"));
   show(browsing, partition).catch((error) => patch(browsing.status, problem(error)));
   return [toolbar, browsing.status, table.element, browsing.footer];
 }
@@ -90,8 +91,7 @@ async function showMerged({ topic, query, signal, table, status, footer }) {
   const values = { topic: topic.name, order, cursor: query.get("cursor"), time_ms: query.get("time_ms") };
   const page = await readMerged({ ...values, limit: PAGE_SIZE, size_max: PREVIEW_SIZE, decode: true }, signal);
   table.show(page.records);
-  const total = page.passed_count + page.scanned_count + page.remaining_count;
-  if (!total) return patch(status, noRecords(topic, ""));
+  if (!page.records.length && !page.passed_count && !page.remaining_count) return patch(status, noRecords(topic, ""));
   patch(status, !page.records.length && empty("No records at this place", "Go to an older or a newer page."));
   const onwards = page.remaining_count > 0 && withQuery({ ...NOWHERE, order, cursor: page.cursor });
   const back =

@@ -93,7 +93,7 @@ function whole(title, data, missing, find, actions, hidden = HIDDEN_IN_BLOCK) {
     {},
     h("div", { class: "row" }, h("h2", {}, title, muted(` ${size(data.size)}${cut}`)), schema, actions),
     !!decoded?.problem && h("p", { class: "muted" }, `It is not decoded: ${decoded.problem}`),
-    h("pre", { tabindex: 0 }, marked(text, find(text, isHex), json || isHex ? HIDDEN_IN_BLOCK : hidden)),
+    h("pre", { tabindex: 0, class: isHex && "dump" }, marked(text, find(text, isHex), json || isHex ? HIDDEN_IN_BLOCK : hidden)),
   );
 }
 

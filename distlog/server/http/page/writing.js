@@ -31,8 +31,11 @@ export async function sendAgain(place) {
  * @param {HTMLInputElement | HTMLTextAreaElement} control @param {string} label @param {Bytes} old
  */
 function editor(control, label, old) {
-  const isBinary = old?.base64 != null;
   control.value = old?.base64 ?? old?.text ?? "";
+  // Binary data may happen to be UTF-8.  An edit must not turn the schema id 13 into 10.
+  const isAltered = !!old?.text?.includes("\0") && control.value !== old.text;
+  if (isAltered) control.value = btoa(Array.from(new TextEncoder().encode(old?.text), (each) => String.fromCharCode(each)).join(""));
+  const isBinary = isAltered || old?.base64 != null;
   const shown = control.value;
   /** @returns {Bytes} */
   const read = () => {
