@@ -217,6 +217,7 @@ def test_login_by_token_gives_the_rights_of_its_group(make_cluster):
         at_follower(make_cluster(["n1", "n2"], "--insecure-passwords", *issuer.flags), story)
 
 
+@pytest.mark.full_only
 def test_login_by_keyboard_gives_the_rights_of_the_user(make_cluster):
     async def story(page, client):
         await client.create_topic("secrets")

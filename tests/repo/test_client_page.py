@@ -15,6 +15,8 @@ from tests.support.fake_cluster import FakeCluster
 from tests.support.paths import ROOT
 from tests.support.running import run
 
+pytestmark = pytest.mark.full_only
+
 PAGE = ROOT / "docs" / "use" / "client.md"
 PROGRAMS = re.findall(r"^```python\n(.*?)^```", PAGE.read_text("utf-8"), re.M | re.S)
 OUTPUTS = (

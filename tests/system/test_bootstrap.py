@@ -17,6 +17,8 @@ from tests.system.commands import run
 from tests.system.member_changes import all_vote, come_by, members, same_records
 from tests.system.writers import Writers
 
+pytestmark = pytest.mark.full_only
+
 FOUR = ("n1", "n2", "n3", "n4")
 MakeAlike = Callable[..., ProcessCluster]
 
@@ -92,7 +94,6 @@ def test_same_flags_form_cluster_and_survive_moves(
     asyncio.run(scenario())
 
 
-@pytest.mark.full_only
 def test_dead_node_is_replaced_by_identical_spare(
     make_alike: MakeAlike, figure: Callable[[str], None]
 ) -> None:

@@ -142,6 +142,7 @@ def test_fixed_set_accepts_joiner_and_join_flags(
     asyncio.run(scenario())
 
 
+@pytest.mark.full_only
 def test_late_joiner_gets_snapshot_and_replaces_voter(
     make_growing: MakeGrowing,
 ) -> None:

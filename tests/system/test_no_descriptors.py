@@ -18,11 +18,12 @@ import pytest
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from tests.support.process_cluster import NODE_IDS, TIMEOUT_S, NodeProcess, until
-from tests.support.sample import full_only
 from tests.system.checker import History
 from tests.system.conftest import MakeCluster
 from tests.system.load import Load
 from tests.system.settled import check_files, check_over_grpc
+
+pytestmark = pytest.mark.full_only
 
 # Journal files of 256 KiB and a checkpoint twice a second: files are opened all the time.
 BUSY = (
@@ -114,7 +115,6 @@ def test_too_low_limit_is_refused_at_start(
     asyncio.run(scenario())
 
 
-@pytest.mark.full_only
 def test_excess_connections_leave_files_available(
     make_cluster: MakeCluster, figure: Callable[[str], None]
 ) -> None:
@@ -149,7 +149,7 @@ def test_excess_connections_leave_files_available(
     asyncio.run(scenario())
 
 
-@pytest.mark.parametrize("victims", ["leader", full_only("follower"), "all"])
+@pytest.mark.parametrize("victims", ["leader", "follower", "all"])
 def test_node_survives_lowered_limit_and_recovers(
     make_cluster: MakeCluster, figure: Callable[[str], None], victims: str
 ) -> None:

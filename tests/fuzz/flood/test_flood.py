@@ -209,6 +209,7 @@ def test_every_generator_makes_requests_that_succeed(run: Run) -> None:
     run(body, 0)
 
 
+@pytest.mark.full_only
 @pytest.mark.seeds(1)
 def test_extreme_requests_harm_nobody(run: Run, seed: int, is_full: bool) -> None:
     async def body(flood: Flood) -> None:
