@@ -103,13 +103,20 @@ class ReplicatedLog:
 
         remote = RemoteReads(archive.store, archive.make_worker, self.clock)
         self.reads = reads = TopicReads(attachment, read_worker, remote, settings.waiting_reads_max)
-        self.writes = writes = Writes(attachment, self.clock, settings)
+        self.writes = writes = Writes(
+            attachment,
+            self.clock,
+            settings,
+            lambda partition, due_ms: self.queues.check_delay(partition, due_ms),
+        )
         self.admin = ClusterAdmin(attachment, writes, peers, settings.topic_defaults, host.leave)
         self.policy = ReplicatedPolicy(writes.execute, reads.confirm, self.admin.by_leader)
         self.users = ReplicatedUsers(writes.execute, reads.confirm)
         self.quotas = ReplicatedQuotas()
         self.groups, self.transactions = self._make_coordinators()
-        self.queues = QueueCoordinator(attachment, reads, writes, self.clock, read_worker)
+        self.queues: QueueCoordinator = QueueCoordinator(
+            attachment, reads, writes, self.clock, read_worker
+        )
         self.queue_admin = QueueAdmin(attachment, writes, self.queues, self.clock)
         self.redrive = Redrive(attachment, writes, self.queues, self.clock)
         self.schemas = SchemaRegistry(attachment, make_jobs("schemas to judge"))

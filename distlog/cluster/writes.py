@@ -62,14 +62,18 @@ class Writes:
     proposals: Proposals
 
     def __init__(
-        self, attachment: Attachment, clock: LeaderClock, settings: ReplicatedLogSettings
+        self,
+        attachment: Attachment,
+        clock: LeaderClock,
+        settings: ReplicatedLogSettings,
+        check_delay: Callable[[Partition, int], None],
     ) -> None:
+        """check_delay(partition, due_ms): raises if a delayed block must not be written."""
         self._attachment = attachment
         self._clock = clock
         self._settings = settings
         self._refused_batches = RefusedBatches()
-        # Raises if a block with a `due_ms` must not be written.  The coordinator of queues sets it.
-        self.check_delay: Callable[[Partition, int], None] = lambda _partition, _due_ms: None
+        self._check_delay = check_delay
 
     def attach(self, replica: Replica) -> None:
         """Propose to `replica` from now on."""
@@ -126,7 +130,7 @@ class Writes:
             )
             command = Append(found.partition_id, block, producer, expected_offset)
             if block.due_ms and not self.proposals.repeats(command):
-                self.check_delay(found, block.due_ms)
+                self._check_delay(found, block.due_ms)
             is_long = replica.journal.size >= self._settings.journal_size_max
             if is_long and not self.proposals.repeats(command):
                 self._check_journal(replica)
@@ -171,7 +175,7 @@ class Writes:
                 return found
             for each in appends:
                 if each.block.due_ms:
-                    self.check_delay(self._attachment.partition(each.partition), each.block.due_ms)
+                    self._check_delay(self._attachment.partition(each.partition), each.block.due_ms)
             return complete(found)
 
         result: AtomicResult = await self.execute(command)

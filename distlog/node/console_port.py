@@ -72,7 +72,6 @@ class ConsolePort:
         self._interfaces = interfaces
         limits = limits or ConsoleLimits()
         node_id, log, clock = config.node_id, node.replicated_log, interfaces.clock
-        services.cluster.vitals = self._vitals
         gateway, scanner = (
             Gateway(
                 node_id, log, gate, services, node.relay, is_read_only=config.console_read_only
@@ -137,7 +136,8 @@ class ConsolePort:
             names += [each[4:] for each in credentials.identity.names if each.startswith("DNS:")]
         return {name.lower().removesuffix(".") for name in (*names, *config.console_hosts)}
 
-    def _vitals(self) -> log_pb2.Vitals:
+    def vitals(self) -> log_pb2.Vitals:
+        """Return the figures that this node gives to all consoles."""
         log, replica, credentials = (
             self._node.replicated_log,
             self._node.replica,

@@ -159,8 +159,7 @@ def _raise_descriptor_limit() -> int:
 async def _run(
     config: ServeConfig, announce: Callable[[str], None] | None, open_max: int, log: LogMemory
 ) -> int:
-    loop = asyncio.get_running_loop()
-    credentials = tls_credentials(config)
+    loop, credentials = asyncio.get_running_loop(), tls_credentials(config)
     stopping = _take_signals(loop, credentials)
     tracing = ProcessTracing(os.environ, config.node_id, ThreadWorker)
     peers, http, kafka_clients = networks(credentials, config)
@@ -181,6 +180,7 @@ async def _run(
         itself=node.discovery.itself,
         view=node.discovery.view,
         about=lambda: monitor.about(),
+        vitals=lambda: console.vitals(),
         tracer=tracing.tracer,
         worker=ThreadWorker(f"{config.node_id}-unpack"),
     )

@@ -66,11 +66,18 @@ class Console:
         )
         self.audit = RecordedAudit()
         gate = Gate(authorizer, self.audit, random_bytes, logins=logins)
-        self.services = Services(log, random_bytes=random_bytes, now=cluster.loop.time, gate=gate)
+        self.services = Services(
+            log,
+            random_bytes=random_bytes,
+            now=cluster.loop.time,
+            gate=gate,
+            vitals=lambda: port.vitals(),
+        )
         config, node = load({"node_id": machine.name, **settings}, {}), machine.node
         interfaces = ConsoleInterfaces(VirtualClock(cluster.loop), worker, worker)
         assert node is not None
-        self._app = ConsolePort(config, node, gate, self.services, interfaces, limits)._server.app
+        port = ConsolePort(config, node, gate, self.services, interfaces, limits)
+        self._app = port._server.app
         self.cookie: dict[str, str] = {}
 
     async def ask(self, method: str, path: str, login: dict[str, str], body: Any = None) -> int:

@@ -128,7 +128,6 @@ class QueueCoordinator:
         self._sweeps = Job(clock, SWEEP_INTERVAL_S)
         self._throttle = Throttle(WARN_INTERVAL_S)
         self.delivered_count = 0
-        writes.check_delay = self.check_delay
 
     # --- Members ---------------------------------------------------------------------------------
 

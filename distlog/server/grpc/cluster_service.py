@@ -50,10 +50,11 @@ class ClusterService:
         itself: Callable[[], DiscoveredNode | None] = lambda: None,
         view: Callable[[], DiscoverySnapshot] = lambda: NOTHING_SEEN,
         about: Callable[[], About] = lambda: NOTHING_KNOWN,
+        vitals: Callable[[], log_pb2.Vitals | None] = lambda: None,
     ) -> None:
         """itself(): the description of this node; None: it has only begun to start.  view(): what it knows of all nodes.
 
-        about(): facts about its process.
+        about(), vitals(): facts about its process, and figures for the console.
         """
         self._log = log
         self._limits = limits
@@ -70,8 +71,7 @@ class ClusterService:
         self._itself = itself
         self._view = view
         self._about = about
-        # A node that runs as a process replaces this.
-        self.vitals: Callable[[], log_pb2.Vitals | None] = lambda: None
+        self._vitals = vitals
 
     async def status(self, request: log_pb2.StatusRequest, context: Any) -> log_pb2.StatusResponse:
         """Describe this node and the state that it knows.  It asks no other node, so this works without a leader."""
@@ -111,7 +111,7 @@ class ClusterService:
             problem=readiness.problem,
             level=status.level,
             group_count=status.group_count,
-            vitals=self.vitals(),
+            vitals=self._vitals(),
         )
         add_about(response, self._about())
         # A node that waits for its cluster, or gets a copy of the state, has no topics.

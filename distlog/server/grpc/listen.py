@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 import grpc
 import grpc.aio
 
+from distlog.api.log.v1 import log_pb2
 from distlog.api.login import TOKEN_SIZE_MAX
 from distlog.api.wake_ups import all_wake_ups_read
 from distlog.base.addresses import address_text, is_loopback
@@ -57,6 +58,7 @@ class Listener:
         itself: Callable[[], DiscoveredNode | None] = lambda: None,
         view: Callable[[], DiscoverySnapshot] = lambda: NOTHING_SEEN,
         about: Callable[[], About] = lambda: NOTHING_KNOWN,
+        vitals: Callable[[], log_pb2.Vitals | None] = lambda: None,
         tracer: Tracer = NO_TRACER,
         worker: Worker | None = None,
     ) -> None:
@@ -67,7 +69,7 @@ class Listener:
         gate: checks permissions; None: everybody may do everything.
         credentials(): new TLS credentials for each gRPC server; None: connections are not encrypted.
         itself(): the description of this node; None: it has only begun to start.  view(): what it knows of all nodes.
-        about(): facts about its process.  tracer: records calls.
+        about(), vitals(): facts about its process, and figures for the console.  tracer: records calls.
         worker: unpacks large Kafka batches; None: the event loop does.
         """
         self._host = host
@@ -83,6 +85,7 @@ class Listener:
             itself=itself,
             view=view,
             about=about,
+            vitals=vitals,
             tracer=tracer,
             worker=worker,
         )

@@ -59,6 +59,7 @@ class Services:
         itself: Callable[[], DiscoveredNode | None] = lambda: None,
         view: Callable[[], DiscoverySnapshot] = lambda: NOTHING_SEEN,
         about: Callable[[], About] = lambda: NOTHING_KNOWN,
+        vitals: Callable[[], log_pb2.Vitals | None] = lambda: None,
         tracer: Tracer = NO_TRACER,
         worker: Worker | None = None,
     ) -> None:
@@ -90,7 +91,7 @@ class Services:
         self.produce = self._log_service.writes
         quotas = QuotaCalls(log, self.limits, self.meters)
         self.cluster = ClusterService(
-            log, self.limits, __version__, policy, quotas, self.streams, itself, view, about
+            log, self.limits, __version__, policy, quotas, self.streams, itself, view, about, vitals
         )
         # gRPC looks for a handler in this order, so the most frequent calls come first.
         self.handlers: Sequence[grpc.GenericRpcHandler] = (
