@@ -95,7 +95,7 @@ test-newest: $(UV) ## run all tests in a separate environment with the newest al
 	@mkdir -p $(VENV)/newest
 	@$(RESOLVE) $(VENV)/newest/$(LOCK) --upgrade
 	@diff $(LOCK) $(VENV)/newest/$(LOCK) | grep == || echo "$(LOCK) has the newest versions"
-	@exec $(MAKE) --no-print-directory test VENV=$(VENV)/newest LOCK=$(VENV)/newest/$(LOCK)
+	@exec $(MAKE) --no-print-directory test test-rest VENV=$(VENV)/newest LOCK=$(VENV)/newest/$(LOCK)
 
 check: $(VENV)/installed-dev ## check style, tidiness, types and generated code; changes no files
 	ruff check
@@ -162,7 +162,7 @@ fuzz: $(VENV)/installed-dev ## fuzz the parsers and the HTTP API (INPUTS=100000)
 	python -m pytest tests/fuzz/parsers -s --inputs $(INPUTS) --first-seed $(FIRST_SEED) --timeout 0
 	python -m pytest tests/system/test_http_api.py -k description --full-counts --inputs $(INPUTS) --first-seed $(FIRST_SEED) --timeout 0
 	python -m pytest tests/fuzz --ignore tests/fuzz/parsers --ignore tests/fuzz/flood --full-counts --seeds $(FRAME_SEEDS) --first-seed $(FIRST_SEED) --timeout 0
-	python -m pytest tests/fuzz/flood --full-limits --seeds $(FLOOD_SEEDS) --first-seed $(FIRST_SEED) --timeout 0
+	python -m pytest tests/fuzz/flood --full-counts --full-limits --seeds $(FLOOD_SEEDS) --first-seed $(FIRST_SEED) --timeout 0
 
 torture: $(VENV)/installed-dev ## run the system tests with ROUNDS=60 of kill -9 and a lag of MISSED_MIB=1536
 	python -m pytest tests/system --full-counts --rounds $(ROUNDS) --missed-mib $(MISSED_MIB) --timeout 0

@@ -1,4 +1,4 @@
-// Calls the node's HTTP API.  The types come from its OpenAPI description, so `make check` finds a field that the API lacks.
+// Calls the node's HTTP API.  The types come from its OpenAPI description, so `make check-page` finds a field that the API lacks.
 
 /** @typedef {import("api-types").paths} Paths */
 /** @template T @typedef {{content: {"application/json": T}}} Json */
