@@ -16,7 +16,7 @@ from tests.page.browser import console, fill_in, follow, needs_chromium, press, 
 from tests.support.issuer import running_issuer
 from tests.support.process_cluster import NODE_IDS, ProcessCluster
 
-pytestmark = needs_chromium
+pytestmark = [needs_chromium, pytest.mark.full_only]
 
 HTML = '<img src=x onerror="alert(1)"><b id=injected>'
 GROUP = f"a/b?{HTML}"
@@ -103,7 +103,6 @@ def test_life_of_a_topic(make_cluster):
     at_follower(make_cluster(), story)
 
 
-@pytest.mark.full_only
 def test_search_groups_and_transactions_on_a_phone(make_cluster):
     cluster = make_cluster()
 
@@ -163,7 +162,6 @@ def test_search_groups_and_transactions_on_a_phone(make_cluster):
     at_follower(cluster, story, viewport={"width": 375, "height": 700}, color_scheme="dark")
 
 
-@pytest.mark.full_only
 def test_console_follows_the_death_of_the_leader(make_cluster):
     cluster = make_cluster()
 
@@ -196,7 +194,6 @@ def test_console_follows_the_death_of_the_leader(make_cluster):
     at_follower(cluster, story)
 
 
-@pytest.mark.full_only
 def test_login_by_token_gives_the_rights_of_its_group(make_cluster):
     async def story(page, client):
         await client.create_topic("secrets")
@@ -217,7 +214,6 @@ def test_login_by_token_gives_the_rights_of_its_group(make_cluster):
         at_follower(make_cluster(["n1", "n2"], "--insecure-passwords", *issuer.flags), story)
 
 
-@pytest.mark.full_only
 def test_login_by_keyboard_gives_the_rights_of_the_user(make_cluster):
     async def story(page, client):
         await client.create_topic("secrets")
@@ -261,7 +257,6 @@ def test_login_by_keyboard_gives_the_rights_of_the_user(make_cluster):
     at_follower(make_cluster(NODE_IDS, "--insecure-passwords"), story)
 
 
-@pytest.mark.full_only
 def test_jobs_by_http_and_their_dead_letters(make_cluster):
     async def story(page, client):
         async def ask(method, path, status=200, **body):

@@ -22,6 +22,8 @@ from tests.support.commands import distlog, finish, parsed, start
 from tests.support.fake_cluster import FakeCluster
 from tests.support.running import run
 
+pytestmark = pytest.mark.full_only
+
 FIGURES = {
     "bench", "topic", "settings", "warm_up_s", "duration_s", "records", "bytes", "records_per_s", "megabytes_per_s",
     "client_cpu_us_per_record", "samples", "latency", "latency_of", "durability", "interrupted", "error", "intervals",

@@ -28,13 +28,10 @@ def cases() -> Iterator[Any]:
         styles = ["loop"] if way in (BREAK, RETURN, EXCEPTION, UNCLOSED) else ["loop", "run"]
         places = ["server"] if way in (UNCLOSED, KILLED) else ["server", "directory"]
         for each in ((k, s, p) for k in ("async", "sync") for s in styles for p in places):
-            sample = [("async", styles[-1], "server")] + [("sync", "loop", "server")] * (
-                way != KILLED
-            )
-            marks = [] if each in sample else [pytest.mark.full_only]
-            yield pytest.param(way, in_work, *each, marks=marks, id="-".join((way, *each)))
+            yield pytest.param(way, in_work, *each, id="-".join((way, *each)))
 
 
+@pytest.mark.full_only
 @pytest.mark.parametrize(("way", "in_work", "kind", "style", "where"), list(cases()))
 @pytest.mark.slow
 def test_exit(
