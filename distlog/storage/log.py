@@ -337,7 +337,7 @@ class Log:
         record.
         """
         segments, found = self._kept_segments(), FoundRecord(self.next_offset, None)
-        latest_ms = self.last_timestamp_ms + greatest_ahead_ms(segments)
+        latest_ms, frozen = self.last_timestamp_ms + greatest_ahead_ms(segments), None
         if timestamp_ms > latest_ms or self.start_offset == self.next_offset:
             segments = []
         elif self._active is not None:
@@ -348,12 +348,12 @@ class Log:
                     row = active.find_time(timestamp_ms, self.start_offset)
                 if row is None or row.attributes & ATTRIBUTE_KAFKA:
                     # The search may have to read any number of batches, so a worker does it.
-                    segments.append(active.frozen())
+                    frozen = active.frozen(keeps_files=True)
                 else:
                     found = FoundRecord(max(self.start_offset, row.base_offset), row.timestamp_ms)
                     if row.base_offset > active.base_offset:
                         segments = []
-        return TimeSearch(segments, timestamp_ms, self.start_offset, found)
+        return TimeSearch(segments, frozen, timestamp_ms, self.start_offset, found)
 
     def plan_latest_search(self) -> LatestSearch:
         """Plan the search for the kept record with the greatest time.  Run it in a worker."""

@@ -34,7 +34,8 @@ AnySegment = Segment | SeedSegment
 # Bytes of Kafka batches that one step of a search reads.
 STEP_SIZE = 4 << 20
 # Within a segment, a search by time begins with less: the record is usually in the next batches.
-FIRST_STEP_SIZE = 16 << 10
+# Small reads share one step.
+FIRST_STEP_SIZE, OWN_STEP_SIZE = 16 << 10, 256 << 10
 # Batches of a segment that `LatestSearch` reads one by one, from the end.  If these are not enough, it reads all others together.
 LAST_COUNT = 100
 
@@ -100,12 +101,16 @@ class TimeSearch:
 
     def __init__(
         self,
-        segments: Sequence[AnySegment],
+        sealed: Sequence[AnySegment],
+        frozen: Segment | None,
         timestamp_ms: int,
         start_offset: int,
         otherwise: FoundRecord,
     ) -> None:
-        """segments: those that may hold the record.  otherwise: the result if none of them does."""
+        """sealed, frozen: the segments that may hold the record.  otherwise: the result if none of them does."""
+        segments = sealed if frozen is None else [*sealed, frozen]
+        # Each step closes its files: `release` may run in another thread.
+        self._frozen = frozen
         # False if there is nothing to read: run it on the log's thread then.
         self.blocking = len(segments) > 0
         self._segments = segments
@@ -133,6 +138,9 @@ class TimeSearch:
         except BaseException:
             self.release()
             raise
+        finally:
+            if self._frozen is not None:
+                self._frozen.close()
         if found is not None:
             self.release()
         return found
@@ -185,8 +193,9 @@ class TimeSearch:
                     return
                 offset = batch.next_offset
                 latest_ms = max(latest_ms, latest_of(batch))
-            size = min(4 * size, STEP_SIZE)
-            yield None
+            size = min(2 * size, STEP_SIZE)
+            if size >= OWN_STEP_SIZE:
+                yield None
         segment.note_latest(latest_ms)
 
     def release(self) -> None:

@@ -339,12 +339,16 @@ class Segment:
         """Remember the latest time in this sealed segment, after a search has read all of its records."""
         self._latest_ms = timestamp_ms
 
-    def frozen(self) -> Segment:
-        """Return a copy of the active segment as it is now, for another thread to read."""
+    def frozen(self, *, keeps_files: bool = False) -> Segment:
+        """Return a copy of the active segment as it is now, for another thread to read.
+
+        keeps_files: its files stay open from one read to the next, until `close`.
+        """
         if self._active is not None:
             self._active.flush()
-        # Its cache lends no files, so each reader opens its own, which end where the data ends now.
-        segment = Segment(self._disk, self._directory, self.base_offset, SegmentCache(open_max=0))
+        # With a cache of its own it opens files that end where the data ends now.
+        cache = SegmentCache(open_max=int(keeps_files))
+        segment = Segment(self._disk, self._directory, self.base_offset, cache)
         segment.next_offset = self.next_offset
         segment.store_size = self.store_size
         segment.batch_count = self.batch_count
