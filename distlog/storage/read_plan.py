@@ -34,7 +34,7 @@ AnySegment = Segment | SeedSegment
 # Bytes of Kafka batches that one step of a search reads.
 STEP_SIZE = 4 << 20
 # Within a segment, a search by time begins with less: the record is usually in the next batches.
-# Small reads share one step.
+# Reads below OWN_STEP_SIZE share one step.
 FIRST_STEP_SIZE, OWN_STEP_SIZE = 16 << 10, 256 << 10
 # Batches of a segment that `LatestSearch` reads one by one, from the end.  If these are not enough, it reads all others together.
 LAST_COUNT = 100

@@ -29,7 +29,6 @@ def started(settings: dict[str, str], *, is_taken: bool = False) -> str:
         replicated_log=log,
         relay=SimpleNamespace(),
         limits=SimpleNamespace(read_timeout_s=1),
-        cluster=SimpleNamespace(),
         listen=listen,
     )
     port = ConsolePort(

@@ -264,6 +264,17 @@ def test_search_sees_active_segment_as_planned() -> None:
     assert log.plan_time_search(12).run() == (6, 12)
 
 
+def test_abandoned_search_leaves_no_file_open() -> None:
+    disk = SimulatedDisk()
+    log = Log.create(disk, PATH, SegmentLimits())
+    for time_ms in [10] * 6 + [20]:
+        block = Block.from_kafka(kafka_batch([bytes(900_000)], time_ms))
+        log.append(block, timestamp_ms=100, raft_index=1, term=1)
+    search, open_count = log.plan_time_search(20), disk.open_count
+    assert (search.step(), disk.open_count) == (None, open_count)
+    assert (search.run(), disk.open_count) == ((6, 20), open_count)
+
+
 def test_search_reports_damaged_kafka_batch() -> None:
     disk = SimulatedDisk()
     log = Log.create(disk, PATH, SMALL)
