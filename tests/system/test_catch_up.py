@@ -152,7 +152,7 @@ def test_damaged_bytes_are_repaired_without_restart(
         # First the default topic's stores, then the other topic's.  The last one is the active segment.
         store = (await until(stores, "it has them all"))[3]
         process_id = cluster[victim].process_id
-        flip(store, 150_000)
+        flip(store, 50_000)
 
         async def repaired() -> bool:
             status = await cluster.status(victim)

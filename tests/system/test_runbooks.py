@@ -290,7 +290,7 @@ async def test_damage_is_shown_until_peer_repairs_it(steps: Steps) -> None:
     store = (await until(stores, "it has them all"))[3]
     # No peer is left to supply the segment, and there is no majority.
     cluster.kill(*others)
-    flip(store, 150_000)
+    flip(store, 50_000)
 
     async def is_found() -> bool:
         return "a segment is damaged, so the node fetches it from a peer" in node.says()
