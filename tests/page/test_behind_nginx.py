@@ -213,8 +213,12 @@ def test_login_works_with_tls_on_both_sides(make_cluster, tmp_path):
             await page.goto(f"{url}/topics/default")
             await page.get_by_label("User").fill("alice")
             await page.get_by_label("Password").fill("a secret")
+            # The button must work before the topic is loaded.
+            held = []
+            await page.route("**/v1/topics/default", lambda route: held.append(route), times=1)
             await page.keyboard.press("Enter")
             await fill_in(page, "Write a record", "Write", value="hello")
+            await held[0].continue_()
             await expect(page.locator(VALUES)).to_have_text(["hello"])
             await press(page, "Log out")
             await expect(page.locator("h1")).to_have_text("Log in")

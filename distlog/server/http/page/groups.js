@@ -109,8 +109,8 @@ export function groupView({ root, name, rights, signal }) {
     heading(
       name,
       h("a", { href: url("/groups") }, "All groups"),
-      rights.group.includes("administer") && button("Reset offsets", () => group && reset(group, state.refresh)),
-      rights.group.includes("administer") && button("Delete group", () => group && remove(group), "danger"),
+      rights.group.includes("administer") && button("Reset offsets", async () => reset(group ?? (await load()), state.refresh)),
+      rights.group.includes("administer") && button("Delete group", async () => remove(group ?? (await load())), "danger"),
     ),
     state.element,
   );

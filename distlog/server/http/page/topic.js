@@ -52,9 +52,11 @@ export function topicView(place) {
     links.cloneNode(true),
     ...(tab === "partitions" ? partitions(each) : []),
   ]);
+  // The button appears before the topic is loaded.
+  const writeRecord = async () => write(topic ?? (await get("/v1/topics/{topic}", { topic: name }, signal)));
   const back = h("a", { href: url("/topics") }, "All topics");
   root.append(
-    heading(name, back, rights.topic.includes("produce") && button("Write a record", () => topic && write(topic), "primary")),
+    heading(name, back, rights.topic.includes("produce") && button("Write a record", writeRecord, "primary")),
     figures.element,
     content,
   );
