@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import secrets
 from collections.abc import Callable, Iterable, Iterator
 from typing import TypeVar
 
@@ -21,8 +22,6 @@ from distlog.errors import DescriptorsExhausted, DiskFailed, ObjectStoreFailed, 
 
 Result = TypeVar("Result")
 PARTIAL = ".partial-"
-# The most uploads of one key that run at the same time, or that a crash has interrupted.
-PARTIALS_MAX = 1000
 # How often a put begins again, because a delete may have just removed its empty directory.
 RACES_MAX = 3
 # On a network mount, closing a file can fail, too.  `Disk` does not translate that.
@@ -36,13 +35,8 @@ READ_ONLY = (
 class DirectoryStore:
     """Files below `root`.  The root must exist: if it does not, a volume is probably not mounted."""
 
-    def __init__(self, disk: Disk, root: str, first_partial: int = 0) -> None:
-        """first_partial: the first number for unfinished uploads.  Make it random if rivals remove each other's uploads of one key.
-
-        Otherwise a new upload may get the name of a removed one, whose stalled writer then publishes it incomplete.
-        """
+    def __init__(self, disk: Disk, root: str) -> None:
         self._disk = disk
-        self._first_partial = first_partial
         self._root = root.rstrip("/")
         self.url = self._root or "/"
 
@@ -72,20 +66,18 @@ class DirectoryStore:
             self._disk.sync_directory(directory)
 
     def _create_partial(self, directory: str, path: str) -> DiskFile:
-        """Create a file that no other writer of the same key uses."""
-        failure_count = 0
-        for number in range(PARTIALS_MAX):
-            partial = f"{path}{PARTIAL}{self._first_partial + number}"
+        """Create a file whose name no other upload ever has.  If it got the name of a removed one, that writer could publish it."""
+        partial, failure_count = f"{path}{PARTIAL}{secrets.randbits(63)}", 0
+        while True:
             # These two are never repeated after a failure: a directory whose sync has failed would then count as durable.
             self._require_root()
             self._disk.make_directory(directory)
             try:
                 return self._disk.open(partial, create=True)
             except DiskFailed:
-                failure_count += not self._disk.exists(partial)
+                failure_count += 1
                 if failure_count > RACES_MAX:
                     raise
-        raise ObjectStoreFailed(self.url, UNAVAILABLE, f"remove the files {path}{PARTIAL}*")
 
     def get(self, key: str, position: int, size: int) -> bytes:
         with self._translated(), contextlib.closing(self._open(key)) as file:

@@ -51,16 +51,14 @@ def open_store(
     *,
     patience: Patience | None = None,
     keys: str = "AWS_",
-    first_partial: int = 0,
 ) -> ObjectStore:
     """Return the store at `url`, without a request to it.  keys: how the variables with the credentials begin.
 
-    first_partial: see `DirectoryStore`.
     Raises InvalidRequest for an invalid URL or if obstore is not installed, and ObjectStoreFailed without credentials.
     """
     location = parse_url(url)
     if isinstance(location, str):
-        return DirectoryStore(disk, location, first_partial)
+        return DirectoryStore(disk, location)
     config = s3_config(location, environ, keys)
     bundle = environ.get("AWS_CA_BUNDLE", "").strip()
     try:

@@ -13,7 +13,6 @@ import asyncio
 import json
 import math
 import os
-import secrets
 from contextlib import closing
 from dataclasses import asdict
 from typing import TYPE_CHECKING
@@ -100,7 +99,7 @@ def run(namespace: argparse.Namespace) -> int:
     require_arrow("distlog export")
     from distlog.cli.records.exporter import ExportSummary
 
-    store = store_of(namespace.url)
+    store = open_store(namespace.url, RealDisk(), os.environ, patience=patience_of_commands())
     summary, code = ExportSummary(), 0
     try:
         asyncio.run(export(namespace, store, summary))
@@ -114,11 +113,6 @@ def run(namespace: argparse.Namespace) -> int:
             f"an _error is in {count_text(summary.errors, 'row')}, with the value in _value"
         )
     return code
-
-
-def store_of(url: str) -> ObjectStore:
-    patience, first_partial = patience_of_commands(), secrets.randbits(63)
-    return open_store(url, RealDisk(), os.environ, patience=patience, first_partial=first_partial)
 
 
 async def export(namespace: argparse.Namespace, store: ObjectStore, summary: ExportSummary) -> None:

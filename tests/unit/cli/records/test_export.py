@@ -124,7 +124,7 @@ def test_killed_export_leaves_each_offset_once(
 
 
 def test_stalled_export_cannot_publish_the_upload_of_another(tmp_path: Path) -> None:
-    *stores, store = (export.store_of(str(tmp_path)) for _ in range(3))
+    *stores, store = (store_at(str(tmp_path)) for _ in range(3))
     stalled, successor = (ExportFiles(each, "t", 1) for each in stores)
     path = tmp_path / f"t-1/partition=0/{0:020}-{5:020}.parquet"
 
