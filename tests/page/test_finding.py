@@ -224,12 +224,22 @@ def test_lists_sort_and_dialogs_name_the_loss(desk: Desk) -> None:
         await page.goto("/groups?sort=-Lag")
         await expect(names).to_have_text(["wide", "near"])
 
+        # Two clicks before the group is loaded open one dialog.
+        is_released = asyncio.Event()
+
+        async def hold(route: Any) -> None:
+            await is_released.wait()
+            await route.continue_()
+
+        await page.route("**/v1/groups/wide", hold, times=3)
         await follow(page, "wide")
+        await page.get_by_role("button", name="Delete group").dblclick()
+        is_released.set()
         await shows(page, "no members")
-        await press(page, "Delete group")
         await expect(dialog).to_contain_text("offsets in 4 partitions of s-b, s-c")
         await press(dialog, "Delete")
         await expect(names).to_have_text(["near"])
+        await expect(dialog).to_have_count(0)
 
         await page.goto("/topics/s-b/settings")
         await fill_in(page, "Empty topic", "Empty", name="s-a")

@@ -250,6 +250,8 @@ export function form(content, buttons, submit, kind = "stack") {
  * @param {string} title @param {Child} content @param {string} action @param {(values: Record<string, string>) => Promise<string | null>} submit
  */
 export function ask(title, content, action, submit, kind = "primary") {
+  // A button that loads something first can be clicked again meanwhile.
+  if (document.querySelector("dialog[open]")?.ariaLabel === title) return;
   const dialog = h("dialog", { "aria-label": title });
   dialog.onclose = () => dialog.remove();
   const buttons = [button("Cancel", () => dialog.close()), h("button", { class: kind }, action)];
