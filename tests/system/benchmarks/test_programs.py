@@ -45,6 +45,7 @@ SECTIONS = {
     "scrape": scrape.SECTIONS["pages"],
     "schemas-registrations": schemas.registrations,
     "console-records": console.records,
+    "console-large": console.large,
     "frames-scan": frames.scan,
     "clients-compression": clients.compression,
     "rebalance-consumer": rebalance.SECTIONS["consumer"],
