@@ -1,7 +1,7 @@
 """The replicated access policy and users: a node reads them locally, changes them through Raft, and notifies listeners of changes.
 
 Like topics, they are part of the state machine, so nodes that have applied the same entries have the same policy and users.  A node that
-has just started, or was cut off, may have stale ones.  `learn` waits until it has applied all writes acknowledged before the call.
+has just started, or was cut off, may have stale ones.  `catch_up` waits until it has applied all writes acknowledged before the call.
 """
 
 from __future__ import annotations

@@ -682,7 +682,7 @@ class GroupCoordinator:
             self._not_stored(name, running, error)
             return
 
-        def execute(done: asyncio.Future[Any]) -> None:
+        def on_done(done: asyncio.Future[Any]) -> None:
             error = None if done.cancelled() else done.exception()
             if self._running.get(name) is not running or done.cancelled():
                 return
@@ -697,7 +697,7 @@ class GroupCoordinator:
                     assert isinstance(error, DistlogError), "proposals end with our own errors"
                     self._not_stored(name, running, error)
 
-        proposed.add_done_callback(execute)
+        proposed.add_done_callback(on_done)
 
     def _not_stored(self, name: str, running: _Running, error: DistlogError) -> None:
         """Report a failure to store the group to its members, and retry after a delay."""

@@ -301,13 +301,13 @@ class TransactionCoordinator:
         except DistlogError:
             return
 
-        def execute(done: asyncio.Future[Any]) -> None:
+        def on_done(done: asyncio.Future[Any]) -> None:
             self._proposed.discard(done)
             if done.exception() is None:
                 applied()
 
         self._proposed.add(proposed)
-        proposed.add_done_callback(execute)
+        proposed.add_done_callback(on_done)
 
     def _timed_out(self, row: Transaction) -> None:
         self.timed_out_count += 1
