@@ -53,6 +53,14 @@ def free_port() -> int:
         return int(listening.getsockname()[1])
 
 
+def first_steps(readme: str) -> tuple[list[str], str]:
+    """Return the README's client commands, and its first program.  Later programs need other libraries."""
+    blocks = re.findall(r"^```(\w*)\n(.*?)^```", readme, re.M | re.S)
+    shell = "".join(code for language, code in blocks if not language)
+    program = next(code for language, code in blocks if language == "python")
+    return re.findall(r"^distlog (?!serve).*$", shell, re.M), program
+
+
 def try_it(wheel: Path, directory: Path) -> None:
     """Install the wheel into an empty environment, start a node, and run the README's first commands against it."""
     environment = directory / "environment"
@@ -72,10 +80,7 @@ def try_it(wheel: Path, directory: Path) -> None:
         "DISTLOG_HTTP_LISTEN": "none",
         "DISTLOG_CONSOLE_LISTEN": "none",
     }
-    text = (directory / "README.md").read_text("utf-8")
-    blocks = re.findall(r"^```\n(.*?)^```", text, re.M | re.S)
-    lines = re.findall(r"^distlog (?!serve).*$", "".join(blocks), re.M)
-    (program,) = re.findall(r"^```python\n(.*?)^```", text, re.M | re.S)
+    lines, program = first_steps((directory / "README.md").read_text("utf-8"))
     with subprocess.Popen(
         ["distlog", "serve"], cwd=directory, env=variables | ports, stdout=QUIET, stderr=QUIET
     ) as node:

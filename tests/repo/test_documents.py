@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import runpy
 import tomllib
 from pathlib import Path
 
@@ -83,6 +84,13 @@ def test_ci_runs_the_commands_of_the_readme() -> None:
     run = [line for line in script.splitlines() if line.startswith("make ")]
     assert run == ["make check", "make check-page", "make test", "make test-rest"]
     assert all(f"`{command}`" in readme for command in run)
+
+
+def test_release_finds_the_first_steps_of_the_readme() -> None:
+    first_steps = runpy.run_path(str(ROOT / "deploy" / "release.py"))["first_steps"]
+    commands, program = first_steps((ROOT / "README.md").read_text("utf-8"))
+    assert [command.split()[1] for command in commands] == ["topic", "produce", "consume"]
+    assert program.startswith("from distlog import SyncClient")
 
 
 def test_code_map_covers_whole_package() -> None:
