@@ -50,7 +50,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--format",
         choices=("raw", "json", "registry"),
-        help="the values as bytes, their JSON fields, or those of registered schemas (default: as before, or raw)",
+        help="raw keeps each value as bytes; json and registry give a column for each field "
+        "(default: the format of the topic's existing export at URL, otherwise raw)",
     )
     parser.add_argument(
         "--column",

@@ -133,7 +133,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         nargs="?",
         default="-",
         metavar="FILE",
-        help="the file to read (default -, standard input)",
+        help="the file to read; with --format parquet, also a directory (default -, standard input)",
     )
     add_server_argument(parser)
     parser.add_argument(
