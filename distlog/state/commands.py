@@ -140,9 +140,9 @@ KINDS: tuple[Kind[Any], ...] = (
          transactions.need, transactions.check, transactions.apply),
     Kind(26, StageOffsets, transactions.FLAG_JOINS, transactions.STAGE,
          transactions.need, transactions.check, transactions.apply),
-    # An end frees no space, but it writes to no log, and readers wait for it.  A forwarded one has a number, which needs level 5.
+    # An end frees no space, but it writes to no log, and readers wait for it.
     Kind(27, EndTransaction, transactions.END_FLAGS, transactions.END,
-         transactions.need, transactions.check, transactions.apply, delegated_level=4, frees_space=True),
+         transactions.need, transactions.check, transactions.apply, delegated_level=5, frees_space=True),
     Kind(28, SpillAborted, 0, transactions.SPILL,
          always(transactions.TRANSACTIONS), transactions.check_spill, transactions.apply_spill),
     Kind(29, ExpireTransactionalIds, 0, fixed(ExpireTransactionalIds, "<"),
