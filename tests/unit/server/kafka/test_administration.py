@@ -125,7 +125,7 @@ def test_negative_partition_is_not_trimmed() -> None:
         response = await client.call(Key.DELETE_RECORDS, 2, {"topics": topics, "timeout": SECOND})
         (refused,) = response.topics[0].partitions
         assert (refused.error_code, refused.low_watermark) == (Code.UNKNOWN_TOPIC_OR_PARTITION, -1)
-        assert not server.node.calls["admin.trim_topic"].count
+        assert not server.node.calls["admin.by_leader"].count
 
     serve(body)
 

@@ -71,10 +71,12 @@ def test_pipelined_produces_are_answered_in_order() -> None:
         client = await server.connect()
         ids = [client.send(Key.PRODUCE, 9, produce(b"%d" % each)) for each in range(20)]
         await server.node.until(lambda: len(server.node.held) == 20)
-        # The last ones are settled first.
+        await server.node.settle()
+        # The last ones are settled first, and the node has time to answer them too early.
         for held in reversed(server.node.held[10:]):
             held.release()
         del server.node.held[10:]
+        await (await server.connect()).call(Key.API_VERSIONS, 3, SOFTWARE)
         server.node.release()
         for each in ids:
             await client.receive(Key.PRODUCE, 9, each)
