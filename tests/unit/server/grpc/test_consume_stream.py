@@ -151,6 +151,20 @@ def test_stream_ends_when_topic_is_recreated() -> None:
     serve(body)
 
 
+def test_topic_replaced_by_empty_one_ends_stalled_stream() -> None:
+    async def body(server: Serving) -> None:
+        await server.node.create("a")
+        await fill(server.node, "a")
+        stream = tail(server, topic="a")
+        await stream.read()
+        await settled(server, lambda: len(server.node.read_sizes))
+        await server.node.recreate("a")
+        refused = await refusal(read(stream, RECORD_COUNT))
+        assert refused.code == grpc.StatusCode.NOT_FOUND
+
+    serve(body)
+
+
 def test_topic_replaced_during_send_ends_stream() -> None:
     async def body(server: Serving) -> None:
         await server.node.create("a")

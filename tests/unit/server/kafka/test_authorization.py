@@ -186,6 +186,18 @@ def test_waiting_fetch_obeys_revoked_right(
     serve(tmp_path, body)
 
 
+def test_fetch_obeys_right_revoked_during_read(tmp_path: Path) -> None:
+    async def body(server: Secured) -> None:
+        reader, node = await server.client("reader"), server.server.node
+        await node.append(b"a secret", topic="orders-1")
+        node.calls["reads.read"].before_next(lambda: node.put_rules(RULES[:2]))
+        answer = await reader.call(Key.FETCH, 12, fetch_values({"orders-1": {0: 0}}))
+        (found,) = answer.responses[0].partitions
+        assert (found.error_code, found.records) == (Code.TOPIC_AUTHORIZATION_FAILED, b"")
+
+    serve(tmp_path, body)
+
+
 # --- Authentication -------------------------------------------------------------------------------
 
 
