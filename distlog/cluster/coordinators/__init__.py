@@ -7,6 +7,7 @@
       group_lifetime         expires idle groups, and logs their deletion
     transaction_coordinator  Kafka's transactions, on the leader
     access                   the replicated access policy and users
+    quotas                   the replicated quotas
 
 Invariant: a coordinator changes replicated state only by proposing a command.
 """
