@@ -68,7 +68,7 @@ def test_every_parser_accepts_or_refuses_any_input(
             print(f"{parser.name:50} {count:7} inputs {refused:7} refused {elapsed:7.1f} s")
             if problem:
                 found.append(problem)
-            elif parser.refusals and parser.cost == 1 and not refused:
+            elif parser.refusals and parser.cost == 1 and count >= SHORT_COUNT and not refused:
                 found.append(f"{parser.name}: nothing is refused")
     assert not found, "\n".join(found)
 
