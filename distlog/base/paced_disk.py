@@ -30,8 +30,9 @@ STEP_SIZE = 2 << 20
 PAUSE_FACTOR, PAUSE_MIN_S, PAUSE_MAX_S = 20, 0.005, 0.1
 # Pauses shrink so that no file waits longer than this.
 WAIT_MAX_S = 60.0
-# With less free space, all files are freed at once.
-FREE_SIZE_MIN = 2 << 30
+# With less free space, or less than this multiple of the reserve, all files are freed at once.  A full node needs up to 2.25 times its
+# reserve before it takes writes again.
+FREE_SIZE_MIN, RESERVE_FACTOR = 2 << 30, 3
 # The waiting files of a file system take at most this part of the process's descriptors.  Further files are freed at once.
 DESCRIPTORS_PART = 64
 
@@ -53,10 +54,12 @@ class PacedDisk(RealDisk):
         self,
         monotonic: Callable[[], float] = time.monotonic,
         sleep: Callable[[float], object] = time.sleep,
+        *,
+        reserve_size: int = 0,
     ) -> None:
         self._monotonic = monotonic
         self._sleep = sleep
-        self.free_size_min = FREE_SIZE_MIN
+        self.free_size_min = max(FREE_SIZE_MIN, RESERVE_FACTOR * reserve_size)
         # By device, oldest first.  Invariant: each queue has a file, and a thread that frees its first one.
         self._queues: dict[int, deque[_Removed]] = {}
         self._lock = threading.Lock()

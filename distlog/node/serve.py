@@ -285,9 +285,8 @@ def _interfaces(
     config: ServeConfig, credentials: Credentials | None, peers: Network | None
 ) -> NodeInterfaces:
     store = object_store_of(config, os.environ)
-    return dataclasses.replace(
-        real_interfaces(credentials, peers), disk=PacedDisk(), object_store=store
-    )
+    disk = PacedDisk(reserve_size=node_settings(config).reserve_size)
+    return dataclasses.replace(real_interfaces(credentials, peers), disk=disk, object_store=store)
 
 
 def _log_start(config: ServeConfig) -> None:
