@@ -617,7 +617,7 @@ class AdminMethods:
         )
 
     async def list_quotas(self) -> Sequence[ClientQuota]:
-        """Return the quotas, in the order in which they were added.  Raises NotAuthorized."""
+        """Return the quotas, in the order in which they were added.  Raises NotAuthorized, UpgradeNeeded."""
         return await QuotaAdmin(self._routing).list(self._deadline())
 
     async def quota_usage(self) -> Sequence[QuotaUsage]:

@@ -7,6 +7,8 @@ import math
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
+from typing import Any
 
 import grpc.aio
 
@@ -15,7 +17,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.client.arguments import optional_number
 from distlog.client.environment import client_id_in_environment
 from distlog.client.transport.attempts import RETRIED, Deadline, read_error
-from distlog.client.transport.routing import POLL_TIMEOUT_S, Routing
+from distlog.client.transport.routing import POLL_TIMEOUT_S, RemoteNode, Routing
 from distlog.client.values import Server
 from distlog.errors import AnswerInvalid, InvalidRequest, UpgradeNeeded
 
@@ -93,18 +95,11 @@ class QuotaAdmin:
         self._routing = routing
 
     async def set(self, quota: ClientQuota, deadline: Deadline) -> None:
-        request = quota_request(quota)
-        try:
-            await self._routing.write(
-                lambda node, timeout_s: node.cluster.SetQuota(request, timeout=timeout_s), deadline
-            )
-        except AnswerInvalid as error:
-            raise UpgradeNeeded("Quotas", f"{error.address} (an older version)") from None
+        await self._routing.write(partial(_attempt, "SetQuota", quota_request(quota)), deadline)
 
     async def list(self, deadline: Deadline) -> Sequence[ClientQuota]:
-        request = log_pb2.ListQuotasRequest()
         response: log_pb2.ListQuotasResponse = await self._routing.write(
-            lambda node, timeout_s: node.cluster.ListQuotas(request, timeout=timeout_s), deadline
+            partial(_attempt, "ListQuotas", log_pb2.ListQuotasRequest()), deadline
         )
         return [_quota_of(each) for each in response.quotas]
 
@@ -134,6 +129,15 @@ class QuotaAdmin:
             )
             for each in response.clients
         ]
+
+
+async def _attempt(method: str, request: object, node: RemoteNode, timeout_s: float) -> Any:
+    try:
+        return await getattr(node.cluster, method)(request, timeout=timeout_s)
+    except grpc.aio.AioRpcError as error:
+        if error.code() is grpc.StatusCode.UNIMPLEMENTED:
+            raise UpgradeNeeded("Quotas", f"{node.title} (an older version)") from None
+        raise
 
 
 def _quota_of(quota: log_pb2.Quota) -> ClientQuota:
