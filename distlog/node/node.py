@@ -323,6 +323,9 @@ class Node:
                 report=self._report_opening,
             )
         directory.require_journal_up_to(recovered.journal.durable_sequence)
+        if directory.is_split and not recovered.journal.sequence and self._reserves.is_intact:
+            # Until the first checkpoint, only the pairing can tell that the journal had files.
+            recovered.journal.create_first_file()
         self._begin_generation(recovered.journal)
         return recovered
 

@@ -414,6 +414,8 @@ class DataDirectory:
             problem = (
                 f"{journal.files_path} is missing: mount or copy the whole directory. {IF_LOST}"
             )
+        if not problem and own.sequence and not journal_files(disk, journal.files_path):
+            problem = f"{journal.files_path} is empty: mount or copy the whole directory. {IF_LOST}"
         if disk.real_path(self._inner_journal_path) == disk.real_path(journal.files_path):
             problem = f"{self._inner_journal_path} is a link to it: remove the link"
         if problem:

@@ -100,3 +100,24 @@ def test_single_node_survives_lost_journal(disks: FileSystems, make_cluster: Mak
         assert await cluster.read_log("n1", 2) == [(0, b"before"), (1, b"after")]
 
     asyncio.run(scenario())
+
+
+def test_journal_emptied_before_first_checkpoint_is_refused(
+    make_cluster: MakeCluster, tmp_path: Path
+) -> None:
+    cluster = make_cluster(("n1",))
+    node, journal = cluster["n1"], tmp_path / "journal"
+    node.arguments += ["--journal-dir", str(journal)]
+
+    async def scenario() -> None:
+        cluster.start()
+        async with Client(node.address) as client:
+            await client.produce(b"acknowledged")
+        cluster.kill()
+        for file in (journal / "journal").iterdir():
+            file.unlink()
+        before = {file: file.read_bytes() for file in node.log_directory.iterdir()}
+        assert "copy the whole directory" in await refusal(node)
+        assert {file: file.read_bytes() for file in node.log_directory.iterdir()} == before
+
+    asyncio.run(scenario())

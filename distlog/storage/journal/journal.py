@@ -295,6 +295,15 @@ class Journal:
         """Begin a new file with the next operation, so that `compact` can delete the present one."""
         self._tail = None
 
+    def create_first_file(self) -> None:
+        """Give a new journal its first operation, so that it differs from one whose files are lost.  Blocks; durable on return."""
+        assert not self.sequence
+        self._begin_file()
+        ticket = self.begin_sync()
+        assert ticket is not None
+        ticket.run()
+        self.finish_sync(ticket)
+
     def truncate_from(self, raft_index: int) -> None:
         """Remove the entries from `raft_index`, which the journal holds, to the last."""
         assert self.first_index <= raft_index <= self.last_index
