@@ -74,6 +74,11 @@ PROPOSAL_KEY = "proposal"
 IS_JOURNAL_DIRECTORY = (
     "it is a journal directory: name the data directory, and this one with --journal-dir"
 )
+IDENTITY_MISSING = (
+    f"{IDENTITY_NAME} is missing and {GROUPS_NAME}/ is not. If `distlog recover` or `distlog cluster rejoin` did not finish, run it again: "
+    f"with the {IDENTITY_NAME} from its backup, the node may forget votes and acknowledged records. Otherwise restore that file, or move "
+    "the directory away and let the node come back as a new member"
+)
 # Names that may exist before FORMAT does: of an interrupted first start, or of the file system.
 BEFORE_FORMAT = frozenset({LOCK_NAME, FORMAT_NAME + TEMPORARY, "lost+found"})
 
@@ -204,6 +209,8 @@ class DataDirectory:
                 identity = _read_identity(disk, path)
                 if identity is None:
                     problem = f"it has no {IDENTITY_NAME}: no node has used it"
+                    if disk.exists(f"{path}/{GROUPS_NAME}"):
+                        problem = IDENTITY_MISSING
                     raise DataDirectoryUnusable(path=path, problem=problem)
             except BaseException:
                 if lock is not None:
@@ -632,11 +639,7 @@ def _settle(disk: Disk, path: str, node_id: str, random: Random) -> DirectoryIde
     disk.sync_directory(path)
     if identity is None:
         if disk.exists(f"{path}/{GROUPS_NAME}"):
-            problem = (
-                f"{IDENTITY_NAME} is missing and {GROUPS_NAME}/ is not: restore that file, or move "
-                "the directory away and let the node come back as a new member"
-            )
-            raise DataDirectoryUnusable(path=path, problem=problem)
+            raise DataDirectoryUnusable(path=path, problem=IDENTITY_MISSING)
         identity = DirectoryIdentity(node_id, random.randbytes(DIRECTORY_ID_SIZE).hex())
         _write_identity(disk, path, identity)
     if identity.node_id != node_id:

@@ -331,6 +331,14 @@ def test_lost_journal_needs_the_operators_word() -> None:
     assert start(disk, None)[2] == start(whole, JOURNAL_DIR)[2]
 
 
+def test_interrupted_command_is_named_instead_of_its_backup() -> None:
+    disk = stopped_node()
+    disk.remove(f"{PATH}/node.json")
+    (fault,) = survey_directory(disk, PATH, deep=True).faults
+    for problem in (refusal(disk), fault.problem):
+        assert "did not finish, run it again" in problem
+
+
 def test_survey_finds_the_journal() -> None:
     survey = survey_directory(stopped_node(), PATH, deep=True)
     assert survey.journal is not None
