@@ -18,6 +18,7 @@ import mmap
 import os
 import resource
 import stat
+import sys
 from collections.abc import Sequence
 from typing import Protocol
 
@@ -51,10 +52,10 @@ UNSUPPORTED = (errno.EOPNOTSUPP, errno.ENOTSUP, errno.EINVAL, errno.ENOTTY)
 FINDER_FILE = ".DS_Store"
 # Bytes that `rewrite` copies at once.
 CHUNK_SIZE = 1 << 20
-# Bytes that `write_back` sends to the device at once.  A sync of the journal waits for one such step.
+# Bytes that `write_back` syncs at once.  A sync of the journal waits for one such step.
 WRITE_BACK_SIZE = 2 << 20
-# The flags of sync_file_range(2): WAIT_BEFORE, WRITE and WAIT_AFTER.
-WRITE_AND_WAIT = 1 | 2 | 4
+# The flag of msync(2) and the result of a failed mmap(2), on Linux.
+MS_SYNC, MAP_FAILED = 4, -1
 
 
 class DiskMap(Protocol):
@@ -97,7 +98,7 @@ class DiskFile(Protocol):
         """Set the file's size.  New bytes are zeros."""
 
     def write_back(self, position: int, end: int) -> None:
-        """Prepare a `sync` of the bytes [position, end): send them to the device in small steps.  Blocks, and makes nothing durable.
+        """Prepare a `sync` of the bytes [position, end): sync them in small steps.  Blocks, and promises nothing.
 
         A `sync` sends all bytes at once, and the syncs of other files then wait behind them.  This call may do nothing.  It fails as
         `sync` does.
@@ -403,15 +404,10 @@ class RealFile:
 
     def write_back(self, position: int, end: int) -> None:
         # The last step is left to `sync`, so a small range costs nothing.
-        starts = range(position, end - WRITE_BACK_SIZE, WRITE_BACK_SIZE)
-        # Without flags the call does nothing, and fails only if the system or a sandbox lacks it.
-        if not starts or _sync_file_range(self._descriptor, 0, 0):
-            return
-        for start in starts:
-            number = _sync_file_range(self._descriptor, start, WRITE_AND_WAIT)
-            if number not in (0, errno.ENOSYS):
-                # The kernel reports a failed write only once, so the `sync` would succeed.
-                raise sync_failure(self.path, OSError(number, os.strerror(number)))
+        starts = range(position - position % mmap.PAGESIZE, end - WRITE_BACK_SIZE, WRITE_BACK_SIZE)
+        # The kernel reports a failed write only once, so the `sync` would succeed.
+        if starts and (number := _sync_steps(self._descriptor, starts)):
+            raise sync_failure(self.path, OSError(number, os.strerror(number)))
 
     def sync(self) -> None:
         try:
@@ -473,12 +469,30 @@ def _mode(path: str, *, follows_links: bool) -> int | None:
         raise _refusal("look up", path, error) from error
 
 
-def _sync_file_range(descriptor: int, position: int, flags: int) -> int:
-    """Call sync_file_range(2) of Linux for one step of `write_back`.  Return the error number, or 0."""
-    call = getattr(ctypes.CDLL(None, use_errno=True), "sync_file_range", None)
-    if call is None:
-        return errno.ENOSYS
-    failed = call(descriptor, ctypes.c_int64(position), ctypes.c_int64(WRITE_BACK_SIZE), flags)
+def _sync_steps(descriptor: int, starts: range) -> int:
+    """Sync a file step by step, if the system can.  Return the error number of a failed step, or 0.
+
+    Only msync(2) syncs a part of a file.  sync_file_range(2) leaves the steps in the device's cache, and a sync of the journal must then
+    flush them all.  Python's own maps would hold the interpreter's lock during a step.
+    """
+    if sys.platform != "linux":
+        return 0
+    library, size = ctypes.CDLL(None, use_errno=True), ctypes.c_size_t(starts[-1] + starts.step)
+    library.mmap.restype = ctypes.c_ssize_t
+    address = library.mmap(None, size, mmap.PROT_READ, mmap.MAP_SHARED, descriptor, ctypes.c_long())
+    if address == MAP_FAILED:
+        return 0
+    try:
+        # An empty step fails only if a sandbox forbids the call.
+        if _msync(library, address, 0):
+            return 0
+        return next(filter(None, (_msync(library, address + at, starts.step) for at in starts)), 0)
+    finally:
+        library.munmap(ctypes.c_ssize_t(address), size)
+
+
+def _msync(library: ctypes.CDLL, address: int, size: int) -> int:
+    failed = library.msync(ctypes.c_ssize_t(address), ctypes.c_size_t(size), MS_SYNC)
     return ctypes.get_errno() if failed else 0
 
 

@@ -248,14 +248,15 @@ def test_write_back_reports_failure_as_sync_does(
     file.write_back(1, len(data))
     assert file.read_at(0, len(data)) == data
     # A sandbox refuses every call.
-    monkeypatch.setattr(f"{RealDisk.__module__}._sync_file_range", lambda *_: errno.EPERM)
+    monkeypatch.setattr(f"{RealDisk.__module__}._msync", lambda *_: errno.EPERM)
     file.write_back(0, len(data))
     monkeypatch.setattr(
-        f"{RealDisk.__module__}._sync_file_range", lambda _, __, flags: errno.EIO if flags else 0
+        f"{RealDisk.__module__}._msync", lambda _, __, size: errno.EIO if size else 0
     )
     file.write_back(0, WRITE_BACK_SIZE)
     with pytest.raises(DiskFailed, match=r"sync .*: Input/output error"):
         file.write_back(0, len(data))
+    assert file.path not in Path("/proc/self/maps").read_text()
     file.close()
 
 
