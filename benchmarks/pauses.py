@@ -227,14 +227,14 @@ def _large_topics(bench: Bench, cluster: BenchCluster, count: int) -> list[str]:
 
     bench.require_space(5 * count * _sealed_count(bench) * segment_mib * MIB)
     cluster.call(write)
+    _checkpointed(cluster)
     _rest(cluster)
     return topics
 
 
 def _rest(cluster: BenchCluster) -> None:
-    """Wait until the nodes have synced what was written, and freed the journal's files."""
-    _checkpointed(cluster)
-    _wait(lambda: _is_freed(cluster), "the space of the journals is free")
+    """Wait until the nodes have freed their removed files, and the disk has all that was written."""
+    _wait(lambda: _is_freed(cluster), "the space of removed files is free")
     cluster.settle()
 
 
@@ -278,10 +278,12 @@ def _wait(condition: Callable[[], object], what: str) -> None:
 
 
 @contextlib.contextmanager
-def _busy_cluster(bench: Bench) -> Iterator[BenchCluster]:
+def _busy_cluster(bench: Bench, job: str) -> Iterator[BenchCluster]:
     """Run three nodes that begin their jobs soon, and that a fourth can join."""
     settings = ["--retention-interval-s", "0.2", "--log-format", "text"]
-    settings += ["--checkpoint-interval-s", bench.size("0.3", "2")]
+    # A pass writes so much that it causes checkpoints.  They count, at the distance that users have.
+    if job != "compaction":
+        settings += ["--checkpoint-interval-s", bench.size("0.3", "2")]
     options = {"settings": settings, "formation": "bootstrap", "is_started": False}
     with running_cluster(bench.directory, **options) as cluster:
         (cluster.root / "store").mkdir()
@@ -302,7 +304,7 @@ def beside(name: str, runs: Callable[[Bench, BenchCluster], Runs], bench: Bench)
     busy, quiet, seconds = [], [], bench.size(0.1, 2.0)
     with (
         SteadyProducer(bench.cluster) as undisturbed,
-        _busy_cluster(bench) as cluster,
+        _busy_cluster(bench, name) as cluster,
         SteadyProducer(cluster) as producer,
     ):
         for job in runs(bench, cluster):
