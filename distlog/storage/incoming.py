@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from distlog.base.disk import Disk, DiskFile, Octets
+from distlog.base.disk import Disk, DiskFile, Octets, rewrite
 from distlog.errors import CorruptBatch, StorageFull
 from distlog.storage.listing import (
     Prefix,
@@ -190,7 +190,9 @@ class SegmentPart:
         wanted = Counts(prefix.store_size, prefix.row_count, 0).sizes
         for place, suffix in enumerate((STORE, INDEX)):
             file = self._file(suffix)
-            if path != own:
+            if path == own:
+                rewrite(file, 0, wanted[place])
+            else:
                 file.truncate(0)
                 self._copy(
                     segment_path(path, self.listing.base_offset, suffix), file, wanted[place]

@@ -9,7 +9,7 @@ from distlog.cluster.snapshot import messages
 from distlog.errors import CorruptBatch, DiskFailed, StorageFull
 from distlog.records.block import Block, crc32c
 from distlog.storage import listing as listing_module
-from distlog.storage.incoming import Incoming, check_listing
+from distlog.storage.incoming import Incoming, SegmentPart, check_listing
 from distlog.storage.listing import (
     SegmentListing,
     first_fault,
@@ -19,7 +19,7 @@ from distlog.storage.listing import (
 )
 from distlog.storage.log import Log
 from distlog.storage.log_mark import LogMark
-from distlog.storage.segment_files import SUFFIXES, TABLE, segment_path
+from distlog.storage.segment_files import SUFFIXES, TABLE, SegmentLimits, segment_path
 from tests.support.simulated_disk import SimulatedDisk
 from tests.unit.cluster.snapshot.filled_logs import LIMITS, filled
 
@@ -204,6 +204,30 @@ def test_staging_reuses_local_prefix() -> None:
         part.close()
         assert staged(disk, listing).has(1, listing)
         assert first_fault(disk, "incoming/topics/00000000000000000001", listing) is None
+
+
+def test_part_whose_sync_failed_is_written_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    disk = SimulatedDisk()
+    log = Log.create(disk, OTHER, SegmentLimits())
+    log.append(Block.from_records([b"x" * 20_000]), timestamp_ms=1, raft_index=1, term=1)
+    log.begin_sync()()
+    (listing,) = listed(disk, OTHER, log.mark())
+    sync = SegmentPart.sync
+
+    def fail(part: SegmentPart) -> None:
+        disk.fail_syncs = True
+        sync(part)
+
+    monkeypatch.setattr(SegmentPart, "sync", fail)
+    with pytest.raises(DiskFailed):
+        staged(disk, listing)
+    monkeypatch.undo()
+    disk.fail_syncs = False
+    disk = disk.kill()
+    staged(disk, listing)
+    assert (
+        first_fault(disk.crash_keeping([]), "incoming/topics/00000000000000000001", listing) is None
+    )
 
 
 def test_mismatched_bytes_are_discarded() -> None:
