@@ -173,7 +173,7 @@ def run(namespace: argparse.Namespace) -> int:
     if namespace.action == "remove":
         asyncio.run(remove_member(namespace))
         print(
-            f"{namespace.node_id} is no longer a member. Next: stop it, and remove its data directory"
+            f"{namespace.node_id} is no longer a member. Next: stop it, and remove its data directory unless `rejoin` has prepared it"
         )
         return 0
     if namespace.watch is not None:

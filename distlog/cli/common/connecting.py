@@ -88,7 +88,9 @@ class WaitNotice:
         if now - self._began_at >= SILENCE_MAX_S and not self._is_said:
             self._is_said = True
             print_waiting(
-                f"for a leader: {error.problem}" if type(error) is NoLeader else f"since {error}"
+                f"for a leader: {error.problem}"
+                if type(error) is NoLeader
+                else f"after an error: {error}"
             )
 
 

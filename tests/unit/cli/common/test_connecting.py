@@ -48,7 +48,9 @@ def test_other_reasons_are_printed_verbatim(
 ) -> None:
     monkeypatch.setattr(connecting, "SILENCE_MAX_S", 0.0)
     WaitNotice(SetClock()).failed(Unreachable(addresses="h:1", problem="refused"))
-    assert capsys.readouterr().err.startswith("distlog: waiting since no answer from h:1 (refused)")
+    assert capsys.readouterr().err.startswith(
+        "distlog: waiting after an error: no answer from h:1 (refused)"
+    )
 
 
 def test_wait_for_unformed_cluster_is_explained(
