@@ -6,6 +6,7 @@ record is acknowledged, from the start of a job until its end, and for at least 
 retention   A size limit removes the segments of a large topic.  The job ends when the nodes have freed their space.
 deletion    The same for a deleted topic.
 checkpoint  A checkpoint syncs 256 partitions.
+backlog     A checkpoint syncs 48 MiB of one partition.
 compaction  A pass keeps all records of a topic.
 archiving   The leader uploads the segments of a large topic to a directory.
 backup      `distlog backup` copies a large topic to a directory.
@@ -16,6 +17,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import multiprocessing
 import shutil
 import subprocess
@@ -47,6 +49,8 @@ MIB = 1 << 20
 RATE, RECORD = 2000, bytes(100)
 LARGE_RECORD = bytes(range(256)) * 64
 PARTITION_COUNT = 256
+# Less than what starts a checkpoint at once.
+BACKLOG_MIB = 48
 JOB_TIMEOUT_S = 600.0
 # Looking for the end of a job must take little processor time.
 POLL_INTERVAL_S = 0.1
@@ -144,14 +148,21 @@ def _removals(bench: Bench, cluster: BenchCluster, remove: Callable[[str], None]
 
 
 def checkpoint(bench: Bench, cluster: BenchCluster) -> Runs:
-    count = bench.size(4, PARTITION_COUNT)
+    return _checkpoints(bench, cluster, bench.size(4, PARTITION_COUNT), [RECORD])
 
+
+def backlog(bench: Bench, cluster: BenchCluster) -> Runs:
+    count = bench.size(3, BACKLOG_MIB) * MIB // len(LARGE_RECORD)
+    return _checkpoints(bench, cluster, 1, [LARGE_RECORD] * count)
+
+
+def _checkpoints(bench: Bench, cluster: BenchCluster, count: int, records: list[bytes]) -> Runs:
     async def write_to_all(client: Client) -> None:
-        async with await client.open_producer("wide") as producer:
-            for partition in range(count):
-                await producer.produce(RECORD, partition=partition)
+        async with await client.open_producer("written") as producer:
+            for partition, record in itertools.product(range(count), records):
+                await producer.produce(record, partition=partition)
 
-    cluster.call(lambda client: client.create_topic("wide", partition_count=count))
+    cluster.call(lambda client: client.create_topic("written", partition_count=count))
     cluster.call(write_to_all)
     for _ in range(bench.runs):
         # The next checkpoint is then a whole interval away.
@@ -323,6 +334,7 @@ JOBS = {
     "retention": retention,
     "deletion": deletion,
     "checkpoint": checkpoint,
+    "backlog": backlog,
     "compaction": compacting,
     "archiving": archiving,
     "backup": backup,
