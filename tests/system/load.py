@@ -11,7 +11,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
-from distlog.client.client import Client
+from distlog.client import Client, Producer
 from tests.support.process_cluster import TIMEOUT_S, ProcessCluster, until
 from tests.system.checker import History, ProducerHistory, TailHistory
 
@@ -53,10 +53,16 @@ class Load:
         self._clients: list[Client] = []
 
     async def __aenter__(self) -> Load:
-        for number in range(self._producer_count):
+        try:
+            # All open before one sends.  Otherwise the first could finish its share alone, and leave no record in flight for a fault.
+            producers = [await self._open_producer() for _ in range(self._producer_count)]
+        except BaseException:
+            await self.__aexit__()
+            raise
+        for number, producer in enumerate(producers):
             history = ProducerHistory(f"producer {number + 1}")
             self.history.producers.append(history)
-            self._producers.append(asyncio.create_task(self._produce(history, self._client())))
+            self._producers.append(asyncio.create_task(self._produce(history, producer)))
         for number in range(self._tail_count):
             tail = TailHistory(f"tail {number + 1}")
             self.history.tails.append(tail)
@@ -76,6 +82,13 @@ class Load:
         client = Client(self._addresses, timeout_s=TIMEOUT_S, random=Random(self._random.random()))
         self._clients.append(client)
         return client
+
+    async def _open_producer(self) -> Producer:
+        return await self._client().open_producer(
+            delivery_timeout_s=DELIVERY_TIMEOUT_S,
+            answer_timeout_s=RESPONSE_TIMEOUT_S,
+            batch_record_count=BATCH_RECORD_COUNT,
+        )
 
     # --- Controls for tests -----------------------------------------------------------------------
 
@@ -126,12 +139,7 @@ class Load:
 
     # --- Background tasks -------------------------------------------------------------------------
 
-    async def _produce(self, history: ProducerHistory, client: Client) -> None:
-        producer = await client.open_producer(
-            delivery_timeout_s=DELIVERY_TIMEOUT_S,
-            answer_timeout_s=RESPONSE_TIMEOUT_S,
-            batch_record_count=BATCH_RECORD_COUNT,
-        )
+    async def _produce(self, history: ProducerHistory, producer: Producer) -> None:
         async with producer:
             while await self._may_send(history):
                 place = len(history.sent)
