@@ -33,6 +33,7 @@ from distlog.client.consuming.job import (
 )
 from distlog.client.transport.attempts import Deadline, is_retried, read_error
 from distlog.client.transport.routing import RemoteNode, Routing
+from distlog.client.transport.streams import write_request
 from distlog.errors import (
     AnswerInvalid,
     DistlogError,
@@ -346,15 +347,14 @@ class QueueSession:
             )
         )
         # `_receive` reports the end of the call.
-        with contextlib.suppress(
-            grpc.aio.AioRpcError, grpc.aio.BaseError, asyncio.InvalidStateError
-        ):
+        with contextlib.suppress(grpc.aio.AioRpcError):
+            await call.wait_for_connection()
             while True:
                 self._work.clear()
                 self._is_woken = False
                 if self._fill(request):
-                    await call.write(request.SerializeToString())
-                    if request.leaves:
+                    is_sent = await write_request(call, request.SerializeToString())
+                    if request.leaves or not is_sent:
                         return
                 if not self._outcomes:
                     await self._work.wait()

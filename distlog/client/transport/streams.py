@@ -24,6 +24,25 @@ from distlog.errors import OutcomeUnknown, Unreachable
 THROTTLED = log_pb2.ConsumeBatchResponse(is_throttled=True).SerializeToString()
 
 
+async def write_request(call: Any, request: bytes) -> bool:
+    """Send a request on a call, after its `wait_for_connection`.  Returns False if the call has ended; its `read` raises the reason.
+
+    If a node ends the call during gRPC's own `write`, that replaces the node's status by INTERNAL (grpc/grpc#36066).  A refusal would then
+    look like an unknown outcome.  So this function writes one layer below, where the call has one.
+    """
+    core = getattr(call, "_cython_call", None)
+    write = call.write if core is None or call.done() else core.send_serialized_message
+    try:
+        await write(request)
+    except (grpc.aio.AioRpcError, grpc.aio.BaseError, asyncio.InvalidStateError):
+        return False
+    except asyncio.CancelledError:
+        # The request may still be under way, and a call carries one at a time.
+        call.cancel()
+        raise
+    return True
+
+
 class IdleTimeout:
     """Cancels a stream if a message is due and none arrives for one to two times `timeout_s`.
 
@@ -102,11 +121,7 @@ class ProduceStream:
 
     async def write(self, request: bytes) -> bool:
         """Send a request.  Returns False if the stream has ended; `read` raises the reason."""
-        try:
-            await self._call.write(request)
-        except (grpc.aio.AioRpcError, grpc.aio.BaseError, asyncio.InvalidStateError):
-            return False
-        return True
+        return await write_request(self._call, request)
 
     async def read(self) -> log_pb2.ProduceBatchResponse:
         """Return the next response.  If the stream has ended, raises the node's refusal or OutcomeUnknown."""
