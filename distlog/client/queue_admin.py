@@ -7,14 +7,14 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-import grpc.aio
-
 from distlog.api.log.v1 import log_pb2
 from distlog.client.group_values import OffsetReset, reset_of
 from distlog.client.transaction_admin import values_of
 from distlog.client.transport.attempts import Deadline
-from distlog.client.transport.routing import RemoteNode, Routing
-from distlog.errors import GroupNotFound, UpgradeNeeded
+from distlog.client.transport.routing import Routing, feature_attempt
+from distlog.errors import GroupNotFound
+
+_attempt = partial(feature_attempt, "Queues", "queues")
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +90,7 @@ class QueueAdmin:
         self._routing = routing
 
     async def _call(self, method: str, request: object, deadline: Deadline) -> Any:
-        return await self._routing.write(partial(_attempt, method, request), deadline)
+        return await self._routing.write(_attempt(method, request), deadline)
 
     async def list(self, deadline: Deadline) -> Sequence[QueueSummary]:
         response = await self._call("ListQueues", log_pb2.ListQueuesRequest(), deadline)
@@ -122,9 +122,7 @@ class QueueAdmin:
 
     async def delete(self, group: str, deadline: Deadline) -> None:
         request = log_pb2.DeleteQueueRequest(group=group)
-        await self._routing.change(
-            partial(_attempt, "DeleteQueue", request), deadline, done=GroupNotFound
-        )
+        await self._routing.change(_attempt("DeleteQueue", request), deadline, done=GroupNotFound)
 
     async def redrive(
         self, group: str, skips: bool, deadline: Callable[[], Deadline]
@@ -141,15 +139,6 @@ class QueueAdmin:
             )
             if not (ends := dict(step.ends)):
                 return total
-
-
-async def _attempt(method: str, request: object, node: RemoteNode, timeout_s: float) -> Any:
-    try:
-        return await getattr(node.queues, method)(request, timeout=timeout_s)
-    except grpc.aio.AioRpcError as error:
-        if error.code() is grpc.StatusCode.UNIMPLEMENTED:
-            raise UpgradeNeeded("Queues", f"{node.title} (an older version)") from None
-        raise
 
 
 def _summary(message: log_pb2.QueueSummary) -> dict[str, Any]:

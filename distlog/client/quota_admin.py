@@ -8,7 +8,6 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
 
 import grpc.aio
 
@@ -17,12 +16,14 @@ from distlog.api.log.v1 import log_pb2
 from distlog.client.arguments import optional_number
 from distlog.client.environment import client_id_in_environment
 from distlog.client.transport.attempts import RETRIED, Deadline, read_error
-from distlog.client.transport.routing import POLL_TIMEOUT_S, RemoteNode, Routing
+from distlog.client.transport.routing import POLL_TIMEOUT_S, Routing, feature_attempt
 from distlog.client.values import Server
-from distlog.errors import AnswerInvalid, InvalidRequest, UpgradeNeeded
+from distlog.errors import AnswerInvalid, InvalidRequest
 
 # The characters that gRPC allows in metadata.
 CLIENT_ID_TEXT = re.compile(r"[!-~]([ -~]{0,253}[!-~])?")
+
+_attempt = partial(feature_attempt, "Quotas", "cluster")
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,11 +96,11 @@ class QuotaAdmin:
         self._routing = routing
 
     async def set(self, quota: ClientQuota, deadline: Deadline) -> None:
-        await self._routing.write(partial(_attempt, "SetQuota", quota_request(quota)), deadline)
+        await self._routing.write(_attempt("SetQuota", quota_request(quota)), deadline)
 
     async def list(self, deadline: Deadline) -> Sequence[ClientQuota]:
         response: log_pb2.ListQuotasResponse = await self._routing.write(
-            partial(_attempt, "ListQuotas", log_pb2.ListQuotasRequest()), deadline
+            _attempt("ListQuotas", log_pb2.ListQuotasRequest()), deadline
         )
         return [_quota_of(each) for each in response.quotas]
 
@@ -129,15 +130,6 @@ class QuotaAdmin:
             )
             for each in response.clients
         ]
-
-
-async def _attempt(method: str, request: object, node: RemoteNode, timeout_s: float) -> Any:
-    try:
-        return await getattr(node.cluster, method)(request, timeout=timeout_s)
-    except grpc.aio.AioRpcError as error:
-        if error.code() is grpc.StatusCode.UNIMPLEMENTED:
-            raise UpgradeNeeded("Quotas", f"{node.title} (an older version)") from None
-        raise
 
 
 def _quota_of(quota: log_pb2.Quota) -> ClientQuota:

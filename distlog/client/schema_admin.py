@@ -7,13 +7,13 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
-import grpc.aio
-
 from distlog.api.log.v1 import log_pb2
 from distlog.client.transaction_admin import values_of
 from distlog.client.transport.attempts import Deadline
-from distlog.client.transport.routing import RemoteNode, Routing
-from distlog.errors import SchemaNotFound, UpgradeNeeded
+from distlog.client.transport.routing import Routing, feature_attempt
+from distlog.errors import SchemaNotFound
+
+_attempt = partial(feature_attempt, "Schemas", "schemas")
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +65,7 @@ class SchemaAdmin:
         self._routing = routing
 
     async def _at_leader(self, method: str, request: object, deadline: Deadline) -> Any:
-        return await self._routing.write(partial(_attempt, method, request), deadline)
+        return await self._routing.write(_attempt(method, request), deadline)
 
     async def register(
         self, request: log_pb2.RegisterSchemaRequest, deadline: Deadline
@@ -79,19 +79,19 @@ class SchemaAdmin:
         return list((await self._at_leader("CheckSchema", request, deadline)).problems)
 
     async def get(self, request: log_pb2.GetSchemaRequest, deadline: Deadline) -> SchemaVersion:
-        response = await self._routing.read(partial(_attempt, "GetSchema", request), deadline)
+        response = await self._routing.read(_attempt("GetSchema", request), deadline)
         return _version(response.found, response.dependencies)
 
     async def subjects(
         self, request: log_pb2.ListSchemasRequest, deadline: Deadline
     ) -> tuple[list[SchemaSubject], SchemaSubject]:
         """Return the subjects, and the defaults."""
-        found = await self._routing.read(partial(_attempt, "ListSchemas", request), deadline)
+        found = await self._routing.read(_attempt("ListSchemas", request), deadline)
         defaults = SchemaSubject("", {}, {}, found.compatibility, found.mode)
         return [_subject(each, defaults) for each in found.subjects], defaults
 
     async def delete(self, request: log_pb2.DeleteSchemasRequest, deadline: Deadline) -> list[int]:
-        attempt = partial(_attempt, "DeleteSchemas", request)
+        attempt = _attempt("DeleteSchemas", request)
         response = await self._routing.change(attempt, deadline, done=SchemaNotFound)
         return [] if response is None else list(response.versions)
 
@@ -105,15 +105,6 @@ def schema_message(
     """Return a schema for a request."""
     named = [values_of(SchemaReference, each) for each in references]
     return log_pb2.Schema(schema_type=schema_type, text=text, references=named)
-
-
-async def _attempt(method: str, request: object, node: RemoteNode, timeout_s: float) -> Any:
-    try:
-        return await getattr(node.schemas, method)(request, timeout=timeout_s)
-    except grpc.aio.AioRpcError as error:
-        if error.code() is grpc.StatusCode.UNIMPLEMENTED:
-            raise UpgradeNeeded("Schemas", f"{node.title} (an older version)") from None
-        raise
 
 
 def _version(

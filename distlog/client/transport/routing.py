@@ -49,6 +49,7 @@ from distlog.errors import (
     OutcomeUnknown,
     RecordTooLarge,
     Unreachable,
+    UpgradeNeeded,
 )
 
 logger = logging.getLogger("distlog.client.routing")
@@ -147,6 +148,22 @@ class RemoteNode:
 
     async def close(self) -> None:
         await self.connections.close()
+
+
+def feature_attempt(
+    feature: str, stub: str, method: str, request: object
+) -> Callable[[RemoteNode, float], Awaitable[Any]]:
+    """Return an attempt to call a method of a node's stub.  At a node that is older than the feature, it raises UpgradeNeeded."""
+
+    async def attempt(node: RemoteNode, timeout_s: float) -> Any:
+        try:
+            return await getattr(getattr(node, stub), method)(request, timeout=timeout_s)
+        except grpc.aio.AioRpcError as error:
+            if error.code() is grpc.StatusCode.UNIMPLEMENTED:
+                raise UpgradeNeeded(feature, f"{node.title} (an older version)") from None
+            raise
+
+    return attempt
 
 
 class Routing:
