@@ -24,6 +24,7 @@ import uvloop
 from distlog.base.paced_disk import PacedDisk
 from distlog.base.runtime import Network, SystemClock, TcpNetwork, ThreadWorker
 from distlog.base.tracing.process import ProcessTracing
+from distlog.base.tracing.spans import Tracer
 from distlog.base.version import __version__
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import ConfigurationInvalid, DistlogError
@@ -159,12 +160,12 @@ def _raise_descriptor_limit() -> int:
 async def _run(
     config: ServeConfig, announce: Callable[[str], None] | None, open_max: int, log: LogMemory
 ) -> int:
-    loop, credentials = asyncio.get_running_loop(), tls_credentials(config)
+    loop = asyncio.get_running_loop()
+    credentials = tls_credentials(config)
     stopping = _take_signals(loop, credentials)
     tracing = ProcessTracing(os.environ, config.node_id, ThreadWorker)
     peers, http, kafka_clients = networks(credentials, config)
-    interfaces = dataclasses.replace(_interfaces(config, credentials, peers), tracer=tracing.tracer)
-    node = _open_node(node_settings(config), interfaces)
+    node = _open_node(config, real_interfaces(credentials, peers), tracing.tracer)
     audit_worker = ThreadWorker(f"{config.node_id}-audit")
     authorization = make_authorization(config, node.replicated_log, audit_worker)
     listener = Listener(
@@ -279,14 +280,6 @@ def has_terminal() -> bool:
     except OSError:
         return False
     return True
-
-
-def _interfaces(
-    config: ServeConfig, credentials: Credentials | None, peers: Network | None
-) -> NodeInterfaces:
-    store = object_store_of(config, os.environ)
-    disk = PacedDisk(reserve_size=node_settings(config).reserve_size)
-    return dataclasses.replace(real_interfaces(credentials, peers), disk=disk, object_store=store)
 
 
 def _log_start(config: ServeConfig) -> None:
@@ -429,10 +422,19 @@ def console_network(credentials: Credentials | None, config: ServeConfig) -> Net
     return TlsNetwork(TcpNetwork(), lambda _: context(), SystemClock(), what=CONSOLE)
 
 
-def _open_node(settings: NodeSettings, interfaces: NodeInterfaces) -> Node:
+def _open_node(config: ServeConfig, interfaces: NodeInterfaces, tracer: Tracer) -> Node:
+    settings = node_settings(config)
+    store = object_store_of(config, os.environ)
+    interfaces = dataclasses.replace(
+        interfaces, disk=_disk(settings), object_store=store, tracer=tracer
+    )
     node = Node(settings, interfaces)
     _check_journal_disk(settings)
     return node
+
+
+def _disk(settings: NodeSettings) -> PacedDisk:
+    return PacedDisk(reserve_size=settings.reserve_size)
 
 
 def _check_journal_disk(settings: NodeSettings) -> None:

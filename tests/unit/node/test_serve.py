@@ -12,7 +12,6 @@ import pytest
 
 from distlog.base.disk import RealDisk
 from distlog.base.kernel_sync import KernelSync
-from distlog.base.paced_disk import PacedDisk
 from distlog.base.runtime import ThreadWorker
 from distlog.cluster.raft import messages
 from distlog.cluster.raft.messages import AppendEntries
@@ -20,7 +19,7 @@ from distlog.errors import DiskFailed
 from distlog.node.config import ServeConfig
 from distlog.node.config.kinds import Address
 from distlog.node.real import node_settings, server_limits
-from distlog.node.serve import _interfaces, client_address, reached_by
+from distlog.node.serve import _disk, client_address, reached_by
 from distlog.records.block import Block
 from distlog.state.commands import ENTRY_HEADER, Append, ProducerStamp, command_size
 from distlog.state.kinds.cleaning import CLEANED_ENTRY_SIZE_MAX
@@ -154,7 +153,6 @@ def test_connections_get_a_quarter_of_the_descriptors() -> None:
 
 def test_removal_is_not_paced_while_a_large_reserve_needs_the_space() -> None:
     size = 16 << 30
-    disk = _interfaces(ServeConfig(node_id="n1", disk_reserve_size=size), None, None).disk
-    assert isinstance(disk, PacedDisk)
+    disk = _disk(node_settings(ServeConfig(node_id="n1", disk_reserve_size=size)))
     # A file system that does not preallocate needs the reserve twice, and the margin.
     assert disk.free_size_min >= 2 * size + size // 4
