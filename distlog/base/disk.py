@@ -98,10 +98,10 @@ class DiskFile(Protocol):
         """Set the file's size.  New bytes are zeros."""
 
     def write_back(self, position: int, end: int) -> None:
-        """Prepare a `sync` of the bytes [position, end): sync them in small steps.  Blocks, and promises nothing.
+        """Send the bytes [position, end) to the disk in small steps, ahead of a `sync`.  Blocks, and fails as `sync` does.
 
-        A `sync` sends all bytes at once, and the syncs of other files then wait behind them.  This call may do nothing.  It fails as
-        `sync` does.
+        A `sync` alone sends all bytes at once, and the syncs of other files then wait behind them.  This call may skip bytes, so only the
+        `sync` makes them durable.
         """
 
     def sync(self) -> None:

@@ -75,9 +75,9 @@ IS_JOURNAL_DIRECTORY = (
     "it is a journal directory: name the data directory, and this one with --journal-dir"
 )
 IDENTITY_MISSING = (
-    f"{IDENTITY_NAME} is missing and {GROUPS_NAME}/ is not. If `distlog recover` or `distlog cluster rejoin` did not finish, run it again: "
-    f"with the {IDENTITY_NAME} from its backup, the node may forget votes and acknowledged records. Otherwise restore that file, or move "
-    "the directory away and let the node come back as a new member"
+    f"{IDENTITY_NAME} is missing and {GROUPS_NAME}/ is not. If `distlog recover` or `distlog cluster rejoin` did not finish, run it again. "
+    f"Do not copy {IDENTITY_NAME} from that command's backup: the node could forget votes and acknowledged records. If neither command "
+    "ran, restore the file, or move the directory away and let the node come back as a new member"
 )
 # Names that may exist before FORMAT does: of an interrupted first start, or of the file system.
 BEFORE_FORMAT = frozenset({LOCK_NAME, FORMAT_NAME + TEMPORARY, "lost+found"})
