@@ -401,9 +401,8 @@ def test_failed_install_keeps_known_members() -> None:
 
     async def story(cluster: SimulatedCluster) -> None:
         joined = await join(cluster, "n4")
-        assert joined.log is not None
-        assert joined.log.status().checkpoint_index <= 1, "it has not had the time to write one"
         joined.kill()
+        joined.disk.remove("data/groups/0/checkpoint")
         await append_many(await led(cluster), "", 120)
         refusals: list[str] = []
 

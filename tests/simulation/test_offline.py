@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 from collections.abc import Awaitable, Callable
 from random import Random
@@ -56,6 +57,25 @@ async def with_a_lost_journal(cluster: SimulatedCluster) -> Machine:
     for name in victim.disk.list_directory(journal):
         victim.disk.open(f"{journal}/{name}").truncate(100)
     return victim
+
+
+def test_new_node_that_lost_its_journal_keeps_its_records() -> None:
+    """No checkpoint is due by time yet.  Without one, the node would take its journal for new, and empty its logs."""
+
+    async def story(cluster: SimulatedCluster) -> None:
+        node = cluster.machines["n1"]
+        await append_many(await led(cluster), "", 3)
+        await asyncio.sleep(0.2)
+        node.kill()
+        journal = f"{PATH}/groups/0/journal"
+        for name in node.disk.list_directory(journal):
+            node.disk.remove(f"{journal}/{name}")
+        before = files_of(node.disk, f"{PATH}/groups")
+        with pytest.raises(CorruptJournal, match="distlog cluster rejoin"):
+            await node.start()
+        assert files_of(node.disk, f"{PATH}/groups") == before
+
+    told(story, names=("n1",), checkpoint_interval_s=3600.0)
 
 
 def test_lost_journal_names_command_and_node_rejoins() -> None:

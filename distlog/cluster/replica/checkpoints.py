@@ -111,6 +111,8 @@ class Checkpoints:
         # The latest checkpoint has rules or users.  After a restart, a node knows only its checkpoint until it hears a leader.  So the
         # first rule or user causes a checkpoint at once: otherwise the node would take its cluster for open.
         self._has_access_control = state_machine.has_access_control
+        # The first checkpoint is due at once.  Until it exists, a node cannot tell a lost journal from an empty one.
+        self._is_first = index == 1
         self._is_closed = False
 
     @property
@@ -145,7 +147,8 @@ class Checkpoints:
                 self._start(self._let_go(self._held))
             return
         due = (
-            elapsed >= self._interval_s
+            self._is_first
+            or elapsed >= self._interval_s
             or self._journal.size - self._journal_size_then >= self._journal_size
             or self._holds_up_journal()
             or (self._state_machine.has_access_control and not self._has_access_control)
@@ -174,6 +177,7 @@ class Checkpoints:
 
     def _begin(self) -> asyncio.Task[None]:
         applied = self._raft.last_applied
+        self._is_first = False
         self._has_access_control = self._state_machine.has_access_control
         image = self._state_machine.capture(
             previous=self._journal.entry(applied - 1),
