@@ -110,7 +110,7 @@ def story(
     async def run() -> list[str]:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualLoop)
-        # The test controls the checkpoints.
+        # The test controls all checkpoints but the first.
         cluster = SimulatedCluster(
             loop, 1, names=names, durabilities=(OS,), checkpoint_interval_s=1000.0
         )

@@ -15,7 +15,7 @@ from tests.support.virtual_loop import VirtualLoop
 # Timeouts for a single attempt, and for a client that retries.
 ATTEMPT_S = 5.0
 WAIT_MAX_S = 30.0
-# No checkpoints, so a restarted node must apply all entries again.
+# No checkpoint is due by time, so a node that has crashed must apply the entries after its first checkpoint again.
 CHECKPOINT_INTERVAL_S = 10_000.0
 FULL_LEFT = 1000
 
