@@ -360,7 +360,8 @@ async def in_a_pass(
         await put(log, key, LARGE)
     survivors = (await read(log))[2:]
     await log.admin.change_settings("users", policy("compact"))
-    await cluster.wait_until(lambda: Role.CLEANING in partition_of(log).hidden, "a pass")
+    # The whole pass may take less than the usual step.
+    await cluster.wait_until(lambda: Role.CLEANING in partition_of(log).hidden, "a pass", step_s=0.001)
     return log, survivors
 
 

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 
+from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import GroupMemberUnknown
 from distlog.records.partitions import TopicPartition
 from distlog.state.groups.consumer import (
@@ -75,10 +76,10 @@ class Consumer(Member):
             held=None if held == reported else held,
             is_full=reported is None,
         )
-        answer = await self._ask(lambda log: log.groups.consumer_heartbeat(GROUP, request))
+        answer = await self._ask(lambda log: confirmed_heartbeat(log, request))
         if answer is None or self._random.random() < LOSS_CHANCE:
             return
-        if isinstance(answer, GroupMemberUnknown) or answer.problem:
+        if isinstance(answer, GroupMemberUnknown):
             if self.generation and not self._was_away:
                 self._cluster.watch.fail(f"{self.name} attends, and is forgotten: {answer}")
             self.generation, self._assigned = JOINING, frozenset()
@@ -101,6 +102,14 @@ class Consumer(Member):
     async def _leave(self) -> None:
         request = self._heartbeat(AWAY if self.instance_id else LEAVING)
         await self._ask(lambda log: log.groups.consumer_heartbeat(GROUP, request))
+
+
+async def confirmed_heartbeat(log: ReplicatedLog, request: ConsumerHeartbeat) -> ConsumerResponse:
+    """Confirm a refusal, as the Kafka port does: a deposed leader does not know the members that have joined its successor."""
+    response = await log.groups.consumer_heartbeat(GROUP, request)
+    if response.problem:
+        raise await log.writes.confirmed_refusal(GroupMemberUnknown(GROUP, request.member_id))
+    return response
 
 
 async def work(cluster: SimulatedCluster) -> None:

@@ -164,13 +164,13 @@ class SimulatedCluster:
                 await machine.start()
 
     async def wait_until(
-        self, condition: Callable[[], bool], what: str, timeout_s: float = 60.0
+        self, condition: Callable[[], bool], what: str, timeout_s: float = 60.0, step_s: float = 0.01
     ) -> bool:
-        """Advance virtual time until `condition` holds.  On timeout, record a failure and return False."""
+        """Advance virtual time in steps until `condition` holds.  On timeout, record a failure and return False."""
         deadline = self.loop.time() + timeout_s
         while not condition():
             if self.loop.time() > deadline:
                 self.failures.append(f"it never happened: {what}")
                 return False
-            await asyncio.sleep(0.01)
+            await asyncio.sleep(step_s)
         return True
