@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.support.process_cluster import ProcessCluster
+from tests.support.process_cluster import ProcessCluster, until
 from tests.support.real_serf_agents import needs_serf
 from tests.system.commands import run
 from tests.system.conftest import MakeCluster
@@ -71,6 +71,11 @@ def test_keys_never_leak(make_growing: MakeGrowing, tmp_path: Path) -> None:
             cluster.start()
         node = cluster["n1"]
         await all_vote(cluster, "n1")
+
+        async def has_checkpoint() -> bool:
+            return "checkpoint written" in node.says()
+
+        await until(has_checkpoint, "the node renames no more files")
         shown = node.says() + said_of(node.process_id) + said_of(agent_of(node))
         assert "DEBUG" in node.says()
         for command in ("members", "status"):
