@@ -361,7 +361,9 @@ async def in_a_pass(
     survivors = (await read(log))[2:]
     await log.admin.change_settings("users", policy("compact"))
     # The whole pass may take less than the usual step.
-    await cluster.wait_until(lambda: Role.CLEANING in partition_of(log).hidden, "a pass", step_s=0.001)
+    await cluster.wait_until(
+        lambda: Role.CLEANING in partition_of(log).hidden, "a pass", step_s=0.001
+    )
     return log, survivors
 
 

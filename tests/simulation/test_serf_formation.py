@@ -12,6 +12,7 @@ from tests.simulation.formation import (
     FIVE,
     SIX,
     all_belong,
+    cluster_ids,
     end_faults,
     found_alone,
     only_restored_cluster,
@@ -109,6 +110,29 @@ def test_seed_that_has_answered_once_is_awaited(seed: int) -> None:
         await only_restored_cluster(cluster, cluster_id)
 
     unstarted(story, seed, FIVE)
+
+
+@pytest.mark.seeds(12, sample=2)
+def test_restarted_agent_is_awaited_until_it_has_tags(seed: int) -> None:
+    """The empty nodes see the agent of the restored node two seconds before that node gives it its tags."""
+
+    async def story(cluster: SimulatedCluster) -> None:
+        serf = use_serf(cluster, "external", FIVE[1:4])
+        serf.apart = ["n4"]
+        cluster_id = await found_alone(cluster, "n4")
+        await cluster.machines["n4"].stop()
+        for name in FIVE[:3]:
+            await start(cluster, cluster.machines[name])
+        await asyncio.sleep(5.0)
+        serf.apart = ()
+        serf.start_agent("n4", FIVE[:3])
+        await cluster.wait_until(lambda: "n4" in serf.agents["n1"].members, "the agents meet")
+        await asyncio.sleep(2.0)
+        await start(cluster, cluster.machines["n4"])
+        await all_belong(cluster)
+        assert cluster_ids(cluster) == {cluster_id}
+
+    unstarted(story, seed, FIVE[:4])
 
 
 @pytest.mark.parametrize("agents", first_of(["own", "external"], 1))

@@ -164,7 +164,11 @@ class SimulatedCluster:
                 await machine.start()
 
     async def wait_until(
-        self, condition: Callable[[], bool], what: str, timeout_s: float = 60.0, step_s: float = 0.01
+        self,
+        condition: Callable[[], bool],
+        what: str,
+        timeout_s: float = 60.0,
+        step_s: float = 0.01,
     ) -> bool:
         """Advance virtual time in steps until `condition` holds.  On timeout, record a failure and return False."""
         deadline = self.loop.time() + timeout_s

@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
@@ -27,7 +28,14 @@ from distlog.cluster.discovery.serf.agent import Agent, log_mistake
 from distlog.cluster.discovery.serf.client import SerfClient, SerfStream
 from distlog.cluster.discovery.serf.errors import AgentRefused, AgentSilent
 from distlog.cluster.discovery.serf.sightings import Sightings, sightings_of
-from distlog.cluster.discovery.serf.tags import ALL_TAGS, NodeState, TaggedNode, check_room, tags_of
+from distlog.cluster.discovery.serf.tags import (
+    ALL_TAGS,
+    NodeState,
+    TaggedNode,
+    check_room,
+    node_of,
+    tags_of,
+)
 from distlog.cluster.discovery.serf.values import AgentMember, AgentStatus
 from distlog.cluster.discovery.view import (
     REPEAT_S,
@@ -57,6 +65,8 @@ class SerfSettings:
     retry_s: float = 0.5
     # Time between two joins of seeds that are not alive.  The agent itself only searches for members that it has seen alive.
     rejoin_interval_s: float = 30.0
+    # The time that a node may take to give its restarted agent its tags, including their gossip.
+    tags_wait_s: float = 3.0
     # Time limits for the agent when the node stops, and when it leaves.
     stop_timeout_s: float = 1.0
     leave_timeout_s: float = 8.0
@@ -91,6 +101,8 @@ class SerfDiscovery(DiscoveryBase):
         # The seeds that the present agent has joined since it last lost a member.  The member list cannot tell that for a host name.
         self._reached: set[str] = set()
         self._unanswered = self._join
+        # Monotonic time since which no seed is silent; infinite while one is.
+        self._answered_at = math.inf
         self._network = network
         self._settings = settings
         # The result of the last poll, and the nodes in it.
@@ -255,9 +267,8 @@ class SerfDiscovery(DiscoveryBase):
                 # The lost member may be a seed, and may return with data.
                 self._reached.clear()
                 unreached = set(self._join)
-            self._unanswered = sorted(
-                each for each in unreached if host_and_port(each) not in alive
-            )
+            silent = sorted(each for each in unreached if host_and_port(each) not in alive)
+            self._note_silent(silent, members)
             self._view.confirm()
             self._take(members)
             self._errands_soon.set()
@@ -266,6 +277,14 @@ class SerfDiscovery(DiscoveryBase):
                 self._problem = ""
             await asyncio.sleep(self._settings.pause_s)
             await _set_within(self._check_soon, self._settings.interval_s)
+
+    def _note_silent(self, seeds: Sequence[str], members: Sequence[AgentMember]) -> None:
+        """Update the unanswered seeds.  One that has just answered stays for a while if any agent lacks tags: its node may have data."""
+        now = self._clock.monotonic()
+        self._answered_at = math.inf if seeds else min(self._answered_at, now)
+        is_recent = now < self._answered_at + self._settings.tags_wait_s
+        if seeds or not is_recent or all(node_of(each.tags) for each in members):
+            self._unanswered = seeds
 
     def _log_throttled(self, problem: BaseException) -> None:
         """Log a problem, once."""
