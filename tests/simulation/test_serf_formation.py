@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 
+from distlog.node.membership.joining import SPARES_WAIT_S
 from tests.simulation.formation import (
     FIVE,
     SIX,
@@ -133,6 +134,41 @@ def test_restarted_agent_is_awaited_until_it_has_tags(seed: int) -> None:
         assert cluster_ids(cluster) == {cluster_id}
 
     unstarted(story, seed, FIVE[:4])
+
+
+@pytest.mark.seeds(12, sample=1)
+@pytest.mark.parametrize("seed_count", [0, *map(full_only, (3, 5))])
+def test_agent_that_is_no_seed_is_awaited_too(seed_count: int, seed: int) -> None:
+    """Only the tags of a failed agent show the cluster, and that agent returns without them."""
+
+    async def story(cluster: SimulatedCluster) -> None:
+        serf = use_serf(cluster, "external", ("n1", "n2", "n3", "n5", "n6")[:seed_count])
+        cluster_id = await found_alone(cluster, "n4")
+        await asyncio.sleep(2.0)
+        await cluster.machines["n4"].stop()
+        serf.agents["n4"].is_running = lambda: False
+        for name in FIVE[:3]:
+            await start(cluster, cluster.machines[name])
+        await asyncio.sleep(2 * SPARES_WAIT_S)
+        serf.start_agent("n4", FIVE[:3])
+        await cluster.wait_until(lambda: not serf.agents["n1"].members["n4"].tags, "no tags")
+        await asyncio.sleep(1.5)
+        await start(cluster, cluster.machines["n4"])
+        await all_belong(cluster)
+        assert cluster_ids(cluster) == {cluster_id}
+
+    unstarted(story, seed, FIVE[:4])
+
+
+@pytest.mark.seeds(12, sample=1)
+def test_agent_without_a_node_only_delays_formation(seed: int) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        use_serf(cluster, "external", FIVE[:3]).start_agent("n9", FIVE[:3])
+        await start_in_disorder(cluster, list(FIVE[:3]), Random(seed))
+        await cluster.wait_until(lambda: "" not in cluster_ids(cluster), "a cluster", 10.0)
+        await all_belong(cluster)
+
+    unstarted(story, seed, FIVE[:3])
 
 
 @pytest.mark.parametrize("agents", first_of(["own", "external"], 1))

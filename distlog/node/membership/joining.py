@@ -224,10 +224,12 @@ class JoinProcess:
                 for node_id, each in seen.items()
                 if each.status is Liveness.ALIVE and node_id not in answered
             ]
+        seeds, unanswered = settings.discovery.serf.join, self._discovery.unanswered()
+        required += [each for each in unanswered if each not in seeds]
         spare: list[str] = []
         for given, silent in (
             (settings.join, unreached),
-            (settings.discovery.serf.join, self._discovery.unanswered()),
+            (seeds, [each for each in unanswered if each in seeds]),
         ):
             (spare if len(given) > settings.expect else required).extend(silent)
         if empty_count > settings.expect:

@@ -16,11 +16,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from distlog.base.addresses import host_and_port
+from distlog.base.addresses import address_text, host_and_port
 from distlog.base.runtime import Clock, Network
 from distlog.base.task_group import RecoverableTaskGroup
 from distlog.base.throttle import Throttle
@@ -101,8 +100,8 @@ class SerfDiscovery(DiscoveryBase):
         # The seeds that the present agent has joined since it last lost a member.  The member list cannot tell that for a host name.
         self._reached: set[str] = set()
         self._unanswered = self._join
-        # Monotonic time since which no seed is silent; infinite while one is.
-        self._answered_at = math.inf
+        # The gossip addresses of other live agents without a node's tags, and the monotonic time since which each is seen so.
+        self._untagged_since: dict[tuple[str, int], float] = {}
         self._network = network
         self._settings = settings
         # The result of the last poll, and the nodes in it.
@@ -268,7 +267,7 @@ class SerfDiscovery(DiscoveryBase):
                 self._reached.clear()
                 unreached = set(self._join)
             silent = sorted(each for each in unreached if host_and_port(each) not in alive)
-            self._note_silent(silent, members)
+            self._unanswered = silent + self._awaited_agents(members)
             self._view.confirm()
             self._take(members)
             self._errands_soon.set()
@@ -278,13 +277,16 @@ class SerfDiscovery(DiscoveryBase):
             await asyncio.sleep(self._settings.pause_s)
             await _set_within(self._check_soon, self._settings.interval_s)
 
-    def _note_silent(self, seeds: Sequence[str], members: Sequence[AgentMember]) -> None:
-        """Update the unanswered seeds.  One that has just answered stays for a while if any agent lacks tags: its node may have data."""
-        now = self._clock.monotonic()
-        self._answered_at = math.inf if seeds else min(self._answered_at, now)
-        is_recent = now < self._answered_at + self._settings.tags_wait_s
-        if seeds or not is_recent or all(node_of(each.tags) for each in members):
-            self._unanswered = seeds
+    def _awaited_agents(self, members: Sequence[AgentMember]) -> list[str]:
+        """Return the agents that have only just appeared without tags.  Each may have restarted, and its node may have data."""
+        now, before = self._clock.monotonic(), self._untagged_since
+        untagged = [e for e in members if e.name != self._agent_name and not node_of(e.tags)]
+        self._untagged_since = {each: before.get(each, now) for each in _alive(untagged)}
+        return sorted(
+            f"the node of agent {address_text(*each)}"
+            for each, since in self._untagged_since.items()
+            if now < since + self._settings.tags_wait_s
+        )
 
     def _log_throttled(self, problem: BaseException) -> None:
         """Log a problem, once."""
