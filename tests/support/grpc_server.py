@@ -6,14 +6,16 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 
 import grpc
 import grpc.aio
+from grpc.aio._call import StreamStreamCall
 
 from distlog.api.log.v1.log_pb2_grpc import ClusterStub, GroupsStub, LogStub
 from distlog.api.status import DETAILS_KEY, error_from_status
+from distlog.client.transport.streams import write_request
 from distlog.cluster.discovery.view import DiscoveredNode
 from distlog.errors import DistlogError
 from distlog.server.common.gate import Gate
@@ -57,7 +59,34 @@ class Serving:
         return GroupsStub(self.channel)
 
     def open_channel(self) -> grpc.aio.Channel:
-        return grpc.aio.insecure_channel(f"127.0.0.1:{self.port}", CHANNEL_OPTIONS)
+        return open_channel(self.port)
+
+
+class StatusKeepingCall(StreamStreamCall):
+    """A stream that writes as the client does, so that a write never hides the node's refusal.  Only `read` reports the end."""
+
+    async def _write(self, request: Any) -> None:
+        await self._metadata_sent.wait()
+        if not self.done():
+            serialize = self._request_serializer
+            await write_request(self, serialize(request) if serialize else request)
+
+
+def keeping_statuses(channel: Any) -> grpc.aio.Channel:
+    """Make each stream of `channel` a StatusKeepingCall, also those that write from an iterator."""
+    method_at = channel.stream_stream
+
+    def begin(method: Any, *arguments: Any, **options: Any) -> Any:
+        call = method(*arguments, **options)
+        call.__class__ = StatusKeepingCall
+        return call
+
+    channel.stream_stream = lambda *path, **options: partial(begin, method_at(*path, **options))
+    return channel
+
+
+def open_channel(port: int) -> grpc.aio.Channel:
+    return keeping_statuses(grpc.aio.insecure_channel(f"127.0.0.1:{port}", CHANNEL_OPTIONS))
 
 
 async def drain_calls() -> None:
@@ -90,7 +119,7 @@ async def serving(
     )
     port = await listener.start()
     node.log.peers.client_address = f"127.0.0.1:{port}"
-    async with grpc.aio.insecure_channel(f"127.0.0.1:{port}", CHANNEL_OPTIONS) as channel:
+    async with open_channel(port) as channel:
         try:
             served = Serving(node, None, listener, port, channel)
             yield served

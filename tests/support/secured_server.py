@@ -18,7 +18,13 @@ from distlog.security.policy import Rule
 from distlog.server.common.authorization import follow_policy
 from distlog.server.common.gate import Gate
 from distlog.server.grpc.listen import Listener
-from tests.support.grpc_server import CHANNEL_OPTIONS, INCIDENT_BYTES, ONE_SERVER, drain_calls
+from tests.support.grpc_server import (
+    CHANNEL_OPTIONS,
+    INCIDENT_BYTES,
+    ONE_SERVER,
+    drain_calls,
+    keeping_statuses,
+)
 from tests.support.one_node import OneNode, one_node
 
 NOW = datetime.now(UTC)
@@ -62,8 +68,8 @@ class Secured:
             credentials = grpc.ssl_channel_credentials(
                 AUTHORITY.issued.certificate, own.key, own.certificate
             )
-            self.channels[subject] = grpc.aio.secure_channel(
-                f"localhost:{self.port}", credentials, CHANNEL_OPTIONS
+            self.channels[subject] = keeping_statuses(
+                grpc.aio.secure_channel(f"localhost:{self.port}", credentials, CHANNEL_OPTIONS)
             )
         return self.channels[subject]
 

@@ -25,7 +25,7 @@ from distlog.security.policy import Permission
 from distlog.server.common.authorization import follow_policy
 from distlog.server.common.gate import Gate
 from distlog.server.grpc.listen import Listener
-from tests.support.grpc_server import INCIDENT_BYTES, drain_calls, refusal
+from tests.support.grpc_server import INCIDENT_BYTES, drain_calls, keeping_statuses, refusal
 from tests.support.one_node import OneNode, one_node
 from tests.support.sample import full_only
 from tests.support.secured_server import AUTHORITY, END, NOW, RecordedAudit, Secured
@@ -159,7 +159,7 @@ def test_open_stream_writes_nothing_after_a_password_change() -> None:
     async def body(server: Guarded) -> None:
         server.node.put_rules([Permission("alice", "*", "*")])
         async with grpc.aio.secure_channel(server.address, server.credentials) as channel:
-            stub = log_pb2_grpc.LogStub(channel)
+            stub = log_pb2_grpc.LogStub(keeping_statuses(channel))
             stream = stub.ProduceStream(metadata=login_metadata("alice", PASSWORD))
             await stream.write(log_pb2.ProduceRequest(record=b"allowed"))
             await stream.read()
