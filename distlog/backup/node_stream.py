@@ -14,11 +14,11 @@ from distlog.api.log.v1 import log_pb2
 from distlog.base.object_store.interface import UNAVAILABLE, Patience
 from distlog.client.transport.attempts import read_error
 from distlog.client.transport.routing import Routing
+from distlog.client.transport.streams import write_request
 from distlog.errors import (
     AnswerInvalid,
     DistlogError,
     InvalidRequest,
-    LoginExpired,
     ObjectStoreFailed,
     Unreachable,
 )
@@ -77,12 +77,12 @@ class NodeStream:
 
     async def _ask(self, request: log_pb2.BackupRequest) -> None:
         if self._call is None:
-            self._call = (await self._routing.verified_node(self.address)).cluster.Backup()
+            self._call = (await self._routing.verified_node(self.address)).backup()
         try:
             async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+                await self._call.wait_for_connection()
                 # If the stream has ended, the read tells why.
-                with contextlib.suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
-                    await self._call.write(request)
+                await write_request(self._call, request.SerializeToString())
                 response = await self._call.read()
         except TimeoutError:
             raise Unreachable(self.address, f"no answer within {RESPONSE_TIMEOUT_S:g} s") from None
@@ -90,12 +90,7 @@ class NodeStream:
             if failure.code() is grpc.StatusCode.UNIMPLEMENTED:
                 problem = "this node runs a version without backups: upgrade it to 0.3.0 or later"
                 raise InvalidRequest(self.address, problem) from None
-            error = read_error(failure, self.address)
-            is_cut = isinstance(error, Unreachable) and failure.code() is grpc.StatusCode.INTERNAL
-            if is_cut and self._routing.has_token:
-                # If a write finds the stream ended, gRPC hides the node's reason.
-                error = LoginExpired("the stream has ended, probably with its token")
-            raise error from None
+            raise read_error(failure, self.address) from None
         if response is grpc.aio.EOF:
             raise Unreachable(self.address, "it ended the stream")
         self._response = response

@@ -22,7 +22,6 @@ import grpc
 import grpc.aio
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
-from distlog.api.login import told_token
 from distlog.api.wake_ups import all_wake_ups_read
 from distlog.base.addresses import host_and_port, split_address
 from distlog.client.forks import FORKS
@@ -70,7 +69,7 @@ POLL_AGE_MAX_S = 4.0
 # node.  A client in use pauses for at most POLL_PAUSE_MAX_S.
 POLL_TIMEOUT_S, POLL_PAUSE_FACTOR, POLL_PAUSE_MAX_S = 3.0, 20.0, 3.0
 PRODUCE_BATCH, CONSUME_BATCH = "/log.v1.Log/ProduceBatch", "/log.v1.Log/ConsumeBatch"
-WORK = "/log.v1.Queues/Work"
+WORK, BACKUP = "/log.v1.Queues/Work", "/log.v1.Cluster/Backup"
 
 
 def check_address(text: str) -> None:
@@ -135,12 +134,15 @@ class RemoteNode:
         self.groups: Any = log_pb2_grpc.GroupsStub(self.connections)
         self.queues: Any = log_pb2_grpc.QueuesStub(self.connections)
         self.schemas: Any = log_pb2_grpc.SchemasStub(self.connections)
-        # The calls with large messages take or return bytes, because the generated stubs would copy the messages more often.
+        # These calls take or return bytes: `write_request` needs that, and the generated stubs would copy large messages more often.
         self.produce_batch: Any = self.connections.stream_stream(
             PRODUCE_BATCH, response_deserializer=log_pb2.ProduceBatchResponse.FromString
         )
         self.work: Any = self.connections.stream_stream(
             WORK, response_deserializer=log_pb2.WorkResponse.FromString
+        )
+        self.backup: Any = self.connections.stream_stream(
+            BACKUP, response_deserializer=log_pb2.BackupResponse.FromString
         )
         self.consume_batch: Any = self.connections.unary_stream(
             CONSUME_BATCH, request_serializer=log_pb2.ConsumeBatchRequest.SerializeToString
@@ -237,10 +239,6 @@ class Routing:
         copy._announced, copy._cluster_id = self._announced, self._cluster_id
         copy.has_answered = self.has_answered
         return copy
-
-    @property
-    def has_token(self) -> bool:
-        return told_token(self._login.metadata) is not None
 
     @property
     def addresses(self) -> tuple[str, ...]:

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import threading
-from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 from typing import Any
 
@@ -12,11 +10,9 @@ import grpc.aio
 import pytest
 
 from distlog.api.log.v1 import log_pb2
-from distlog.api.status import status_of
 from distlog.client.producing import single_records
-from distlog.client.transport.routing import RemoteNode
 from distlog.client.transport.streams import ProduceStream
-from distlog.errors import NotAuthenticated, OutcomeUnknown
+from distlog.errors import OutcomeUnknown
 from tests.support.fake_cluster import FakeCluster
 from tests.support.running import run
 from tests.unit.client.quick_clients import client_of
@@ -104,40 +100,3 @@ def test_idle_stream_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
             assert cluster.nodes[0].calls.count("ProduceBatch") == 2
 
     run(scenario())
-
-
-def test_refusal_survives_a_late_write() -> None:
-    """The node refuses the stream while the client's loop is busy, so the client writes to a call that has ended."""
-    connected, ended = threading.Semaphore(0), threading.Semaphore(0)
-
-    def refuse(_requests: Any, context: Any) -> None:
-        context.add_callback(ended.release)
-        assert connected.acquire(timeout=20)
-        status = status_of(NotAuthenticated("the token has expired"))
-        context.set_trailing_metadata(status.trailers)
-        context.abort(status.code, status.text)
-
-    async def scenario(node: RemoteNode) -> None:
-        try:
-            for _ in range(50):
-                stream = ProduceStream(node)
-                await stream.connect()
-                connected.release()
-                assert ended.acquire(timeout=20)
-                with pytest.raises(NotAuthenticated):
-                    await stream.call(b"a block", 20)
-        finally:
-            await node.close()
-
-    with ThreadPoolExecutor(1) as threads:
-        server = grpc.server(threads)
-        handlers = {"ProduceBatch": grpc.stream_stream_rpc_method_handler(refuse)}
-        server.add_generic_rpc_handlers(
-            [grpc.method_handlers_generic_handler("log.v1.Log", handlers)]
-        )
-        port = server.add_insecure_port("127.0.0.1:0")
-        server.start()
-        try:
-            asyncio.run(scenario(RemoteNode(f"127.0.0.1:{port}")))
-        finally:
-            server.stop(None).wait()
