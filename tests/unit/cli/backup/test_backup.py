@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -43,6 +44,8 @@ from distlog.client import Client
 from distlog.errors import (
     CorruptBatch,
     DataDirectoryUnusable,
+    LoginExpired,
+    NotAuthenticated,
     NotAuthorized,
     ObjectStoreFailed,
     Unreachable,
@@ -333,6 +336,39 @@ def test_backup_goes_on_at_another_node(
     errors["a"] = NotAuthorized("somebody", "administer", "*", "1")
     with pytest.raises(NotAuthorized):
         Upload(Repository(FaultyStore()), ignore).from_any(["a", "b"], connect, 60, ignore)
+
+
+def test_backup_outlives_its_tokens(original: Repository, monkeypatch: pytest.MonkeyPatch) -> None:
+    streams: list[Replay] = []
+    # Each stream lasts an hour, which is far more than the time limit.
+    clock = SimpleNamespace(monotonic=lambda: 3600 * len(streams), sleep=ignore)
+    monkeypatch.setattr(upload_module, "time", clock)
+    monkeypatch.setattr(upload_module, "RENEWAL_COUNT_MAX", 0)
+
+    def back_up(error: NotAuthenticated, read_count_max: int) -> Repository:
+        def end_login(step: Any) -> None:
+            if step == log_pb2.BACKUP_STEP_READ and streams[-1].read_count == read_count_max:
+                raise NodeFailed(error)
+
+        def connect(_address: str) -> Replay:
+            assert len(streams) < 100, "the backup never gives up"
+            streams.append(replay(original, end_login))
+            return streams[-1]
+
+        streams.clear()
+        repository = Repository(FaultyStore())
+        Upload(repository, ignore).from_any(["a"], connect, 30, ignore)
+        return repository
+
+    repository = back_up(LoginExpired("the token has expired"), 1)
+    assert len(streams) == len(segment_keys(original)) > 3
+    assert repository.problems(newest(repository), ignore) == []
+    # The time limit holds if no token lasts for a segment.
+    with pytest.raises(LoginExpired):
+        back_up(LoginExpired("the token has expired"), 0)
+    with pytest.raises(NotAuthenticated):
+        back_up(NotAuthenticated("the password has changed"), 1)
+    assert len(streams) == 1
 
 
 # --- list and verify ---

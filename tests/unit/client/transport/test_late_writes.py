@@ -18,7 +18,7 @@ from distlog.api.status import status_of
 from distlog.backup.node_stream import NodeFailed, NodeStream
 from distlog.client.transport.routing import RemoteNode
 from distlog.client.transport.streams import ProduceStream
-from distlog.errors import NotAuthenticated
+from distlog.errors import LoginExpired, NotAuthenticated
 from tests.support.grpc_server import open_channel, refusal
 
 # gRPC's own write loses the refusal in most rounds, not in all.
@@ -26,7 +26,9 @@ ROUND_COUNT = 50
 
 
 @contextlib.contextmanager
-def refusing(service: str, method: str) -> Iterator[tuple[int, Callable[[], None]]]:
+def refusing(
+    service: str, method: str, error: type[NotAuthenticated] = NotAuthenticated
+) -> Iterator[tuple[int, Callable[[], None]]]:
     """Serve streams that answer one request.  Yields the port, and a function that blocks until it has ended the open stream."""
     asked, ended = threading.Semaphore(0), threading.Semaphore(0)
 
@@ -35,7 +37,7 @@ def refusing(service: str, method: str) -> Iterator[tuple[int, Callable[[], None
         next(requests)
         yield b""
         assert asked.acquire(timeout=20)
-        status = status_of(NotAuthenticated("the password has changed"))
+        status = status_of(error("the login has ended"))
         context.set_trailing_metadata(status.trailers)
         context.abort(status.code, status.text)
 
@@ -73,8 +75,13 @@ def test_producer_gets_the_refusal() -> None:
         asyncio.run(scenario())
 
 
-def test_backup_gets_the_refusal() -> None:
-    with refusing("log.v1.Cluster", "Backup") as (port, end_stream), asyncio.Runner() as runner:
+@pytest.mark.parametrize("error", [NotAuthenticated, LoginExpired])
+def test_backup_gets_the_refusal(error: type[NotAuthenticated]) -> None:
+    """A backup goes on after LoginExpired, but not after its base class."""
+    with (
+        refusing("log.v1.Cluster", "Backup", error) as (port, end_stream),
+        asyncio.Runner() as runner,
+    ):
         node = RemoteNode(f"127.0.0.1:{port}")
         routing: Any = SimpleNamespace(verified_node=lambda _: asyncio.sleep(0, node))
         try:
@@ -84,7 +91,7 @@ def test_backup_gets_the_refusal() -> None:
                     end_stream()
                     with pytest.raises(NodeFailed) as failure:
                         stream.ask(log_pb2.BACKUP_STEP_LIST)
-                assert isinstance(failure.value.error, NotAuthenticated)
+                assert type(failure.value.error) is error
         finally:
             runner.run(node.close())
 
