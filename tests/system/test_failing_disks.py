@@ -68,10 +68,9 @@ async def break_and_mend(
 
 async def synced(cluster: ProcessCluster) -> None:
     """Wait until every node has told the leader that all entries are on its disk."""
-    leader = await cluster.leader()
 
     async def told() -> bool:
-        status = await cluster.status(leader)
+        status = await cluster.status(await cluster.leader())
         return status is not None and all(
             member.match_index == status.last_index for member in status.members
         )

@@ -46,18 +46,20 @@ async def start(cluster: ProcessCluster) -> None:
 
 
 async def stall(cluster: ProcessCluster, disk: FileSystem) -> None:
-    """Fill the disk of n3, and return as soon as that node takes no more entries.  It becomes stale 10 s later."""
+    """Fill the disk of n3, and return as soon as that node takes no more entries, with n1 as the leader.  n3 becomes stale 10 s later."""
     disk.fill()
     async with Client(cluster["n1"].address) as client:
         await client.create_topic("filler", record_size_max=len(FILLER))
 
         async def is_full() -> bool:
             await client.produce(FILLER, topic="filler")
-            status = await cluster.status("n1")
+            # Only the leader knows this, and large records on a busy machine can cause an election.
+            status = await cluster.status(await cluster.leader("n1", "n2"))
             return status is not None and any(each.storage_full for each in status.members)
 
         await until(is_full, "n3 is full", describe=cluster.describe)
         await client.produce(FILLER, topic="filler")
+        await client.transfer_leadership("n1")
 
 
 @pytest.mark.parametrize("old", ["n3", full_only("n1"), full_only("")])
