@@ -27,15 +27,19 @@ ROUND_COUNT = 50
 
 @contextlib.contextmanager
 def refusing(
-    service: str, method: str, error: type[NotAuthenticated] = NotAuthenticated
+    service: str,
+    method: str,
+    error: type[NotAuthenticated] = NotAuthenticated,
+    answer_count: int = 1,
 ) -> Iterator[tuple[int, Callable[[], None]]]:
-    """Serve streams that answer one request.  Yields the port, and a function that blocks until it has ended the open stream."""
+    """Serve streams that answer some requests.  Yields the port, and a function that blocks until it has ended the open stream."""
     asked, ended = threading.Semaphore(0), threading.Semaphore(0)
 
     def serve(requests: Any, context: Any) -> Iterator[bytes]:
         context.add_callback(ended.release)
-        next(requests)
-        yield b""
+        for _ in range(answer_count):
+            next(requests)
+            yield b""
         assert asked.acquire(timeout=20)
         status = status_of(error("the login has ended"))
         context.set_trailing_metadata(status.trailers)
@@ -57,21 +61,23 @@ def refusing(
             server.stop(None).wait()
 
 
-def test_producer_gets_the_refusal() -> None:
+@pytest.mark.parametrize("answer_count", [0, 1])
+def test_producer_gets_the_refusal(answer_count: int) -> None:
     async def scenario() -> None:
         node = RemoteNode(f"127.0.0.1:{port}")
         try:
             for _ in range(ROUND_COUNT):
                 stream = ProduceStream(node)
                 await stream.connect()
-                await stream.call(b"a block", 20)
+                if answer_count:
+                    await stream.call(b"a block", 20)
                 end_stream()
                 with pytest.raises(NotAuthenticated):
                     await stream.call(b"a block", 20)
         finally:
             await node.close()
 
-    with refusing("log.v1.Log", "ProduceBatch") as (port, end_stream):
+    with refusing("log.v1.Log", "ProduceBatch", answer_count=answer_count) as (port, end_stream):
         asyncio.run(scenario())
 
 
