@@ -284,16 +284,6 @@ STUBS = (
 )
 
 
-@dataclass(frozen=True)
-class SingleRequests:
-    """A channel on which a stream of requests takes just one."""
-
-    channel: Any
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self.channel, "unary_stream" if name == "stream_stream" else name)
-
-
 @lru_cache(maxsize=2)
 def stubs_of(channel: grpc.aio.Channel) -> list[Any]:
     """Return the stubs of all services.  Making them takes longer than a call."""
@@ -301,15 +291,12 @@ def stubs_of(channel: grpc.aio.Channel) -> list[Any]:
 
 
 async def outcome(channel: grpc.aio.Channel, method: str, topic: str, request: Any = None) -> Any:
-    """Make the call; return its response, a stream's first response, or its error."""
+    """Make the call; return its response, a stream's first response, or its error.  The channel must come from `keeping_statuses`."""
     call = next(getattr(stub, method) for stub in stubs_of(channel) if hasattr(stub, method))
     request = REQUESTS[method](topic) if request is None else request
     try:
         if method in BOTH_STREAMS:
-            # The same on the wire.  On a stream of requests, a write that meets the refusal makes grpc.aio replace its status by INTERNAL.
-            stubs = stubs_of(SingleRequests(channel))
-            single = next(getattr(stub, method) for stub in stubs if hasattr(stub, method))
-            return await first(single(request))
+            return await first(call(iter([request])))
         if method in ANSWER_STREAMS:
             return await first(call(request))
         return await call(request)

@@ -215,7 +215,8 @@ def test_password_has_same_rights_as_certificate(user: str, column: str) -> None
         login = Login(login_metadata(user, PASSWORD) if user else ())
         assert server.credentials is not None
         channel = Connections(
-            lambda: grpc.aio.secure_channel(server.address, server.credentials), login
+            lambda: keeping_statuses(grpc.aio.secure_channel(server.address, server.credentials)),
+            login,
         )
         for row in ROWS:
             await fill_anew(table)
