@@ -178,6 +178,32 @@ def test_record_is_copied_downloaded_resent_and_exported(desk: Desk) -> None:
     desk.run(story(desk.page))
 
 
+def test_record_that_would_freeze_the_browser_is_cut_and_resent_whole(desk: Desk) -> None:
+    headers = [{"name": f"h{number}", "value": {"text": "ä" + "\1v" * 20}} for number in range(600)]
+    desk.fill("dense", [[record("あ😀" * 3000 + "a\1" * 100_000, headers=headers)]])
+
+    async def story(page: Any) -> None:
+        await page.goto("/topics/dense?partition=0&offset=0&open=1")
+        value = page.locator(".record pre")
+        await expect(value).to_contain_text("too many invisible characters to show")
+        assert (await value.text_content()).startswith("あ😀" * 3000 + "a\\x01" * 5000 + "a…")
+        await shows(page, "600; only the first 500 are shown")
+        await expect(page.locator(".record dl .escape")).to_have_count(5000)
+        await page.get_by_text("Edit and send again").click()
+        for name in ("value", "headers"):
+            control = page.locator(f"dialog [name={name}]")
+            await expect(control).to_have_value("")
+            assert "sent unchanged" in await control.get_attribute("placeholder")
+        await page.locator("dialog [name=key]").fill("again")
+        await press(page.locator("dialog"), "Write")
+        await expect(page.locator(VALUES)).to_have_count(2)
+        old, new = desk.stored("dense")
+        assert new["key"]["text"] == "again"
+        assert (new["value"], new["headers"]) == (old["value"], old["headers"])
+
+    desk.run(story(desk.page))
+
+
 def test_binary_value_loads_in_columns_and_survives_an_edit(desk: Desk) -> None:
     # It names the schema 13, which is a carriage return.
     desk.fill("framed", [[record("\0\0\0\0\r" + "x" * 40)]])

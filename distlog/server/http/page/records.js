@@ -15,6 +15,11 @@ import { bytesIn, sendAgain } from "./writing.js";
 // Bytes of each key and value that a row loads, and that an open row loads.
 export const PREVIEW_SIZE = 512;
 const DETAIL_SIZE = 256 * 1024;
+// Escapes that an open row shows in its key, in its value, and in all headers.  Each is an element, and many freeze the browser.
+const ESCAPE_COUNT_MAX = 5000;
+const HEADER_COUNT_MAX = 500;
+// The time that a browser takes to wrap a text of mixed scripts grows with the square of its length.
+const PIECE = /.{1,2000}/gsu;
 const FORMATS = [
   ["text", "Text"],
   ["json", "JSON"],
@@ -36,7 +41,9 @@ const chosenFormat = () => new URLSearchParams(location.search).get("format") ??
 /** Show hidden characters as marked escapes, so that different texts never look the same. @param {string} text */
 export function visible(text, hidden = HIDDEN_IN_LINE) {
   const mark = (/** @type {string} */ part) => h("span", { class: "escape" }, Array.from(part, escaped).join(""));
-  return text.split(hidden).map((part, position) => (position % 2 ? mark(part) : part));
+  const pieces = (/** @type {string} */ part) =>
+    part.match(PIECE)?.map((piece, position) => (position ? h("span", {}, piece) : piece)) ?? [];
+  return text.split(hidden).flatMap((part, position) => (position % 2 ? [mark(part)] : pieces(part)));
 }
 
 /** Return the text, or null for binary data.  Small numbers happen to be UTF-8, but text has no zero bytes. @param {Data} data */
@@ -46,19 +53,22 @@ const textOf = ({ text }) => (text == null || text.includes("\0") ? null : text)
 const readable = (data) =>
   data.decoded?.json && chosenFormat() !== "hex" ? { size: data.size, text: data.decoded.json, truncated: data.decoded.truncated } : data;
 
-/** Show a text with its matches marked. @param {string} text @param {import("./marks.js").Span[]} spans @param {RegExp} hidden */
-function marked(text, spans, hidden) {
+/** Show a text with its matches marked. @param {string} full @param {import("./marks.js").Span[]} matches @param {RegExp} hidden */
+function marked(full, matches, hidden, escapeCountMax = ESCAPE_COUNT_MAX) {
   // A blank beside a mark is not at the end of the line.
-  if (spans.length && hidden === HIDDEN_IN_LINE) hidden = HIDDEN_WITHIN_LINE;
+  if (matches.length && hidden === HIDDEN_IN_LINE) hidden = HIDDEN_WITHIN_LINE;
+  const text = full.split(hidden, 2 * escapeCountMax + 1).join("");
+  const spans = matches.filter(([start]) => start < text.length);
   const parts = spans.flatMap(([start, end], position) => [
     ...visible(text.slice(spans[position - 1]?.[1] ?? 0, start), hidden),
     h("mark", {}, visible(text.slice(start, end), hidden)),
   ]);
-  return [...parts, ...visible(text.slice(spans.at(-1)?.[1] ?? 0), hidden)];
+  const cut = text.length < full.length && muted("… The rest has too many invisible characters to show. Download the record.");
+  return [...parts, ...visible(text.slice(spans.at(-1)?.[1] ?? 0), hidden), cut];
 }
 
 /** @param {Data | null | undefined} data @param {string} missing @param {Finder} find @param {boolean} isRow it has room for few characters */
-function preview(data, missing, find, isRow = true) {
+function preview(data, missing, find, isRow = true, escapeCountMax = ESCAPE_COUNT_MAX) {
   if (!data) return muted(missing);
   if (!data.size) return muted("empty");
   data = readable(data);
@@ -72,7 +82,7 @@ function preview(data, missing, find, isRow = true) {
   const spans = find(text, isHex).flatMap(([from, to]) =>
     from < end ? [/** @type {[number, number]} */ ([from - start, to - start])] : [],
   );
-  const parts = marked(text.slice(start, end), spans, HIDDEN_IN_LINE);
+  const parts = marked(text.slice(start, end), spans, HIDDEN_IN_LINE, escapeCountMax);
   return [plain == null && badge("binary"), start > 0 && muted("…"), ...parts, (!!data.truncated || end < text.length) && muted("…")];
 }
 
@@ -115,9 +125,24 @@ const finder =
   (text, isHex) =>
     matchesIn(filters, part, text, isHex);
 
+/** @param {Viewing} viewing @param {LogRecord["headers"]} headers */
+function headerList(viewing, headers) {
+  const { filters } = viewing;
+  const shown = headers.slice(0, HEADER_COUNT_MAX);
+  const share = Math.floor(ESCAPE_COUNT_MAX / shown.length);
+  const rows = shown.map(({ name, value }) => {
+    const isWanted = name === filters.header && (!filters.header_value || value?.text === filters.header_value);
+    /** @type {Finder} */
+    const find = isWanted ? (text) => [[0, text.length]] : finder(viewing, "headers");
+    return [h("dt", {}, marked(name, find(name, false), HIDDEN_IN_LINE, share)), h("dd", {}, preview(value, "null", find, false, share))];
+  });
+  const cut = shown.length < headers.length && muted(` ${count(headers.length)}; only the first ${count(shown.length)} are shown`);
+  return h("div", {}, h("h2", {}, "Headers", cut), h("dl", {}, rows));
+}
+
 /** Everything about one record. @param {Viewing} viewing @param {LogRecord} record */
 export function recordDetail(viewing, { key, value, headers, partition, offset, timestamp_ms }) {
-  const { topic, filters, mayWrite } = viewing;
+  const { topic, mayWrite } = viewing;
   const place = { topic, partition, offset };
   const link = url("/topics/{topic}", { ...place, open: 1 });
   /** @param {"key" | "value"} part */
@@ -135,20 +160,13 @@ export function recordDetail(viewing, { key, value, headers, partition, offset, 
     ),
     h("a", { href: url("/v1/topics/{topic}/record", { ...place, part }), download: true }, `Download ${part}`),
   ];
-  /** @param {LogRecord["headers"][number]} header */
-  const row = ({ name, value }) => {
-    const isWanted = name === filters.header && (!filters.header_value || value?.text === filters.header_value);
-    /** @type {Finder} */
-    const find = isWanted ? (text) => [[0, text.length]] : finder(viewing, "headers");
-    return [h("dt", {}, marked(name, find(name, false), HIDDEN_IN_LINE)), h("dd", {}, preview(value, "null", find, false))];
-  };
   return h(
     "div",
     { class: "record" },
     h("p", {}, h("a", { href: link }, `Partition ${partition}, offset ${count(offset)}`), muted(` · ${time(timestamp_ms)}`)),
     key && whole("Key", key, "", finder(viewing, "key"), take("key"), HIDDEN_IN_LINE),
     whole("Value", value, "A tombstone: it deletes the key.", finder(viewing, "value"), take("value")),
-    headers.length > 0 && h("div", {}, h("h2", {}, "Headers"), h("dl", {}, headers.map(row))),
+    headers.length > 0 && headerList(viewing, headers),
     h(
       "div",
       { class: "row" },

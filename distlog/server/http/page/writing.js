@@ -9,6 +9,10 @@ import { ask, field, go, select } from "./parts.js";
 /** @typedef {{text?: string, base64?: string} | null} Bytes */
 /** @typedef {{key: Bytes, value: Bytes, headers: {name: string, value: Bytes}[], partition?: number}} Draft */
 
+// A control lays out each line, and each stretch outside printable ASCII, at every key press.  Many of them freeze the browser.
+const BREAK = /\r\n?|\n|[^ -~\r\n]+/;
+const BREAK_COUNT_MAX = 10_000;
+
 /** @param {Topic} topic @returns {[string, string][]} */
 export const partitionChoices = (topic) => topic.partitions.map(({ partition }) => [String(partition), `Partition ${partition}`]);
 
@@ -26,12 +30,19 @@ export async function sendAgain(place) {
   write(topic, { key: bytesIn(fields, "key"), value: bytesIn(fields, "value"), headers, partition: place.partition });
 }
 
+/** Put a text into a control if it can be edited there. @param {HTMLInputElement | HTMLTextAreaElement} control @param {string} text */
+function offer(control, text) {
+  if (text.split(BREAK, BREAK_COUNT_MAX + 2).length <= BREAK_COUNT_MAX + 1) control.value = text;
+  else control.placeholder = "Too long to edit here. It is sent unchanged, unless you type a replacement.";
+  return control.value;
+}
+
 /**
  * A control drops or changes line breaks, so what the user has not edited is sent as it came.
  * @param {HTMLInputElement | HTMLTextAreaElement} control @param {string} label @param {Bytes} old
  */
 function editor(control, label, old) {
-  control.value = old?.base64 ?? old?.text ?? "";
+  offer(control, old?.base64 ?? old?.text ?? "");
   // Binary data may happen to be UTF-8.  An edit must not turn the schema id 13 into 10.
   const isAltered = !!old?.text?.includes("\0") && control.value !== old.text;
   if (isAltered) control.value = btoa(Array.from(new TextEncoder().encode(old?.text), (each) => String.fromCharCode(each)).join(""));
@@ -50,10 +61,10 @@ function editor(control, label, old) {
 function headersEditor(old) {
   const lines = old.map(({ name, value }) => `${name}: ${value?.base64 ?? value?.text ?? ""}`.replace(/[\r\n]/g, " "));
   const control = h("textarea", { name: "headers", rows: Math.min(6, lines.length + 2), placeholder: "name: value" });
-  control.value = lines.join("\n");
+  const shown = offer(control, lines.join("\n"));
   const parse = (/** @type {string} */ line) =>
     lines.includes(line) ? [old[lines.indexOf(line)]] : pairs(line, ":").map(([name, text]) => ({ name, value: { text } }));
-  const read = () => (control.value === lines.join("\n") ? old : control.value.split("\n").flatMap(parse));
+  const read = () => (control.value === shown ? old : control.value.split("\n").flatMap(parse));
   return { element: field("Headers", control, "One in each line. A line that you edit is sent as text."), read };
 }
 
