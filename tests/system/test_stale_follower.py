@@ -54,7 +54,7 @@ async def stall(cluster: ProcessCluster, disk: FileSystem) -> None:
         async def is_full() -> bool:
             await client.produce(FILLER, topic="filler")
             # Only the leader knows this, and large records on a busy machine can cause an election.
-            status = await cluster.status(await cluster.leader("n1", "n2"))
+            status = await cluster.status(await cluster.leader_of_any())
             return status is not None and any(each.storage_full for each in status.members)
 
         await until(is_full, "n3 is full", describe=cluster.describe)
