@@ -179,22 +179,23 @@ def test_record_is_copied_downloaded_resent_and_exported(desk: Desk) -> None:
 
 
 def test_record_that_would_freeze_the_browser_is_cut_and_resent_whole(desk: Desk) -> None:
-    headers = [{"name": f"h{number}", "value": {"text": "ä" + "\1v" * 20}} for number in range(600)]
-    desk.fill("dense", [[record("あ😀" * 3000 + "a\1" * 100_000, headers=headers)]])
+    headers = [{"name": f"h{number}", "value": {"text": "ä" + "\1v" * 40}} for number in range(600)]
+    key = {"text": "a\0" * 20_001}
+    desk.fill("dense", [[record("あ😀" * 3000 + "a\1" * 100_000, key=key, headers=headers)]])
 
     async def story(page: Any) -> None:
         await page.goto("/topics/dense?partition=0&offset=0&open=1")
-        value = page.locator(".record pre")
+        value = page.locator(".record pre").last
         await expect(value).to_contain_text("too many invisible characters to show")
         assert (await value.text_content()).startswith("あ😀" * 3000 + "a\\x01" * 5000 + "a…")
         await shows(page, "600; only the first 500 are shown")
-        await expect(page.locator(".record dl .escape")).to_have_count(5000)
+        await expect(page.locator(".record dl .escape")).to_have_count(2500)
         await page.get_by_text("Edit and send again").click()
         for name in ("value", "headers"):
-            control = page.locator(f"dialog [name={name}]")
-            await expect(control).to_have_value("")
-            assert "sent unchanged" in await control.get_attribute("placeholder")
-        await page.locator("dialog [name=key]").fill("again")
+            await expect(page.locator(f"dialog [name={name}]")).to_have_value("")
+        # The key can be edited, as base64.
+        await expect(page.locator("dialog").get_by_text("to send it unchanged")).to_have_count(2)
+        await page.locator("dialog [name=key]").fill("YWdhaW4=")
         await press(page.locator("dialog"), "Write")
         await expect(page.locator(VALUES)).to_have_count(2)
         old, new = desk.stored("dense")

@@ -15,8 +15,9 @@ import { bytesIn, sendAgain } from "./writing.js";
 // Bytes of each key and value that a row loads, and that an open row loads.
 export const PREVIEW_SIZE = 512;
 const DETAIL_SIZE = 256 * 1024;
-// Escapes that an open row shows in its key, in its value, and in all headers.  Each is an element, and many freeze the browser.
-const ESCAPE_COUNT_MAX = 5000;
+// Runs of escapes, and matches, in a key, a value or all headers of an open row.  Each is an element, and many freeze the browser.
+const MARK_COUNT_MAX = 5000;
+const ROW_MARK_COUNT_MAX = 50;
 const HEADER_COUNT_MAX = 500;
 // The time that a browser takes to wrap a text of mixed scripts grows with the square of its length.
 const PIECE = /.{1,2000}/gsu;
@@ -54,11 +55,11 @@ const readable = (data) =>
   data.decoded?.json && chosenFormat() !== "hex" ? { size: data.size, text: data.decoded.json, truncated: data.decoded.truncated } : data;
 
 /** Show a text with its matches marked. @param {string} full @param {import("./marks.js").Span[]} matches @param {RegExp} hidden */
-function marked(full, matches, hidden, escapeCountMax = ESCAPE_COUNT_MAX) {
+function marked(full, matches, hidden, markCountMax = MARK_COUNT_MAX) {
   // A blank beside a mark is not at the end of the line.
   if (matches.length && hidden === HIDDEN_IN_LINE) hidden = HIDDEN_WITHIN_LINE;
-  const text = full.split(hidden, 2 * escapeCountMax + 1).join("");
-  const spans = matches.filter(([start]) => start < text.length);
+  const text = full.split(hidden, 2 * markCountMax + 1).join("");
+  const spans = matches.filter(([start]) => start < text.length).slice(0, markCountMax);
   const parts = spans.flatMap(([start, end], position) => [
     ...visible(text.slice(spans[position - 1]?.[1] ?? 0, start), hidden),
     h("mark", {}, visible(text.slice(start, end), hidden)),
@@ -68,7 +69,7 @@ function marked(full, matches, hidden, escapeCountMax = ESCAPE_COUNT_MAX) {
 }
 
 /** @param {Data | null | undefined} data @param {string} missing @param {Finder} find @param {boolean} isRow it has room for few characters */
-function preview(data, missing, find, isRow = true, escapeCountMax = ESCAPE_COUNT_MAX) {
+function preview(data, missing, find, isRow = true, markCountMax = ROW_MARK_COUNT_MAX) {
   if (!data) return muted(missing);
   if (!data.size) return muted("empty");
   data = readable(data);
@@ -82,7 +83,7 @@ function preview(data, missing, find, isRow = true, escapeCountMax = ESCAPE_COUN
   const spans = find(text, isHex).flatMap(([from, to]) =>
     from < end ? [/** @type {[number, number]} */ ([from - start, to - start])] : [],
   );
-  const parts = marked(text.slice(start, end), spans, HIDDEN_IN_LINE, escapeCountMax);
+  const parts = marked(text.slice(start, end), spans, HIDDEN_IN_LINE, markCountMax);
   return [plain == null && badge("binary"), start > 0 && muted("…"), ...parts, (!!data.truncated || end < text.length) && muted("…")];
 }
 
@@ -129,7 +130,7 @@ const finder =
 function headerList(viewing, headers) {
   const { filters } = viewing;
   const shown = headers.slice(0, HEADER_COUNT_MAX);
-  const share = Math.floor(ESCAPE_COUNT_MAX / shown.length);
+  const share = Math.floor(MARK_COUNT_MAX / (2 * shown.length));
   const rows = shown.map(({ name, value }) => {
     const isWanted = name === filters.header && (!filters.header_value || value?.text === filters.header_value);
     /** @type {Finder} */

@@ -9,9 +9,10 @@ import { ask, field, go, select } from "./parts.js";
 /** @typedef {{text?: string, base64?: string} | null} Bytes */
 /** @typedef {{key: Bytes, value: Bytes, headers: {name: string, value: Bytes}[], partition?: number}} Draft */
 
-// A control lays out each line, and each stretch outside printable ASCII, at every key press.  Many of them freeze the browser.
-const BREAK = /\r\n?|\n|[^ -~\r\n]+/;
-const BREAK_COUNT_MAX = 10_000;
+// A control lays out its whole text at every key press.  Many line breaks or changes of script freeze the browser.
+const UNUSUAL = /[^ -~]/u;
+const UNUSUAL_COUNT_MAX = 20_000;
+const TOO_LONG = "Too long to edit here. Leave this empty to send it unchanged. What you type replaces all of it.";
 
 /** @param {Topic} topic @returns {[string, string][]} */
 export const partitionChoices = (topic) => topic.partitions.map(({ partition }) => [String(partition), `Partition ${partition}`]);
@@ -30,19 +31,16 @@ export async function sendAgain(place) {
   write(topic, { key: bytesIn(fields, "key"), value: bytesIn(fields, "value"), headers, partition: place.partition });
 }
 
-/** Put a text into a control if it can be edited there. @param {HTMLInputElement | HTMLTextAreaElement} control @param {string} text */
-function offer(control, text) {
-  if (text.split(BREAK, BREAK_COUNT_MAX + 2).length <= BREAK_COUNT_MAX + 1) control.value = text;
-  else control.placeholder = "Too long to edit here. It is sent unchanged, unless you type a replacement.";
-  return control.value;
-}
+/** @param {string} text */
+const isEditable = (text) => text.split(UNUSUAL, UNUSUAL_COUNT_MAX + 2).length <= UNUSUAL_COUNT_MAX + 1;
 
 /**
  * A control drops or changes line breaks, so what the user has not edited is sent as it came.
  * @param {HTMLInputElement | HTMLTextAreaElement} control @param {string} label @param {Bytes} old
  */
 function editor(control, label, old) {
-  offer(control, old?.base64 ?? old?.text ?? "");
+  const text = old?.base64 ?? old?.text ?? "";
+  control.value = isEditable(text) ? text : "";
   // Binary data may happen to be UTF-8.  An edit must not turn the schema id 13 into 10.
   const isAltered = !!old?.text?.includes("\0") && control.value !== old.text;
   if (isAltered) control.value = btoa(Array.from(new TextEncoder().encode(old?.text), (each) => String.fromCharCode(each)).join(""));
@@ -54,18 +52,20 @@ function editor(control, label, old) {
     if (isBinary) return { base64: control.value.replace(/\s/g, "") };
     return { text: old?.text?.includes("\r\n") ? control.value.replaceAll("\n", "\r\n") : control.value };
   };
-  return { element: field(label, control, isBinary ? "It is not text, so this is base64." : ""), read };
+  return { element: field(label, control, isBinary ? "It is not text, so this is base64." : isEditable(text) ? "" : TOO_LONG), read };
 }
 
 /** @param {Draft["headers"]} old */
 function headersEditor(old) {
   const lines = old.map(({ name, value }) => `${name}: ${value?.base64 ?? value?.text ?? ""}`.replace(/[\r\n]/g, " "));
   const control = h("textarea", { name: "headers", rows: Math.min(6, lines.length + 2), placeholder: "name: value" });
-  const shown = offer(control, lines.join("\n"));
+  const text = lines.join("\n");
+  const [shown, hint] = isEditable(text) ? [text, "One in each line. A line that you edit is sent as text."] : ["", TOO_LONG];
+  control.value = shown;
   const parse = (/** @type {string} */ line) =>
-    lines.includes(line) ? [old[lines.indexOf(line)]] : pairs(line, ":").map(([name, text]) => ({ name, value: { text } }));
+    lines.includes(line) ? [old[lines.indexOf(line)]] : pairs(line, ":").map(([name, value]) => ({ name, value: { text: value } }));
   const read = () => (control.value === shown ? old : control.value.split("\n").flatMap(parse));
-  return { element: field("Headers", control, "One in each line. A line that you edit is sent as text."), read };
+  return { element: field("Headers", control, hint), read };
 }
 
 /** @param {Topic} topic @param {Draft} draft */
