@@ -99,7 +99,7 @@ class Discovery(Protocol):
         """Return the node ids that more than one running node uses, each with a description of the problem."""
 
     def unanswered(self) -> Sequence[str]:
-        """Return the given names and addresses that have not answered, and Serf's agents without tags.  The view may lack their nodes."""
+        """Return the given names and addresses that have not answered, and new Serf agents without tags.  The view may lack their nodes."""
 
     def announce(self, description: NodeDescription) -> None:
         """Tell the others the new description of this node."""

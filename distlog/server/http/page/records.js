@@ -15,7 +15,7 @@ import { bytesIn, sendAgain } from "./writing.js";
 // Bytes of each key and value that a row loads, and that an open row loads.
 export const PREVIEW_SIZE = 512;
 const DETAIL_SIZE = 256 * 1024;
-// Runs of escapes, and matches, in a key, a value or all headers of an open row.  Each is an element, and many freeze the browser.
+// Each run of escapes, each match and each header is an element, and many elements freeze the browser.
 const MARK_COUNT_MAX = 5000;
 const ROW_MARK_COUNT_MAX = 50;
 const HEADER_COUNT_MAX = 500;
@@ -64,7 +64,7 @@ function marked(full, matches, hidden, markCountMax = MARK_COUNT_MAX) {
     ...visible(text.slice(spans[position - 1]?.[1] ?? 0, start), hidden),
     h("mark", {}, visible(text.slice(start, end), hidden)),
   ]);
-  const cut = text.length < full.length && muted("… The rest has too many invisible characters to show. Download the record.");
+  const cut = text.length < full.length && muted("… The rest has too many invisible characters to show here.");
   return [...parts, ...visible(text.slice(spans.at(-1)?.[1] ?? 0), hidden), cut];
 }
 

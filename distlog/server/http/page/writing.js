@@ -70,7 +70,7 @@ function headersEditor(old) {
 
 /** @param {Topic} topic @param {Draft} draft */
 export function write(topic, draft = { key: null, value: { text: "" }, headers: [] }) {
-  const key = editor(h("input", { name: "key", placeholder: "none" }), "Key", draft.key);
+  const key = editor(h("input", { name: "key", placeholder: !draft.key && "none" }), "Key", draft.key);
   const value = editor(h("textarea", { name: "value", rows: 7, autofocus: true }), "Value", draft.value ?? { text: "" });
   const headers = headersEditor(draft.headers);
   const tombstone = h("input", { type: "checkbox", name: "tombstone", checked: !draft.value });
