@@ -17,6 +17,7 @@ CorruptBatch: the next best answer would skip records silently.
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
@@ -186,13 +187,14 @@ class TimeSearch:
             latest_ms = -1
         size = STEP_SIZE if offset == segment.base_offset else FIRST_STEP_SIZE
         while offset < segment.next_offset:
-            for batch in segment.read(offset, size):
-                found = first_not_before(timestamp_ms, batch, self._start_offset, segment.path)
-                if found is not None:
-                    yield found
-                    return
-                offset = batch.next_offset
-                latest_ms = max(latest_ms, latest_of(batch))
+            with _as_corruption(segment.path, offset):
+                for batch in segment.read(offset, size):
+                    found = first_not_before(timestamp_ms, batch, self._start_offset, segment.path)
+                    if found is not None:
+                        yield found
+                        return
+                    offset = batch.next_offset
+                    latest_ms = max(latest_ms, latest_of(batch))
             size = min(2 * size, STEP_SIZE)
             if size >= OWN_STEP_SIZE:
                 yield None
@@ -231,7 +233,7 @@ def _as_corruption(path: str, offset: int) -> Iterator[None]:
     """Raise CorruptBatch if the body cannot read the Kafka batch with this offset."""
     try:
         yield
-    except BatchRefused as error:
+    except (BatchRefused, struct.error) as error:
         problem = f"the Kafka batch of offset {offset} cannot be read: {error}"
         raise CorruptBatch(path=path, position=0, problem=problem) from error
 

@@ -73,6 +73,19 @@ def test_every_parser_accepts_or_refuses_any_input(
     assert not found, "\n".join(found)
 
 
+def test_inputs_that_long_runs_found_are_refused(tmp_path: Path) -> None:
+    by_name = {parser.name: parser for parser in parsers(tmp_path).values()}
+    for name, seed in (
+        # It claims 554 million records.
+        ("Kafka batch with gaps", 1369),
+        # A row marks short records as Kafka batches.
+        ("log, 00000000000000000000.batch", 1076),
+        ("log with Kafka batches, 00000000000000000000.batch", 4500),
+    ):
+        with bounded_memory(MEMORY_SIZE_MAX):
+            assert given(by_name[name], range(seed, seed + 1)) == (1, "")
+
+
 def given(parser: Parser[Any], seeds: range) -> tuple[int, str]:
     """Return how many inputs a parser refused, and the first on which it failed or was too slow."""
     refused = 0
