@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
+import math
 import threading
 import traceback
 from collections.abc import Callable, Generator, Mapping, Sequence
@@ -175,6 +176,15 @@ def check_concurrency(concurrency: int) -> None:
     _check_range("concurrency", whole_number("concurrency", concurrency), 1, CONCURRENCY_MAX)
 
 
+def take_timeout_s(count_max: int, timeout_s: Duration | None) -> float:
+    """Check the arguments of a worker's `take`, and return its timeout in seconds."""
+    _check_range("count_max", whole_number("count_max", count_max), 1, CONCURRENCY_MAX)
+    seconds = math.inf if timeout_s is None else duration_s("timeout_s", timeout_s)
+    if not seconds:
+        raise InvalidRequest("timeout_s", "must be more than 0: the worker has to ask the leader")
+    return seconds
+
+
 class Settler(Protocol):
     """The part of a worker's session that its jobs use, from any thread."""
 
@@ -323,6 +333,18 @@ class Job:
             DistlogError: The error that stopped the worker.
         """
         return self._session.settle(self, Outcome(REJECT, 0, _text_of(reason)))
+
+    def give_back(self) -> Confirmation:
+        """Return the job to the queue at once, without counting this attempt.
+
+        Returns:
+            A confirmation, which tells when the leader has taken the job back.
+
+        Raises:
+            InvalidRequest: The job has a different outcome already, or its worker is closed.
+            DistlogError: The error that stopped the worker.
+        """
+        return self._session.settle(self, RETURNED)
 
 
 def retry_of(

@@ -134,7 +134,7 @@ class QueueSession:
         self.late_pause_s = 0.0
         # The job whose handler blocks the program's event loop.  The others do not age meanwhile.
         self.blocking_job: Job | None = None
-        # One element for each caller that waits for a job.
+        # One element for each job that a caller waits for.
         self.waiters: list[None] = []
         self._held: dict[tuple[int, int], Job] = {}
         self._sent: deque[Sent] = deque()
@@ -201,6 +201,13 @@ class QueueSession:
             self._started.append(job)
         self.wake()
         return job
+
+    def take_many(self, count_max: int) -> list[Job]:
+        """Return the jobs that have arrived, up to a limit."""
+        jobs: list[Job] = []
+        while len(jobs) < count_max and (job := self.take()) is not None:
+            jobs.append(job)
+        return jobs
 
     @property
     def has_news(self) -> bool:
@@ -314,6 +321,18 @@ class QueueSession:
             await asyncio.wait([self._task])
 
     cut_off = close
+
+    async def abort(self) -> None:
+        """Store all outcomes, and end without leaving.  The leader takes that for a crash."""
+        self.is_stopped = True
+        # `_end` warns of the outcomes that remain unconfirmed.
+        with contextlib.suppress(DistlogError):
+            await self.flush()
+        if self._task is None:
+            self._end()
+        elif not self.has_left:
+            self._task.cancel()
+            await asyncio.wait([self._task])
 
     def _begin_leaving(self, error: BaseException | None = None) -> None:
         if not self.is_open:

@@ -11,20 +11,27 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
+import math
 from collections.abc import Callable, Coroutine
 from functools import partial
 from types import TracebackType
 from typing import Any, Self
 from weakref import finalize
 
-from distlog.client.arguments import check_type
+from distlog.client.arguments import Duration, check_type
 from distlog.client.consuming.group_consumer import (
     EMBEDDED_TURN_COUNT,
     TURN_COUNT,
     YIELD_INTERVAL_S,
 )
 from distlog.client.consuming.group_thread import GroupThread
-from distlog.client.consuming.job import Confirmation, Job, check_concurrency, check_result
+from distlog.client.consuming.job import (
+    Confirmation,
+    Job,
+    check_concurrency,
+    check_result,
+    take_timeout_s,
+)
 from distlog.client.consuming.job_threads import CURRENT_JOB
 from distlog.client.consuming.queue_places import (
     AsyncHandlers,
@@ -78,6 +85,11 @@ class QueueWorker:
     def confirmed_count(self) -> int:
         """How many of the program's outcomes the cluster has stored."""
         return self._session.confirmed_count
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the worker gets no more jobs, as after `stop` or the end of `until_empty`."""
+        return self._session.is_stopped
 
     async def __aenter__(self) -> Self:
         self._is_in_block = True
@@ -225,7 +237,30 @@ class QueueWorker:
             raise StopAsyncIteration
         return job
 
-    async def _next(self) -> Job | None:
+    async def take(self, count_max: int, *, timeout_s: Duration | None = None) -> list[Job]:
+        """Wait for a job, and return it with the others that have arrived.
+
+        Each returned job counts as begun, and needs an outcome.  A cancelled call takes no job.
+
+        Also raises the errors of `__anext__`.
+
+        Args:
+            count_max: The most jobs to return, from 1 to 2,000.
+            timeout_s: How long to wait after the worker has joined; by default without limit.  It
+                must allow for a round trip to the cluster.
+
+        Returns:
+            The jobs; none after the timeout, or if the worker `is_stopped`.
+        """
+        wait_s = take_timeout_s(count_max, timeout_s)
+        await self._join()
+        first = None
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(None if wait_s == math.inf else wait_s):
+                first = await self._next(count_max)
+        return [] if first is None else [first, *self._session.take_many(count_max - 1)]
+
+    async def _next(self, wanted_count: int = 1) -> Job | None:
         session = self._session
         if self._loop is None or self._loop.time() >= self._yield_at:
             await self._join()
@@ -235,7 +270,7 @@ class QueueWorker:
             self._loop = asyncio.get_running_loop()
             self._yield_at = self._loop.time() + YIELD_INTERVAL_S
         while (job := session.take()) is None and not session.is_stopped:
-            session.waiters.append(None)
+            session.waiters.extend([None] * wanted_count)
             try:
                 session.wake()
                 async with self._first:
@@ -243,7 +278,7 @@ class QueueWorker:
                         self._changed.clear()
                         await self._changed.wait()
             finally:
-                session.waiters.pop()
+                del session.waiters[-wanted_count:]
         if job is None and session.failure is not None:
             raise session.failure
         return job
@@ -266,6 +301,14 @@ class QueueWorker:
     async def close(self) -> None:
         """Store the outcomes, give back the jobs that have none, and leave the queue."""
         await self._in_session(self._session.close())
+
+    async def abort(self) -> None:
+        """Store the outcomes, and end the worker as if it had crashed.
+
+        Call this if the process that ran the jobs has died.  The leader then searches for the job
+        that causes crashes, and spares the others.
+        """
+        await self._in_session(self._session.abort())
 
     async def __aexit__(
         self,

@@ -5,14 +5,16 @@ The program's threads take the jobs; the session runs in the client's thread.
 
 from __future__ import annotations
 
+import math
 import threading
+import time
 from collections.abc import Callable
 from types import TracebackType
 from typing import Self
 from weakref import finalize
 
-from distlog.client.arguments import check_type
-from distlog.client.consuming.job import Job, check_concurrency, check_result
+from distlog.client.arguments import Duration, check_type
+from distlog.client.consuming.job import Job, check_concurrency, check_result, take_timeout_s
 from distlog.client.consuming.queue_places import (
     HANG_S,
     Places,
@@ -26,6 +28,8 @@ from distlog.client.loop_thread import SIGNAL_INTERVAL_S, LoopThread, Work
 # A worker with one place ends if a job hangs.  That job's retry waits this much longer, so that the
 # worker's replacement begins with the other jobs.
 RESTART_PAUSE_S = HANG_S + 5.0
+# A lock takes no infinite timeout, so a thread waits for its turn in steps of this length.
+TURN_WAIT_MAX_S = 3600.0
 
 
 class SyncQueueWorker:
@@ -65,6 +69,11 @@ class SyncQueueWorker:
     def confirmed_count(self) -> int:
         """How many of the program's outcomes the cluster has stored."""
         return self._session.confirmed_count
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the worker gets no more jobs, as after `stop` or the end of `until_empty`."""
+        return self._session.is_stopped
 
     def __enter__(self) -> Self:
         self._is_in_block = True
@@ -180,21 +189,51 @@ class SyncQueueWorker:
             raise StopIteration
         return job
 
-    def _next(self) -> Job | None:
+    def take(self, count_max: int, *, timeout_s: Duration | None = None) -> list[Job]:
+        """Wait for a job, and return it with the others that have arrived.
+
+        Each returned job counts as begun, and needs an outcome.
+
+        Also raises the errors of `__next__`.
+
+        Args:
+            count_max: The most jobs to return, from 1 to 2,000.
+            timeout_s: How long to wait after the worker has joined; by default without limit.  It
+                must allow for a round trip to the cluster.
+
+        Returns:
+            The jobs; none after the timeout, or if the worker `is_stopped`.
+        """
+        wait_s = take_timeout_s(count_max, timeout_s)
+        self._join()
+        first = self._next(count_max, _now_s() + wait_s)
+        return [] if first is None else [first, *self._session.take_many(count_max - 1)]
+
+    def _next(self, wanted_count: int = 1, deadline_s: float = math.inf) -> Job | None:
         session = self._session
         while (job := session.take()) is None and not session.is_stopped:
-            session.waiters.append(None)
+            if _now_s() >= deadline_s:
+                break
+            session.waiters.extend([None] * wanted_count)
             try:
                 session.wake()
-                with self._first:
-                    self._changed.clear()
-                    if not session.has_news:
-                        self._changed.wait(SIGNAL_INTERVAL_S)
+                self._wait_for_news(deadline_s)
             finally:
-                session.waiters.pop()
+                del session.waiters[-wanted_count:]
         if job is None and session.failure is not None:
             raise session.failure
         return job
+
+    def _wait_for_news(self, deadline_s: float) -> None:
+        left_s = max(0.0, deadline_s - _now_s())
+        if not self._first.acquire(timeout=min(left_s, TURN_WAIT_MAX_S)):
+            return
+        try:
+            self._changed.clear()
+            if not self._session.has_news:
+                self._changed.wait(min(deadline_s - _now_s(), SIGNAL_INTERVAL_S))
+        finally:
+            self._first.release()
 
     def stop(self) -> None:
         """Take no more jobs.  `run` and loops end when the jobs in progress are done.
@@ -215,6 +254,15 @@ class SyncQueueWorker:
         """Store the outcomes, give back the jobs that have none, and leave the queue."""
         self.__exit__(None, None, None)
 
+    def abort(self) -> None:
+        """Store the outcomes, and end the worker as if it had crashed.
+
+        Call this if the process that ran the jobs has died.  The leader then searches for the job
+        that causes crashes, and spares the others.
+        """
+        if not (self._session.has_left or self._thread.is_ended):
+            self._thread.run(self._session.abort())
+
     def __exit__(
         self,
         kind: type[BaseException] | None,
@@ -232,3 +280,10 @@ class SyncQueueWorker:
             except BaseException:
                 self.close()
                 raise
+
+
+def _now_s() -> float:
+    """Return the time of a monotonic clock that freezegun does not stop."""
+    if hasattr(time, "CLOCK_MONOTONIC"):
+        return time.clock_gettime(time.CLOCK_MONOTONIC)
+    return time.monotonic()
