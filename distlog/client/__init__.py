@@ -80,6 +80,7 @@ from distlog.client.queue_admin import (
 from distlog.client.quota_admin import ClientQuota, QuotaUsage
 from distlog.client.schema_admin import SchemaReference, SchemaSubject, SchemaVersion
 from distlog.client.schema_values import Encoder
+from distlog.client.shard_admin import ShardSummary
 from distlog.client.sync.sync_client import SyncClient
 from distlog.client.sync.sync_consumer import SyncConsumer
 from distlog.client.sync.sync_group_consumer import SyncGroupConsumer
@@ -161,6 +162,7 @@ __all__ = [
     "SchemaVersion",
     "SeenNode",
     "Server",
+    "ShardSummary",
     "SyncClient",
     "SyncConsumer",
     "SyncGroupConsumer",

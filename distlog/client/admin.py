@@ -66,6 +66,7 @@ from distlog.client.schema_values import (
     framed_of,
     given_schema,
 )
+from distlog.client.shard_admin import ShardSummary, list_shards
 from distlog.client.topic_changes import change_topic
 from distlog.client.transaction_admin import (
     TransactionAdmin,
@@ -1235,6 +1236,14 @@ class AdminMethods:
             self._deadline(),
             done=MemberNotFound,
         )
+
+    async def list_shards(self) -> Sequence[ShardSummary]:
+        """Return the shards by number.  A cluster without further shards has only shard 0.
+
+        Raises:
+            NoLeader: Shard 0 has no leader.
+        """
+        return await list_shards(self._routing, self._deadline())
 
     async def _require_partition(self, topic: str, partition: int) -> None:
         """Raise PartitionNotFound if there is no such partition.

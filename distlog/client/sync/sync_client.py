@@ -30,6 +30,7 @@ from distlog.client.queue_admin import QueueDescription, QueueSummary, RedriveRe
 from distlog.client.quota_admin import ClientQuota, QuotaUsage
 from distlog.client.schema_admin import GivenSchema, SchemaReference, SchemaSubject, SchemaVersion
 from distlog.client.schema_values import Encoder
+from distlog.client.shard_admin import ShardSummary
 from distlog.client.sync.sync_base import SyncBase
 from distlog.client.sync.sync_consumer import SyncConsumer
 from distlog.client.sync.sync_group_consumer import SyncGroupConsumer
@@ -1664,3 +1665,11 @@ class SyncClient(SyncBase):
             OutcomeUnknown: The member may be removed.
         """
         return self._thread.run(self._client.remove_member(node_id, force=force))
+
+    def list_shards(self) -> Sequence[ShardSummary]:
+        """Return the shards by number.  A cluster without further shards has only shard 0.
+
+        Raises:
+            NoLeader: Shard 0 has no leader.
+        """
+        return self._thread.run(self._client.list_shards())

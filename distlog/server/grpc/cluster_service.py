@@ -30,6 +30,7 @@ from distlog.server.grpc.identity_call import IdentityCall
 from distlog.server.grpc.node_facts import NodeFacts
 from distlog.server.grpc.quota_calls import QuotaCalls
 from distlog.server.grpc.requests import check_topic, partition_of
+from distlog.server.grpc.shard_calls import ShardCalls
 from distlog.server.grpc.transaction_calls import TransactionCalls
 from distlog.state.settings import NO_CHANGE, SettingsChange, TopicConfiguration
 
@@ -72,6 +73,8 @@ class ClusterService:
         self.abort_transaction = transactions.abort
         self.describe_transaction = transactions.describe
         self.backup = BackupCall(log, streams).run
+        shards = ShardCalls(log, limits)
+        self.list_shards = shards.list
         self._facts = facts
 
     async def status(self, request: log_pb2.StatusRequest, context: Any) -> log_pb2.StatusResponse:

@@ -298,6 +298,7 @@ GRPC: dict[str, Callable[[Draw], Fields | list[Fields]]] = {
     "log.v1.Cluster.ListQuotas": nothing,
     "log.v1.Cluster.GetQuotaUsage": nothing,
     "log.v1.Cluster.WhoAmI": nothing,
+    "log.v1.Cluster.ListShards": nothing,
     "log.v1.Cluster.ListTransactions": lambda draw: {"topic": draw.choice("", draw.topic())},
     "log.v1.Cluster.DescribeTransaction": lambda draw: {
         "transactional_id": draw.text(draw.producer[0], LONG)

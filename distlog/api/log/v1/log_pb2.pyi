@@ -1209,6 +1209,38 @@ class AbortTransactionResponse(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
+class ListShardsRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ListShardsResponse(_message.Message):
+    __slots__ = ("shards",)
+    SHARDS_FIELD_NUMBER: _ClassVar[int]
+    shards: _containers.RepeatedCompositeFieldContainer[ShardSummary]
+    def __init__(self, shards: _Optional[_Iterable[_Union[ShardSummary, _Mapping]]] = ...) -> None: ...
+
+class ShardSummary(_message.Message):
+    __slots__ = ("number", "cluster_id", "state", "problem", "leader_id", "members", "partition_count", "size", "orders_behind")
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    LEADER_ID_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    PARTITION_COUNT_FIELD_NUMBER: _ClassVar[int]
+    SIZE_FIELD_NUMBER: _ClassVar[int]
+    ORDERS_BEHIND_FIELD_NUMBER: _ClassVar[int]
+    number: int
+    cluster_id: str
+    state: str
+    problem: str
+    leader_id: str
+    members: _containers.RepeatedCompositeFieldContainer[MemberStatus]
+    partition_count: int
+    size: int
+    orders_behind: int
+    def __init__(self, number: _Optional[int] = ..., cluster_id: _Optional[str] = ..., state: _Optional[str] = ..., problem: _Optional[str] = ..., leader_id: _Optional[str] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., partition_count: _Optional[int] = ..., size: _Optional[int] = ..., orders_behind: _Optional[int] = ...) -> None: ...
+
 class BackupRequest(_message.Message):
     __slots__ = ("step", "segment", "position", "skipped", "keeps_open", "reports_damage", "as_is")
     STEP_FIELD_NUMBER: _ClassVar[int]

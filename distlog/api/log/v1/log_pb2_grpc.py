@@ -630,6 +630,11 @@ class ClusterStub:
                 request_serializer=log_dot_v1_dot_log__pb2.BackupRequest.SerializeToString,
                 response_deserializer=log_dot_v1_dot_log__pb2.BackupResponse.FromString,
                 _registered_method=True)
+        self.ListShards = channel.unary_unary(
+                '/log.v1.Cluster/ListShards',
+                request_serializer=log_dot_v1_dot_log__pb2.ListShardsRequest.SerializeToString,
+                response_deserializer=log_dot_v1_dot_log__pb2.ListShardsResponse.FromString,
+                _registered_method=True)
 
 
 class ClusterServicer:
@@ -827,6 +832,13 @@ class ClusterServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListShards(self, request, context):
+        """The shards by number.  A cluster without further shards has only shard 0.  The leader of shard 0 answers.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ClusterServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -964,6 +976,11 @@ def add_ClusterServicer_to_server(servicer, server):
                     servicer.Backup,
                     request_deserializer=log_dot_v1_dot_log__pb2.BackupRequest.FromString,
                     response_serializer=log_dot_v1_dot_log__pb2.BackupResponse.SerializeToString,
+            ),
+            'ListShards': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListShards,
+                    request_deserializer=log_dot_v1_dot_log__pb2.ListShardsRequest.FromString,
+                    response_serializer=log_dot_v1_dot_log__pb2.ListShardsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -1696,6 +1713,33 @@ class Cluster:
             '/log.v1.Cluster/Backup',
             log_dot_v1_dot_log__pb2.BackupRequest.SerializeToString,
             log_dot_v1_dot_log__pb2.BackupResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListShards(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/log.v1.Cluster/ListShards',
+            log_dot_v1_dot_log__pb2.ListShardsRequest.SerializeToString,
+            log_dot_v1_dot_log__pb2.ListShardsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -105,6 +105,7 @@ WhoAmI                          + + + + + + +
 ListTransactions                + + + + + + +
 DescribeTransaction transaction:app - - - - + - +
 AbortTransaction                - - - - - - +
+ListShards                      - - - - + - +
 Backup                          - - - - - - +
 AttendGroup group:jobs          - - - - - - +
 Work group:mail                 - - - - - - +
@@ -208,6 +209,7 @@ REQUESTS: dict[str, Callable[[str], Any]] = {
     "WhoAmI": lambda topic: log_pb2.WhoAmIRequest(),
     "GetQuotaUsage": lambda topic: log_pb2.GetQuotaUsageRequest(),
     "ListUsers": lambda topic: log_pb2.ListUsersRequest(),
+    "ListShards": lambda topic: log_pb2.ListShardsRequest(),
     "ListTransactions": lambda topic: log_pb2.ListTransactionsRequest(),
     "DescribeTransaction": lambda name: log_pb2.DescribeTransactionRequest(
         transactional_id=name.removeprefix("transaction:")

@@ -1,0 +1,60 @@
+"""The calls about shards, and their values."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from distlog.api.log.v1 import log_pb2
+from distlog.client.responses import member_of
+from distlog.client.transport.attempts import Deadline
+from distlog.client.transport.routing import Routing
+from distlog.client.values import Member
+
+
+@dataclass(frozen=True, slots=True)
+class ShardSummary:
+    """A shard, as the leader of shard 0 sees it.
+
+    Attributes:
+        number: The value of `--shard` on its nodes.
+        cluster_id: The id of the group of nodes that is this shard.
+        state: "ok"; "silent" if shard 0 does not hear from it; "stuck" if it follows no orders of
+            shard 0; "unaccepted" if a group waits for `distlog shard replace`.
+        problem: Explains any state but "ok".
+        leader_id: The node that leads the shard; "" if none is known.
+        members: Its nodes, without their progress.
+        partition_count: The number of partitions that it stores.
+        size: The bytes of these partitions; None if the shard has not reported them.
+        orders_behind: The number of changes of shard 0 that it has not applied.
+    """
+
+    number: int
+    cluster_id: str
+    state: str
+    problem: str
+    leader_id: str
+    members: tuple[Member, ...]
+    partition_count: int
+    size: int | None
+    orders_behind: int
+
+
+async def list_shards(routing: Routing, deadline: Deadline) -> list[ShardSummary]:
+    request = log_pb2.ListShardsRequest()
+    response: log_pb2.ListShardsResponse = await routing.write(
+        lambda node, timeout_s: node.cluster.ListShards(request, timeout=timeout_s), deadline
+    )
+    return [
+        ShardSummary(
+            number=each.number,
+            cluster_id=each.cluster_id,
+            state=each.state,
+            problem=each.problem,
+            leader_id=each.leader_id,
+            members=tuple(map(member_of, each.members)),
+            partition_count=each.partition_count,
+            size=each.size if each.HasField("size") else None,
+            orders_behind=each.orders_behind,
+        )
+        for each in response.shards
+    ]
