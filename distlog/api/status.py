@@ -44,6 +44,8 @@ CODES: dict[type[DistlogError], grpc.StatusCode] = {
     errors.OffsetMismatch: grpc.StatusCode.FAILED_PRECONDITION,
     errors.NotLeader: grpc.StatusCode.FAILED_PRECONDITION,
     errors.NoLeader: grpc.StatusCode.UNAVAILABLE,
+    errors.ShardUnavailable: grpc.StatusCode.UNAVAILABLE,
+    errors.WrongShard: grpc.StatusCode.FAILED_PRECONDITION,
     errors.TokenKeyMissing: grpc.StatusCode.UNAVAILABLE,
     errors.LeadershipNotTransferred: grpc.StatusCode.FAILED_PRECONDITION,
     errors.ShuttingDown: grpc.StatusCode.UNAVAILABLE,

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.raft.space import ENTRY_TOPIC_COUNT_MAX
-from distlog.cluster.replica.attachment import Attachment, not_found
+from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.cluster.replica.log_settings import JOURNAL_QUEUE, ReplicatedLogSettings
 from distlog.cluster.replica.proposals import STALE_IF_DEPOSED, Proposals, RefusedBatches, Waiter
@@ -139,8 +139,8 @@ class Writes:
             if replica is None or attachment.is_closing or not replica.raft.is_ready_leader:
                 raise attachment.refusal()
             found = replica.state_machine.partition_by_name(partition)
-            if found is None:
-                raise not_found(partition)
+            if type(found) is not Partition:
+                found = attachment.partition(partition)
             command = Append(found.partition_id, block, producer, expected_offset)
             has_delays = block.due_ms > 0 and not self.proposals.repeats(command)
             if has_delays:

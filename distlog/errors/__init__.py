@@ -231,6 +231,24 @@ class NoLeader(DistlogError):
 
 
 @dataclass(eq=False)
+class ShardUnavailable(NoLeader):
+    """The request needs a shard that does not answer.
+
+    Nothing was written. Repeat the request after the delay (seconds).
+
+    Attributes:
+        shard: The number of the shard.
+    """
+
+    reason = "SHARD_UNAVAILABLE"
+    text = (
+        "shard {shard} is not available ({problem}): start its nodes or mend the network, and "
+        "see `distlog shard list`"
+    )
+    shard: int
+
+
+@dataclass(eq=False)
 class TokenKeyMissing(NoLeader):
     """The node cannot check the token yet, because it lacks the issuer's key.
 
@@ -523,6 +541,28 @@ class PartitionNotFound(TopicNotFound):
         "for how many it has"
     )
     partition: int
+
+
+@dataclass(eq=False)
+class WrongShard(DistlogError):
+    """Another shard stores the partition.
+
+    Nothing was read or written. Send the request to that shard, as clients do from 0.5.0 on.
+
+    Attributes:
+        topic: The name of the topic.
+        partition: The number of the partition.
+        shard: The number of the shard that stores it.
+    """
+
+    reason = "WRONG_SHARD"
+    text = (
+        "partition {partition} of topic {topic!r} is on shard {shard}: upgrade the client to "
+        "distlog 0.5.0 or later, which knows shards"
+    )
+    topic: str
+    partition: int
+    shard: int
 
 
 @dataclass(eq=False)

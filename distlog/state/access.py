@@ -133,7 +133,7 @@ class UserTable:
         Raises struct.error or ValueError for a malformed row.
         """
         for row in rows:
-            self._put(decode_user(row))
+            self.put(decode_user(row))
 
     def __len__(self) -> int:
         return len(self._users)
@@ -171,7 +171,7 @@ class UserTable:
     def set(self, user: StoredUser) -> None:
         """Add a user, or replace its credentials for the mechanisms that `user` has."""
         found = self._users.get(user.name)
-        self._put(user if found is None else found.changed(user.credentials))
+        self.put(user if found is None else found.changed(user.credentials))
 
     def remove(self, name: str, mechanisms: tuple[Mechanism, ...]) -> None:
         """Remove a user's credentials for `mechanisms`, or all if it is empty.
@@ -182,8 +182,9 @@ class UserTable:
         if left is None:
             del self._users[name], self._rows[name]
         else:
-            self._put(left)
+            self.put(left)
 
-    def _put(self, user: StoredUser) -> None:
+    def put(self, user: StoredUser) -> None:
+        """Add a user, or replace all its credentials."""
         self._users[user.name] = user
         self._rows[user.name] = encode_user(user)

@@ -30,13 +30,22 @@ from distlog.state.configuration import (
     decode_configuration,
     encode_configuration,
 )
-from distlog.state.image import CheckpointImage, HiddenLogImage, PartitionImage, Role, StableRows
+from distlog.state.ids import shard_of
+from distlog.state.image import (
+    CheckpointImage,
+    ForeignImage,
+    HiddenLogImage,
+    PartitionImage,
+    Role,
+    StableRows,
+)
 from distlog.state.levels import FIRST_LEVEL, HIGHEST_LEVEL
 from distlog.state.producers import HEAD as PRODUCER_HEAD
 from distlog.state.producers import row_size
-from distlog.state.tables import SECTIONS
+from distlog.state.shards.table import own_number
+from distlog.state.tables import SECTIONS, SHARD_TABLE
 from distlog.storage.journal.journal import JournalEntry
-from distlog.storage.log_mark import LogMark
+from distlog.storage.log_mark import EMPTY_MARK, LogMark
 from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SegmentLimits
 
@@ -196,9 +205,9 @@ def _encode_string(text: str) -> bytes:
     return STRING_SIZE.pack(len(data)) + data
 
 
-def _encode_partition(partition: PartitionImage) -> bytes:
+def _encode_partition(partition: PartitionImage | ForeignImage) -> bytes:
     limits = partition.limits
-    mark = partition.mark
+    mark = partition.mark if isinstance(partition, PartitionImage) else EMPTY_MARK
     retention = partition.retention
     head = PARTITION.pack(
         partition.partition_id,
@@ -264,12 +273,27 @@ def _decode_body(reader: _Reader, durable_sequence: int) -> CheckpointImage:
         configuration=configuration,
         durable_sequence=durable_sequence,
         now_ms=now_ms,
-        partitions=partitions,
+        partitions=_by_owner(partitions, sections.get(SHARD_TABLE, ())),
         producer_rows=rows,
         policy=policy,
         level=level,
         sections=sections,
         hidden_logs=hidden_logs,
+    )
+
+
+def _by_owner(
+    partitions: tuple[PartitionImage, ...], shard_rows: Sequence[bytes]
+) -> tuple[PartitionImage | ForeignImage, ...]:
+    """Replace the partitions of other shards, which the file stores with an empty mark."""
+    if not shard_rows:
+        return partitions
+    shard = own_number(shard_rows)
+    return tuple(
+        each
+        if shard_of(each.partition_id) == shard
+        else ForeignImage(each.partition_id, each.name, each.limits, each.retention)
+        for each in partitions
     )
 
 

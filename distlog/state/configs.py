@@ -43,6 +43,8 @@ TRIMS_FINISHED = "distlog.trim.finished.enable"
 # How many replicas Kafka's clients see.  Clients can neither list nor set this config, because
 # their tools would remove a config that they did not ask for.
 REPLICATION_FACTOR = "distlog.replication.factor"
+# The shards for the new partitions of a topic: "all", or numbers with commas between them.
+PLACEMENT = "distlog.shards"
 LOCAL_RETENTION_SIZE = "local.retention.bytes"
 LOCAL_RETENTION_AGE = "local.retention.ms"
 TIMESTAMP_BEFORE = "message.timestamp.before.max.ms"

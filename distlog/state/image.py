@@ -13,6 +13,7 @@ from typing import NamedTuple
 from distlog.records.partitions import TopicPartition
 from distlog.security.policy import NO_POLICY, Policy
 from distlog.state.configuration import Configuration
+from distlog.state.ids import shard_of
 from distlog.state.levels import FIRST_LEVEL
 from distlog.storage.journal.journal import JournalEntry
 from distlog.storage.log_mark import EMPTY_MARK, LogMark
@@ -37,9 +38,20 @@ class PartitionImage(NamedTuple):
     def has_files(self) -> bool:
         """Tell whether the log has a directory.
 
-        A partition above 0 gets its directory with its first append.
+        A partition above 0, or on a further shard, gets its directory with its first append.
         """
-        return self.mark != EMPTY_MARK or self.name.partition == 0
+        if self.mark != EMPTY_MARK:
+            return True
+        return self.name.partition == 0 and shard_of(self.partition_id) == 0
+
+
+class ForeignImage(NamedTuple):
+    """The checkpointed state of a partition that another shard stores."""
+
+    partition_id: int
+    name: TopicPartition
+    limits: SegmentLimits
+    retention: Retention
 
 
 class Role(IntEnum):
@@ -85,7 +97,7 @@ class CheckpointImage:
     # Replicated time.
     now_ms: int
     # Every partition of every topic, in the order of their creation.
-    partitions: tuple[PartitionImage, ...]
+    partitions: tuple[PartitionImage | ForeignImage, ...]
     # Rows of the producer table, the least recently used first.
     producer_rows: Sequence[bytes]
     policy: Policy = NO_POLICY
@@ -108,9 +120,14 @@ class CheckpointImage:
     def term(self) -> int:
         return self.last.term
 
+    @property
+    def own_partitions(self) -> list[PartitionImage]:
+        """The partitions that this shard stores."""
+        return [each for each in self.partitions if isinstance(each, PartitionImage)]
+
     def marks(self) -> dict[int, LogMark]:
         """Return the mark of every log that has a directory, hidden or not, by log id."""
-        marks = {each.partition_id: each.mark for each in self.partitions if each.has_files}
+        marks = {each.partition_id: each.mark for each in self.own_partitions if each.has_files}
         return marks | {each.log_id: each.mark for each in self.hidden_logs}
 
     def sync_logs(self) -> None:

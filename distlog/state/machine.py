@@ -28,6 +28,7 @@ from distlog.state.configuration import (
     decode_configuration_entry,
 )
 from distlog.state.entry import NO_OP, Command, Entry
+from distlog.state.ids import PARTITION_ID_SHIFT
 from distlog.state.image import CheckpointImage
 from distlog.state.kafka_producers import KafkaProducerTable, is_kafka_row
 from distlog.state.kinds.appends import apply_append, check_append, write_runs
@@ -35,7 +36,7 @@ from distlog.state.kinds.kind import Verdict
 from distlog.state.kinds.topics import DEFAULT_TOPIC
 from distlog.state.producers import ProducerTable
 from distlog.state.results import Result
-from distlog.state.tables import FIRST_INDEX, PARTITION_ID_SHIFT, SECTIONS, State
+from distlog.state.tables import FIRST_INDEX, SECTIONS, State
 from distlog.state.topics import Topics, synced_log
 from distlog.storage.journal.journal import JournalEntry
 from distlog.storage.segment_files import SegmentLimits

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from distlog.base.listeners import Listeners
-from distlog.errors import TopicNotFound
+from distlog.errors import TopicNotFound, WrongShard
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
 from distlog.security.policy import NO_POLICY, Policy
@@ -19,21 +19,20 @@ from distlog.state.access import UserTable
 from distlog.state.archive import encode_archives
 from distlog.state.groups.stored import GroupTable
 from distlog.state.groups.timing import TimingTable
+from distlog.state.ids import LOCAL_ID, PARTITION_ID_SHIFT
 from distlog.state.kafka_producers import KafkaProducerTable
 from distlog.state.levels import FIRST_LEVEL, GROUP_LIFETIME_LEVEL, ORPHANS_LEVEL
 from distlog.state.producers import ProducerTable
 from distlog.state.queues.table import QueueTable
 from distlog.state.quotas import QuotaTable
 from distlog.state.schemas import SchemaTable
-from distlog.state.topics import Partition, Topic, Topics
+from distlog.state.shards.table import ShardTable
+from distlog.state.topics import ForeignPartition, Partition, Topic, Topics
 from distlog.state.transactions.table import TransactionTable
 from distlog.storage.log import Log
 
 # Entry 1 is the no-op that every journal begins with; the default topic comes with it.
 FIRST_INDEX = 1
-# Log ids fit in 63 bits: an entry assigns fewer than 2^15 ids, the first of which is its raft
-# index.
-PARTITION_ID_SHIFT = 48
 # A restore or a recovery raises the term by this much.  Kafka's clients see the term as the leader
 # epoch, and ignore a leader whose epoch is below an epoch that they have seen.  The old cluster may
 # have held many elections after the checkpoint.  Epochs have 31 bits, which allows 20,000 jumps.
@@ -70,6 +69,7 @@ class State:
         self.group_timings = TimingTable()
         self.queues = QueueTable()
         self.schemas = SchemaTable()
+        self.shards = ShardTable()
         self.transactions = TransactionTable(self.groups, topics.by_id)
         # The access policy.  Each change replaces the whole object and notifies `policy_changed`.
         self.policy: Policy = NO_POLICY
@@ -114,7 +114,7 @@ class State:
         return self.topic_table.by_id.values()
 
     def partitions(self) -> Collection[Partition]:
-        """Return every partition of every topic, in the order of their creation.
+        """Return the partitions that this shard stores, in the order of their creation.
 
         The collection is a live view.
         """
@@ -127,9 +127,9 @@ class State:
     @property
     def partitions_seen(self) -> tuple[int, int]:
         """A value that changes whenever the set of partitions changes."""
-        partitions = self.topic_table.partitions
-        newest_id = next(reversed(partitions), 0)
-        return len(partitions), newest_id
+        partitions = self.topic_table.partitions_by_name
+        newest = next(reversed(partitions.values()), None)
+        return len(partitions), 0 if newest is None else newest.partition_id
 
     @property
     def archived_count(self) -> int:
@@ -143,9 +143,10 @@ class State:
         return self.topic_table.by_name.get(name)
 
     def partition_by_id(self, partition_id: int) -> Partition | None:
+        """Return a partition that this shard stores.  For None, `not_found` has the error."""
         return self.topic_table.partitions.get(partition_id)
 
-    def partition_by_name(self, name: TopicPartition) -> Partition | None:
+    def partition_by_name(self, name: TopicPartition) -> Partition | ForeignPartition | None:
         return self.topic_table.partitions_by_name.get(name)
 
     def stable_offset(self, partition: Partition) -> int:
@@ -171,22 +172,19 @@ class State:
         """Tell whether there is any rule or user."""
         return bool(self.policy.rules or len(self.users))
 
-    def not_found(self, topic_or_partition_id: int) -> TopicNotFound:
+    def not_found(self, topic_or_partition_id: int) -> TopicNotFound | WrongShard:
+        if foreign := self.topic_table.foreign.get(topic_or_partition_id):
+            return foreign.refusal()
         return TopicNotFound(self.topic_table.last_name(topic_or_partition_id))
 
     # --- Changes, for commands -------------------------------------------------------------------
 
     def new_ids(self, count: int) -> Sequence[int]:
-        """Return ids for `count` new logs.
-
-        An entry's first id is its raft index, and its further ids are above any raft index.
-        """
+        """Return ids for `count` new logs (ids.py)."""
+        base = self.last_applied_index + (LOCAL_ID if self.shards.number else 0)
         first = self._id_count
         self._id_count += count
-        return [
-            self.last_applied_index + (number << PARTITION_ID_SHIFT)
-            for number in range(first, first + count)
-        ]
+        return [base + (number << PARTITION_ID_SHIFT) for number in range(first, first + count)]
 
     def set_level(self, level: int) -> None:
         self.level = level
@@ -207,6 +205,7 @@ class State:
         self._orphan_windows(topic)
         self.topic_table.delete(topic, self.last_applied_index)
         self.groups.topic_deleted(topic.topic_id)
+        self.shards.tiered_ids.discard(topic.topic_id)
 
     def _orphan_windows(self, topic: Topic) -> None:
         if self.level >= ORPHANS_LEVEL:
@@ -246,6 +245,8 @@ QUEUES = 17
 QUEUE_POSITIONS = 18
 QUOTAS = 19
 GROUP_TIMINGS = 23
+SHARD_TABLE = 24
+ORDER_LISTS = 25
 SCHEMA_SECTIONS = range(20, 23)
 TRANSACTION_SECTIONS = range(11, 16)
 TRANSACTIONS, OPEN_RANGES, ABORTED_RANGES = TRANSACTION_SECTIONS[:3]
@@ -318,5 +319,11 @@ SECTIONS = (
         "settings of consumer groups",
         capture=lambda state: [state.group_timings.rows()],
         restorer=lambda state: state.group_timings.restore,
+    ),
+    Section(
+        [SHARD_TABLE, ORDER_LISTS],
+        "shards",
+        capture=lambda state: state.shards.capture(),
+        restorer=lambda state: state.shards.restore,
     ),
 )

@@ -6,7 +6,7 @@ hides its name or offsets.  The files are removed once a checkpoint that does no
 durable.  Until then a crash would restore an older state, which needs the files.
 
 A partition above 0 gets its directory with its first append, so that one entry can create thousands
-of partitions.
+of partitions.  So does every partition of a further shard, which cannot refuse a new topic.
 
 A partition may also own *hidden logs*, which clients cannot name.  Each has an id and a directory
 like a partition's own log, so checkpoints, copying and scrubbing treat all logs alike.
@@ -21,10 +21,12 @@ from functools import partial
 from typing import NamedTuple
 
 from distlog.base.disk import Disk
+from distlog.errors import WrongShard
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
 from distlog.state.archive import Archive, decode_archives
-from distlog.state.image import CheckpointImage, HiddenLogImage, PartitionImage, Role
+from distlog.state.ids import shard_of
+from distlog.state.image import CheckpointImage, ForeignImage, HiddenLogImage, PartitionImage, Role
 from distlog.state.settings import (
     NO_SETTINGS,
     TopicConfiguration,
@@ -57,7 +59,11 @@ class Topic:
     retention: Retention = KEEP_ALL
     settings: TopicSettings = NO_SETTINGS
     # Indexed by partition number.  There is at least one.
-    partitions: list[Partition] = field(default_factory=list)
+    partitions: list[Partition | ForeignPartition] = field(default_factory=list)
+    # The partitions that this shard stores.  Without shards, these are all.
+    own_partitions: list[Partition] = field(default_factory=list)
+    # The shards that store any of the partitions, sorted.
+    shards: tuple[int, ...] = ()
 
     @property
     def configuration(self) -> TopicConfiguration:
@@ -68,7 +74,7 @@ class Topic:
     def partition_count(self) -> int:
         return len(self.partitions)
 
-    def partition_at(self, number: int) -> Partition | None:
+    def partition_at(self, number: int) -> Partition | ForeignPartition | None:
         """Return the partition with this number; None if there is none."""
         return self.partitions[number] if 0 <= number < len(self.partitions) else None
 
@@ -89,6 +95,10 @@ class Partition:
     tombstones: Tombstones = NO_TOMBSTONES
     # None unless segments are in the object store.
     archive: Archive | None = None
+
+    @property
+    def shard(self) -> int:
+        return shard_of(self.partition_id)
 
     @property
     def clean(self) -> Log | None:
@@ -139,6 +149,27 @@ class Partition:
 
 
 @dataclass(slots=True, eq=False)
+class ForeignPartition:
+    """A partition that another shard stores.  It has no log, so nobody can take it for empty."""
+
+    partition_id: int
+    topic: Topic = field(repr=False)
+    name: TopicPartition
+
+    @property
+    def shard(self) -> int:
+        return shard_of(self.partition_id)
+
+    @property
+    def image(self) -> ForeignImage:
+        return ForeignImage(self.partition_id, self.name, self.topic.limits, self.topic.retention)
+
+    def refusal(self) -> WrongShard:
+        """Return the error for a request that needs the log."""
+        return WrongShard(self.name.topic, self.name.partition, self.shard)
+
+
+@dataclass(slots=True, eq=False)
 class HiddenLog:
     """An additional log of a partition, which clients cannot name.
 
@@ -170,11 +201,12 @@ class Topics:
         self._path = path
         # All logs share one cache, so that many topics do not exhaust the file descriptors.
         self._cache = SegmentCache.within(disk.open_max())
-        # These four mappings are in the order of creation.
+        # These five mappings are in the order of creation.
         self.by_id: dict[int, Topic] = {}
         self.by_name: dict[str, Topic] = {}
         self.partitions: dict[int, Partition] = {}
-        self.partitions_by_name: dict[TopicPartition, Partition] = {}
+        self.foreign: dict[int, ForeignPartition] = {}
+        self.partitions_by_name: dict[TopicPartition, Partition | ForeignPartition] = {}
         # These two mappings are by log id.
         # `logs` has the partitions' own logs and the hidden logs.
         self.hidden: dict[int, HiddenLog] = {}
@@ -210,12 +242,7 @@ class Topics:
                 remove_log(self._disk, f"{self._path}/{name}")
         for number, image in enumerate(images):
             report_progress(f"{number} of {len(images)} partitions are opened")
-            path = self._log_path(image.partition_id)
-            if image.has_files:
-                log = Log.open_at(self._disk, path, image.limits, image.mark, self._cache)
-            else:
-                log = self._log_without_files(image.partition_id, image.limits)
-            self._restore(image, log)
+            self._restore(image)
         hidden_images = checkpoint.hidden_logs if checkpoint else ()
         for log_id, partition_id, role, mark in hidden_images:
             partition = self.partitions[partition_id]
@@ -223,10 +250,18 @@ class Topics:
             log = Log.open_at(self._disk, path, partition.topic.limits, mark, self._cache)
             self._add_hidden(HiddenLog(log_id, partition, role, log))
 
-    def _restore(self, image: PartitionImage, log: Log) -> None:
+    def _restore(self, image: PartitionImage | ForeignImage) -> None:
         name, number = image.name
         if number == 0:
             self._add_topic(Topic(image.partition_id, name, image.limits, image.retention))
+        if isinstance(image, ForeignImage):
+            self._add_foreign(self.by_name[name], image.partition_id)
+            return
+        if image.has_files:
+            path = self._log_path(image.partition_id)
+            log = Log.open_at(self._disk, path, image.limits, image.mark, self._cache)
+        else:
+            log = self._log_without_files(image.partition_id, image.limits)
         partition = self._add_partition(self.by_name[name], image.partition_id, log)
         partition.image = image
 
@@ -255,11 +290,22 @@ class Topics:
         self._dirty[topic_id] = raft_index
         return topic
 
-    def add_partitions(self, topic: Topic, partition_ids: Sequence[int]) -> None:
+    def create_empty(self, topic_id: int, name: str, configuration: TopicConfiguration) -> Topic:
+        """Add a topic without files.  The caller must add its partitions at once."""
+        topic = Topic(topic_id, name, *configuration)
+        self._add_topic(topic)
+        return topic
+
+    def add_partitions(
+        self, topic: Topic, partition_ids: Sequence[int], own_shard: int = 0
+    ) -> None:
         """Add empty partitions with these new ids to a topic.  This creates no files."""
         for partition_id in partition_ids:
-            log = self._log_without_files(partition_id, topic.limits)
-            self._add_partition(topic, partition_id, log)
+            if shard_of(partition_id) == own_shard:
+                log = self._log_without_files(partition_id, topic.limits)
+                self._add_partition(topic, partition_id, log)
+            else:
+                self._add_foreign(topic, partition_id)
 
     def _log_without_files(self, partition_id: int, limits: SegmentLimits) -> Log:
         return Log(self._disk, self._log_path(partition_id), limits, self._cache, ())
@@ -340,7 +386,7 @@ class Topics:
     def configure(self, topic: Topic, configuration: TopicConfiguration) -> None:
         """Apply these settings to every partition of a topic."""
         limits, retention, settings = configuration
-        for partition in topic.partitions:
+        for partition in topic.own_partitions:
             if limits != topic.limits:
                 partition.log.limit(limits)
                 for hidden in partition.hidden.values():
@@ -354,7 +400,11 @@ class Topics:
         """Delete a topic with all its partitions; the files stay until `checkpointed`."""
         del self.by_id[topic.topic_id], self.by_name[topic.name]
         for partition in topic.partitions:
-            del self.partitions[partition.partition_id], self.partitions_by_name[partition.name]
+            del self.partitions_by_name[partition.name]
+            if isinstance(partition, ForeignPartition):
+                del self.foreign[partition.partition_id]
+                continue
+            del self.partitions[partition.partition_id]
             self._changed_ids.add(partition.partition_id)
             self._delete_log(partition.partition_id, topic, raft_index)
             for hidden in list(partition.hidden.values()):
@@ -386,10 +436,23 @@ class Topics:
         name = TopicPartition(topic.name, topic.partition_count)
         partition = Partition(partition_id, topic, name, log)
         self.partitions[partition_id] = partition
-        self.partitions_by_name[name] = partition
         self.logs[partition_id] = log
-        topic.partitions.append(partition)
+        topic.own_partitions.append(partition)
+        self._add_to_topic(partition)
         return partition
+
+    def _add_foreign(self, topic: Topic, partition_id: int) -> None:
+        name = TopicPartition(topic.name, topic.partition_count)
+        partition = ForeignPartition(partition_id, topic, name)
+        self.foreign[partition_id] = partition
+        self._add_to_topic(partition)
+
+    def _add_to_topic(self, partition: Partition | ForeignPartition) -> None:
+        self.partitions_by_name[partition.name] = partition
+        topic = partition.topic
+        topic.partitions.append(partition)
+        if partition.shard not in topic.shards:
+            topic.shards = tuple(sorted((*topic.shards, partition.shard)))
 
     def _log_path(self, partition_id: int) -> str:
         return f"{self._path}/{partition_id:020d}"
@@ -493,21 +556,23 @@ class Topics:
 
     def capture(
         self,
-    ) -> tuple[tuple[PartitionImage, ...], list[Callable[[], Callable[[], None]]]]:
+    ) -> tuple[tuple[PartitionImage | ForeignImage, ...], list[Callable[[], Callable[[], None]]]]:
         """Return the images of all partitions, and the functions that start to sync their logs.
 
         See `CheckpointImage.syncs`.  This method must be fast: it handles up to thousands of
         partitions in one step of the event loop.
         """
         self._cache.begin_checkpoint()
-        partitions = self.partitions
         syncs: list[Callable[[], Callable[[], None]]] = [
             self.logs[log_id].begin_sync for log_id in self._dirty
         ]
         if self._created_at:
             syncs.append(lambda: partial(self._disk.sync_directory, self._path))
-        images: list[PartitionImage] = []
-        for partition in partitions.values():
+        images: list[PartitionImage | ForeignImage] = []
+        for partition in self.partitions_by_name.values():
+            if isinstance(partition, ForeignPartition):
+                images.append(partition.image)
+                continue
             image = partition.image
             if image is None:
                 image = PartitionImage(

@@ -60,8 +60,9 @@ from distlog.errors import (
 )
 from distlog.state.archive import ARCHIVED_COUNT_MAX, ArchivedSegment
 from distlog.state.commands import ArchiveSegment, Command, TrimLocal
+from distlog.state.ids import index_of, rank_of, shard_of
 from distlog.state.kinds.archiving import is_tiered
-from distlog.state.machine import PARTITION_ID_SHIFT, StateMachine
+from distlog.state.machine import StateMachine
 from distlog.state.topics import Partition
 from distlog.storage.listing import SegmentListing, checksum_of, first_fault
 from distlog.storage.read_plan import LatestSearch
@@ -116,17 +117,22 @@ class Horizon(NamedTuple):
 
     raft_index: int
     start_offsets: dict[int, int]
+    # On a further shard: the newest partition that shard 0 had announced.
+    newest_id: int = 0
 
     @classmethod
     def of(cls, state: StateMachine) -> Horizon:
         starts = {each.partition_id: each.start_offset for each in state.partitions()}
-        return cls(state.last_applied_index, starts)
+        return cls(state.last_applied_index, starts, state.shards.newest_id)
 
     def is_garbage(self, partition_id: int, next_offset: int) -> bool:
         if partition_id in self.start_offsets:
             return next_offset <= self.start_offsets[partition_id]
         # The partition was deleted, unless a later entry has created it.
-        return partition_id % (1 << PARTITION_ID_SHIFT) <= self.raft_index
+        if shard_of(partition_id):
+            # The index in the id is from the journal of shard 0.
+            return rank_of(partition_id) <= rank_of(self.newest_id)
+        return index_of(partition_id) <= self.raft_index
 
 
 class Archiver:

@@ -27,7 +27,7 @@ from distlog.state.settings import (
     TopicConfiguration,
     TopicSettings,
 )
-from distlog.state.topics import Partition, Topic
+from distlog.state.topics import ForeignPartition, Partition, Topic
 from distlog.storage.journal.durability import Durability
 from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import SegmentLimits
@@ -40,6 +40,7 @@ __all__ = [
     "Consistency",
     "CopyStatus",
     "ExplicitConfigs",
+    "ForeignDescription",
     "KnownNode",
     "LogExtent",
     "MemberStatus",
@@ -136,6 +137,20 @@ class PartitionDescription:
     unstable_count: int = 0
     # The part of `size` that only the object store has.
     remote_size: int = 0
+    shard: int = 0
+
+    @property
+    def stable_offset(self) -> int:
+        return self.high_watermark - self.unstable_count
+
+
+@dataclass(frozen=True, slots=True)
+class ForeignDescription:
+    """A partition of another shard, which has not described it (cluster/shards/owners.py)."""
+
+    partition: int
+    partition_id: int
+    shard: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,7 +164,7 @@ class TopicDescription:
     # The retention limits, which apply to each partition.
     retention: Retention
     # Indexed by partition number.  A topic has at least one partition.
-    partitions: tuple[PartitionDescription, ...]
+    partitions: tuple[PartitionDescription | ForeignDescription, ...]
     settings: TopicSettings = NO_SETTINGS
 
     @property
@@ -157,9 +172,14 @@ class TopicDescription:
         return len(self.partitions)
 
     @property
+    def described(self) -> list[PartitionDescription]:
+        """The partitions whose logs are known.  Without shards, these are all."""
+        return [each for each in self.partitions if isinstance(each, PartitionDescription)]
+
+    @property
     def size(self) -> int:
-        """Bytes in the store files of all partitions, counting whole segments."""
-        return sum([each.size for each in self.partitions])
+        """Bytes in the store files of the `described` partitions, counting whole segments."""
+        return sum([each.size for each in self.described])
 
 
 @dataclass(frozen=True, slots=True)
@@ -567,12 +587,20 @@ def describe(topic: Topic, state: StateMachine | None = None) -> TopicDescriptio
         name=topic.name,
         limits=topic.limits,
         retention=topic.retention,
-        partitions=tuple([_describe_partition(state, each) for each in topic.partitions]),
+        partitions=tuple([_describe_any(state, each) for each in topic.partitions]),
         settings=topic.settings,
     )
 
 
-def _describe_partition(state: StateMachine | None, partition: Partition) -> PartitionDescription:
+def _describe_any(
+    state: StateMachine | None, partition: Partition | ForeignPartition
+) -> PartitionDescription | ForeignDescription:
+    if isinstance(partition, ForeignPartition):
+        return ForeignDescription(partition.name.partition, partition.partition_id, partition.shard)
+    return describe_partition(state, partition)
+
+
+def describe_partition(state: StateMachine | None, partition: Partition) -> PartitionDescription:
     log = partition.log
     return PartitionDescription(
         partition=partition.name.partition,
@@ -582,6 +610,7 @@ def _describe_partition(state: StateMachine | None, partition: Partition) -> Par
         unstable_count=0 if state is None else log.next_offset - state.stable_offset(partition),
         size=partition.size,
         remote_size=partition.remote_size,
+        shard=partition.shard,
     )
 
 

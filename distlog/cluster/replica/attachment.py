@@ -19,7 +19,7 @@ from distlog.errors import (
 from distlog.records.partitions import TopicPartition
 from distlog.state.configuration import Addresses
 from distlog.state.machine import DEFAULT_TOPIC, StateMachine
-from distlog.state.topics import Partition, Topic
+from distlog.state.topics import ForeignPartition, Partition, Topic
 
 # A stopping node has exited or restarted after about this long.  Other nodes can answer at once.
 STOP_RETRY_DELAY_S = 1.0
@@ -96,10 +96,12 @@ class Attachment:
         return found
 
     def partition(self, name: TopicPartition) -> Partition:
-        """Return a partition.  Raises TopicNotFound."""
+        """Return a partition that this shard stores.  Raises TopicNotFound and WrongShard."""
         found = self.state.partition_by_name(name)
         if found is None:
             raise not_found(name)
+        if isinstance(found, ForeignPartition):
+            raise found.refusal()
         return found
 
 

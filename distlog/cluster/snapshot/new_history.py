@@ -32,7 +32,7 @@ from distlog.storage.data_directory import DataDirectory
 from distlog.storage.journal.journal import JournalEntry
 
 # The raft index rises by this much, plus a random part of up to as much.
-# Producer ids need indexes below 2^46, which leaves room for 8,000 jumps.
+# The ids of logs need indexes below 2^43, which leaves room for 1,000 jumps.
 INDEX_JUMP = 1 << 32
 PLACEHOLDER_ID = "lost-history"
 

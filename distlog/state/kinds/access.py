@@ -19,11 +19,13 @@ from distlog.security.policy import (
 )
 from distlog.security.users import StoredUser
 from distlog.state.access import decode_change, decode_user, encode_change, encode_user
+from distlog.state.catalogue import announce_rules, announce_user
 from distlog.state.entry import Command
 from distlog.state.groups.stored import FieldReader, encode_text
 from distlog.state.kinds.kind import Codec
 from distlog.state.levels import NOTHING_NEW, Need
 from distlog.state.results import Done, PolicyChanged
+from distlog.state.shards.table import RIGHTS
 from distlog.state.tables import State
 
 # The change may remove the last rule, which gives everybody full access.
@@ -37,6 +39,10 @@ INERT_RULES = Need(6, "ACLs for DescribeConfigs and IdempotentWrite")
 USERS = Need(3, "Users with passwords")
 OLD_SALT_SIZE_MIN = 8
 SHORT_SALTS = Need(5, f"SCRAM salts of fewer than {OLD_SALT_SIZE_MIN} bytes")
+
+
+def order_key(_state: State, _command: Command) -> str:
+    return RIGHTS
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +118,8 @@ def apply_policy(state: State, command: ChangePolicy) -> PolicyChanged:
     state.policy_changed.notify()
     old = set(before.rules)
     new = set(policy.rules)
+    if new != old:
+        announce_rules(state, command.added, command.removed)
     return PolicyChanged(len(policy), len(new - old), len(old - new))
 
 
@@ -162,6 +170,7 @@ def check_set(state: State, command: SetUser) -> DistlogError | None:
 
 def apply_set(state: State, command: SetUser) -> Done:
     state.users.set(command.user)
+    announce_user(state, command.user.name)
     state.users_changed.notify()
     return Done()
 
@@ -178,5 +187,6 @@ def check_remove(state: State, command: RemoveUser) -> DistlogError | None:
 
 def apply_remove(state: State, command: RemoveUser) -> Done:
     state.users.remove(command.name, command.mechanisms)
+    announce_user(state, command.name)
     state.users_changed.notify()
     return Done()

@@ -57,6 +57,11 @@ class Kind(Generic[C]):
     # A follower may forward the command to a leader that supports this level; 0: never.
     # The command must be safe to repeat.
     delegated_level: int = 0
+    # The command changes state that only shard 0 has, so further shards refuse it.
+    is_central: bool = False
+    # `apply` gives orders to further shards, under this key.  The command is central, too, and its
+    # client waits for these orders.
+    order_key: Callable[[State, C], str] | None = None
     # A cluster with full disks accepts the command.
     # Otherwise only another program could free space.
     frees_space: bool = False

@@ -6,12 +6,14 @@ import struct
 from dataclasses import dataclass
 
 from distlog.errors import DistlogError
+from distlog.state.catalogue import announce_quota
 from distlog.state.entry import Command
 from distlog.state.groups.stored import FieldReader
 from distlog.state.kinds.kind import Codec
 from distlog.state.levels import Need
 from distlog.state.quotas import KEYS, QuotaEntity, encode_entity
 from distlog.state.results import Done
+from distlog.state.shards import table as shards
 from distlog.state.tables import State
 
 QUOTAS = Need(5, "Quotas")
@@ -51,5 +53,10 @@ def check(state: State, command: ChangeQuota) -> DistlogError | None:
 
 def apply(state: State, command: ChangeQuota) -> Done:
     state.quotas.change(command.entity, command.values)
+    announce_quota(state, command.entity)
     state.quotas_changed.notify()
     return Done()
+
+
+def order_key(_state: State, _command: ChangeQuota) -> str:
+    return shards.QUOTAS

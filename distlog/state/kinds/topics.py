@@ -5,12 +5,21 @@ from __future__ import annotations
 import re
 import struct
 from dataclasses import dataclass, replace
+from itertools import cycle
 
-from distlog.errors import DistlogError, InvalidRequest, OffsetOutOfRange, TopicExists
+from distlog.errors import (
+    DistlogError,
+    InvalidRequest,
+    OffsetOutOfRange,
+    ShardUnavailable,
+    TopicExists,
+)
+from distlog.state.catalogue import announce_deletion, announce_topic
 from distlog.state.configs import (
     APPEND_TIME,
     CLEANUP_POLICY,
     NO_CONFIGS,
+    PLACEMENT,
     REPLICATION_FACTOR,
     SEGMENT_AGE,
     TIMESTAMP_TYPE,
@@ -21,12 +30,14 @@ from distlog.state.configs import (
     encode_configs,
 )
 from distlog.state.entry import Command
-from distlog.state.groups.stored import FieldReader
+from distlog.state.groups.stored import BYTES_SIZE, FieldReader
+from distlog.state.ids import placed, shard_of
 from distlog.state.kinds.kind import Codec
 from distlog.state.levels import (
     NOTHING_NEW,
     ORPHANS_LEVEL,
     SEALING_LEVEL,
+    SHARDING,
     TOPIC_CONFIGS_LEVEL,
     Need,
 )
@@ -45,6 +56,7 @@ from distlog.state.settings import (
     encode_settings,
     encode_settings_change,
 )
+from distlog.state.shards.table import deleted_key, topic_key
 from distlog.state.tables import State
 from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import SegmentLimits
@@ -60,7 +72,9 @@ TOPIC_NAME = re.compile(r"[A-Za-z0-9._-]{1,249}")
 FLAG_RETENTION = 1
 # A creation carries a partition count other than 1.
 FLAG_PARTITIONS = 2
-CREATE_FLAGS = FLAG_RETENTION | FLAG_PARTITIONS
+# A creation, or an AddPartitions, carries shards.
+FLAG_SHARDS = 16
+CREATE_FLAGS = FLAG_RETENTION | FLAG_PARTITIONS | FLAG_SHARDS
 # A creation with settings is stored under the number of SetTopicSettings, with this flag.
 # Its body has the settings, and then the usual body of a creation.
 FLAG_CREATION = 4
@@ -74,10 +88,12 @@ FLAG_RETENTION_AGE = 2
 CONFIGURE_FLAGS = FLAG_RETENTION_SIZE | FLAG_RETENTION_AGE
 
 # The segment limits.
-# RETENTION and PARTITION_COUNT follow, each only if its flag is set, and then the name.
+# RETENTION, PARTITION_COUNT and the shards follow, each only if its flag is set, and then the name.
 CREATE_TOPIC_HEAD = struct.Struct("<QQ")
 RETENTION = struct.Struct("<QQ")
 PARTITION_COUNT = struct.Struct("<I")
+# topic_id, partition_count; then the shards, if the flag is set.
+ADD_PARTITIONS_HEAD = struct.Struct("<QI")
 CONFIGURE_TOPIC_BODY = struct.Struct("<QQQ")
 # topic_id; then the change.
 SET_TOPIC_SETTINGS_HEAD = struct.Struct("<Q")
@@ -92,28 +108,56 @@ REPLICATION_FACTORS = Need(6, "Replication factors")
 
 @dataclass(frozen=True, slots=True)
 class CreateTopic(Command):
-    """Create an empty topic.
-
-    Each partition has an id of its own.
-    The first id that an entry assigns is its raft index, and each further one adds 1 << 48.
-    """
+    """Create an empty topic.  Each partition has an id of its own (state/ids.py)."""
 
     name: str
     limits: SegmentLimits
     retention: Retention = KEEP_ALL
     partition_count: int = 1
     settings: TopicSettings = NO_SETTINGS
+    # The new partitions go to these shards in turn.  Without any, they go to shard 0.
+    shards: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class AddPartitions(Command):
     """Give a topic more partitions, so that it has `partition_count`.
 
-    The new partitions get their ids as in `CreateTopic`.
+    The new partitions get their ids and their shards as in `CreateTopic`.
     """
 
     topic_id: int
     partition_count: int
+    shards: tuple[int, ...] = ()
+
+
+def _encode_shards(shards: tuple[int, ...]) -> bytes:
+    return BYTES_SIZE.pack(len(shards)) + bytes(shards)
+
+
+def _decode_shards(flags: int, fields: FieldReader) -> tuple[int, ...]:
+    if not flags & FLAG_SHARDS:
+        return ()
+    shards = tuple(fields.data())
+    if not shards:
+        raise ValueError("the shards flag is set, but there are no shards")
+    return shards
+
+
+def _encode_add(command: AddPartitions) -> tuple[int, bytes]:
+    head = ADD_PARTITIONS_HEAD.pack(command.topic_id, command.partition_count)
+    return (FLAG_SHARDS, head + _encode_shards(command.shards)) if command.shards else (0, head)
+
+
+def _decode_add(flags: int, body: bytes) -> AddPartitions:
+    fields = FieldReader(body)
+    topic_id, partition_count = fields.unpack(ADD_PARTITIONS_HEAD)
+    shards = _decode_shards(flags, fields)
+    fields.finish()
+    return AddPartitions(topic_id, partition_count, shards)
+
+
+ADD = Codec(_encode_add, _decode_add)
 
 
 def _encode_create(command: CreateTopic) -> tuple[int, bytes]:
@@ -127,6 +171,9 @@ def _encode_create(command: CreateTopic) -> tuple[int, bytes]:
     if command.partition_count != 1:
         flags |= FLAG_PARTITIONS
         parts.append(PARTITION_COUNT.pack(command.partition_count))
+    if command.shards:
+        flags |= FLAG_SHARDS
+        parts.append(_encode_shards(command.shards))
     body = b"".join((*parts, command.name.encode()))
     if command.settings == NO_SETTINGS:
         return flags, body
@@ -151,13 +198,20 @@ def _decode_create(flags: int, body: bytes) -> CreateTopic:
         raise ValueError("the retention flag is set, but the retention is unlimited")
     if flags & FLAG_PARTITIONS and partition_count == 1:
         raise ValueError("the partitions flag is set, but the partition count is 1")
-    return CreateTopic(fields.rest().decode(), limits, retention, partition_count)
+    shards = _decode_shards(flags, fields)
+    return CreateTopic(fields.rest().decode(), limits, retention, partition_count, shards=shards)
 
 
 CREATE = Codec(_encode_create, _decode_create)
 
 
+def need_of_add(command: AddPartitions) -> Need:
+    return SHARDING if command.shards else PARTITIONS
+
+
 def need_of_create(command: CreateTopic) -> Need:
+    if command.shards:
+        return SHARDING
     if command.settings != NO_SETTINGS:
         return _need_of_configs(command.settings.configs.pairs)
     return NOTHING_NEW if command.partition_count == 1 else PARTITIONS
@@ -168,6 +222,8 @@ def _need_of_configs(configs: ConfigChanges) -> Need:
         return FINISHED_TRIMS
     if any(name == REPLICATION_FACTOR for name, _ in configs):
         return REPLICATION_FACTORS
+    if any(name == PLACEMENT for name, _ in configs):
+        return SHARDING
     if (TIMESTAMP_TYPE, APPEND_TIME) in configs:
         return APPEND_TIMES
     return TOPIC_CONFIGS if configs else TOPIC_SETTINGS
@@ -188,7 +244,7 @@ def check_create(state: State, command: CreateTopic) -> DistlogError | None:
         return refused
     if command.partition_count < 1:
         return InvalidRequest("partition_count", "a topic has at least one partition")
-    return _check_room(state, command.partition_count)
+    return _check_room(state, command.partition_count) or check_shards(state, command.shards)
 
 
 def check_add(state: State, command: AddPartitions) -> DistlogError | None:
@@ -200,12 +256,28 @@ def check_add(state: State, command: AddPartitions) -> DistlogError | None:
             "partition_count",
             f"must be more than {topic.partition_count}, which the topic has already",
         )
-    return _check_room(state, command.partition_count - topic.partition_count)
+    added_count = command.partition_count - topic.partition_count
+    return _check_room(state, added_count) or check_shards(state, command.shards)
+
+
+def check_shards(state: State, shards: tuple[int, ...]) -> DistlogError | None:
+    """Return an error if one of these shards cannot get a new partition."""
+    for shard in filter(None, shards):
+        if shard not in state.shards.by_number:
+            problem = (
+                f"there is no shard {shard}: start its nodes with --shard {shard}, or choose "
+                "from `distlog shard list`"
+            )
+            return InvalidRequest("shards", problem)
+        orders = state.shards.lists.get(shard)
+        if orders is not None and orders.is_full:
+            return ShardUnavailable("too many orders wait for it", retry_delay_s=1.0, shard=shard)
+    return None
 
 
 def _check_room(state: State, partition_count: int) -> DistlogError | None:
     """Return an error if `partition_count` more partitions would exceed the cluster's limit."""
-    room = PARTITION_COUNT_MAX - len(state.topic_table.partitions)
+    room = PARTITION_COUNT_MAX - len(state.topic_table.partitions_by_name)
     if partition_count <= room:
         return None
     # The error must not be retriable: only deleting a topic makes room.
@@ -217,21 +289,32 @@ def _check_room(state: State, partition_count: int) -> DistlogError | None:
 
 
 def apply_create(state: State, command: CreateTopic) -> TopicCreated:
-    topic_id, *others = state.new_ids(command.partition_count)
-    raft_index = state.last_applied_index
+    ids = _new_ids(state, command.partition_count, command.shards)
+    topic_id = ids[0]
     table = state.topic_table
-    topic = table.create(
-        topic_id, command.name, command.limits, raft_index, command.retention, command.settings
-    )
-    table.add_partitions(topic, others)
+    if shard_of(topic_id):
+        configuration = TopicConfiguration(command.limits, command.retention, command.settings)
+        topic = table.create_empty(topic_id, command.name, configuration)
+    else:
+        raft_index = state.last_applied_index
+        topic = table.create(
+            topic_id, command.name, command.limits, raft_index, command.retention, command.settings
+        )
+    table.add_partitions(topic, ids[topic.partition_count :])
+    announce_topic(state, topic)
     return TopicCreated(topic_id)
 
 
 def apply_add(state: State, command: AddPartitions) -> PartitionsAdded:
     topic = state.topic_table.by_id[command.topic_id]
-    new_ids = state.new_ids(command.partition_count - topic.partition_count)
-    state.topic_table.add_partitions(topic, new_ids)
+    ids = _new_ids(state, command.partition_count - topic.partition_count, command.shards)
+    state.topic_table.add_partitions(topic, ids)
+    announce_topic(state, topic)
     return PartitionsAdded(command.partition_count)
+
+
+def _new_ids(state: State, count: int, shards: tuple[int, ...]) -> list[int]:
+    return list(map(placed, state.new_ids(count), cycle(shards or (0,))))
 
 
 @dataclass(frozen=True, slots=True)
@@ -288,6 +371,7 @@ def apply_configure(state: State, command: ConfigureTopic) -> TopicConfigured:
         topic.retention.age_ms if age_ms is None else age_ms,
     )
     state.topic_table.configure(topic, topic.configuration._replace(retention=retention))
+    announce_topic(state, topic)
     return TopicConfigured(retention)
 
 
@@ -330,7 +414,7 @@ def check_settings(state: State, command: SetTopicSettings) -> DistlogError | No
     """Check a change of settings.
 
     A topic with archived segments cannot become compacted, because the cleaner reads only local
-    segments.
+    segments.  Shard 0 cannot see the archives of other shards, so it assumes that they exist.
     """
     topic = state.topic_by_id(command.topic_id)
     change = command.change
@@ -338,8 +422,12 @@ def check_settings(state: State, command: SetTopicSettings) -> DistlogError | No
         return state.not_found(command.topic_id)
     if refused := change.check(topic.settings.configs):
         return refused
-    is_archived = any(partition.archive for partition in topic.partitions)
-    if is_archived and change.applied_to(topic.configuration).settings.compaction is not None:
+    if change.applied_to(topic.configuration).settings.compaction is None:
+        return None
+    if topic.topic_id in state.shards.tiered_ids:
+        problem = "cannot be compact, because the topic was tiered on a further shard: copy it"
+        return InvalidRequest(CLEANUP_POLICY, problem)
+    if any(partition.archive for partition in topic.own_partitions):
         problem = "cannot be compact while the topic has records in the object store"
         return InvalidRequest(CLEANUP_POLICY, problem)
     return None
@@ -349,6 +437,7 @@ def apply_settings(state: State, command: SetTopicSettings) -> TopicConfigured:
     topic = state.topic_table.by_id[command.topic_id]
     configuration = command.change.applied_to(topic.configuration)
     state.topic_table.configure(topic, configuration)
+    announce_topic(state, topic)
     return TopicConfigured(configuration.retention)
 
 
@@ -407,5 +496,18 @@ def check_delete(state: State, command: DeleteTopic) -> DistlogError | None:
 
 
 def apply_delete(state: State, command: DeleteTopic) -> Done:
-    state.delete_topic(state.topic_table.by_id[command.topic_id])
+    topic = state.topic_table.by_id[command.topic_id]
+    state.delete_topic(topic)
+    announce_deletion(state, topic)
     return Done()
+
+
+def order_key(
+    state: State,
+    command: CreateTopic | AddPartitions | ConfigureTopic | SetTopicSettings | DeleteTopic,
+) -> str:
+    if isinstance(command, CreateTopic):
+        return topic_key(command.name)
+    topic = state.topic_by_id(command.topic_id)
+    # A repeated deletion knows only the id.
+    return deleted_key(command.topic_id) if topic is None else topic_key(topic.name)

@@ -161,6 +161,8 @@ CODES: dict[type[DistlogError], ErrorRow] = {
     errors.OffsetMismatch: NEVER,
     errors.NotLeader: NOT_LEADER,
     errors.NoLeader: NOT_LEADER,
+    errors.ShardUnavailable: NOT_LEADER,
+    errors.WrongShard: NOT_LEADER,
     errors.TokenKeyMissing: NOT_LEADER,
     errors.ShuttingDown: NOT_LEADER,
     errors.LeadershipNotTransferred: NEVER,

@@ -1,0 +1,205 @@
+"""Turns shard 0's catalogue into orders, and applies these orders on the further shards.
+
+A command that changes the catalogue ends with one of the `announce_` functions.
+They do nothing in a cluster without shards.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import assert_never
+
+from distlog.security.policy import NO_POLICY, Rule
+from distlog.state.access import decode_change, decode_user, encode_change, encode_user
+from distlog.state.ids import rank_of
+from distlog.state.quotas import NO_RATES, QuotaEntity
+from distlog.state.settings import TopicConfiguration, decode_settings_rows, encode_settings_row
+from distlog.state.shards.orders import (
+    Change,
+    ChangeRules,
+    DropTopic,
+    Image,
+    PutQuota,
+    PutShard,
+    PutTopic,
+    PutUser,
+)
+from distlog.state.shards.table import QUOTAS, RIGHTS, deleted_key, topic_key
+from distlog.state.tables import State
+from distlog.state.topics import Topic
+from distlog.storage.retention import Retention
+from distlog.storage.segment_files import SegmentLimits
+
+# --- Shard 0 -------------------------------------------------------------------------------------
+
+
+def announce_topic(state: State, topic: Topic) -> None:
+    """Announce a topic that is new, or has new partitions or settings."""
+    shards = state.shards
+    if not shards.lists:
+        return
+    if any(topic.shards) and topic.settings.tiering is not None:
+        shards.tiered_ids.add(topic.topic_id)
+    shards.announce(_topic_order(state, topic), topic_key(topic.name), binding=topic.shards)
+
+
+def announce_deletion(state: State, topic: Topic) -> None:
+    if state.shards.lists:
+        order = DropTopic(topic.topic_id)
+        state.shards.announce(order, topic_key(topic.name), binding=topic.shards, is_forced=True)
+        for shard in filter(None, topic.shards):
+            orders = state.shards.lists[shard]
+            orders.awaited[deleted_key(topic.topic_id)] = orders.issued
+
+
+def announce_rules(state: State, added: Sequence[Rule], removed: Sequence[Rule]) -> None:
+    if state.shards.lists:
+        order = ChangeRules(encode_change(added, removed))
+        state.shards.announce(order, RIGHTS, binding=state.shards.lists)
+
+
+def announce_user(state: State, name: str) -> None:
+    """Announce a user that was added, changed or removed."""
+    if state.shards.lists:
+        state.shards.announce(_user_order(state, name), RIGHTS, binding=state.shards.lists)
+
+
+def announce_quota(state: State, entity: QuotaEntity) -> None:
+    if state.shards.lists:
+        state.shards.announce(_quota_order(state, entity), QUOTAS)
+
+
+def image_for(state: State, shard: int) -> Image:
+    """Return the whole catalogue, or this shard's copy of it, as an order for `shard`."""
+    return Image(shard, tuple(_changes(state)))
+
+
+def _changes(state: State) -> Iterator[Change]:
+    yield from map(PutShard, state.shards.by_number.values())
+    yield ChangeRules(encode_change(state.policy.rules, ()))
+    for user in state.users.all():
+        yield _user_order(state, user.name)
+    for entity in state.quotas.rates:
+        yield _quota_order(state, entity)
+    for topic in state.topics():
+        yield _topic_order(state, topic)
+
+
+def _topic_order(state: State, topic: Topic) -> PutTopic:
+    return PutTopic(
+        name=topic.name,
+        partition_ids=tuple(each.partition_id for each in topic.partitions),
+        limits=(topic.limits.store_size_max, topic.limits.row_count_max),
+        retention=(topic.retention.size, topic.retention.age_ms),
+        settings=encode_settings_row(topic.topic_id, topic.settings),
+        was_tiered=topic.topic_id in state.shards.tiered_ids,
+    )
+
+
+def _user_order(state: State, name: str) -> PutUser:
+    user = state.users.find(name)
+    return PutUser(name, b"" if user is None else encode_user(user))
+
+
+def _quota_order(state: State, entity: QuotaEntity) -> PutQuota:
+    write_rate, read_rate, time_share = state.quotas.rates.get(entity, NO_RATES)
+    return PutQuota(entity.subject, entity.client_id, (write_rate, read_rate, time_share))
+
+
+# --- The further shards --------------------------------------------------------------------------
+
+
+def conflict_of(state: State, order: object) -> str:
+    """Return why an order would hide records of this shard, or "".
+
+    Only a shard 0 that has lost a part of its history gives such an order.
+    """
+    for change in order.changes if isinstance(order, Image) else (order,):
+        if not isinstance(change, PutTopic):
+            continue
+        for topic in state.topic_by_name(change.name), state.topic_by_id(change.topic_id):
+            if topic is not None and topic.own_partitions and not _continues(change, topic):
+                return f"shard 0 has another topic {topic.name!r} than this shard"
+    return ""
+
+
+def _continues(order: PutTopic, topic: Topic) -> bool:
+    """Tell whether an order describes this topic, with at least its partitions."""
+    ids = tuple(each.partition_id for each in topic.partitions)
+    return order.name == topic.name and order.partition_ids[: len(ids)] == ids
+
+
+def apply_change(state: State, change: Change) -> None:
+    """Apply an order without a conflict, and notify the listeners of the changed table."""
+    _apply(state, change)
+    match change:
+        case PutShard():
+            state.shards.changed.notify()
+        case ChangeRules():
+            state.policy_changed.notify()
+        case PutUser():
+            state.users_changed.notify()
+        case PutQuota():
+            state.quotas_changed.notify()
+
+
+def apply_image(state: State, image: Image) -> None:
+    """Apply an image without a conflict.  Listeners see only the final state."""
+    # Every group begins with an empty default topic of its own.
+    is_first = image.shard != state.shards.number
+    listed = {each.topic_id: each for each in image.changes if isinstance(each, PutTopic)}
+    for topic in list(state.topics()):
+        order = listed.get(topic.topic_id)
+        is_current = order is not None and _continues(order, topic)
+        if is_first or not (is_current or topic.own_partitions):
+            state.delete_topic(topic)
+    state.shards.number = image.shard
+    state.shards.by_number.clear()
+    state.policy = NO_POLICY
+    state.quotas.rates = {}
+    for user in state.users.all():
+        state.users.remove(user.name, ())
+    for change in image.changes:
+        _apply(state, change)
+    state.policy_changed.notify()
+    state.users_changed.notify()
+    state.quotas_changed.notify()
+    state.shards.changed.notify()
+
+
+def _apply(state: State, change: Change) -> None:
+    match change:
+        case PutShard(info):
+            state.shards.by_number[info.number] = info
+        case PutTopic():
+            _put_topic(state, change)
+        case DropTopic(topic_id):
+            if topic := state.topic_by_id(topic_id):
+                state.delete_topic(topic)
+        case ChangeRules(body):
+            state.policy = state.policy.changed(*decode_change(body))
+        case PutUser(name, row):
+            if row:
+                state.users.put(decode_user(row))
+            elif state.users.find(name) is not None:
+                state.users.remove(name, ())
+        case PutQuota(subject, client_id, rates):
+            state.quotas.change(QuotaEntity(subject, client_id), rates)
+        case _:
+            assert_never(change)
+
+
+def _put_topic(state: State, order: PutTopic) -> None:
+    shards = state.shards
+    table = state.topic_table
+    (settings,) = decode_settings_rows([order.settings]).values()
+    limits = SegmentLimits(*order.limits)
+    configuration = TopicConfiguration(limits, Retention(*order.retention), settings)
+    topic = state.topic_by_id(order.topic_id)
+    if topic is None:
+        topic = table.create_empty(order.topic_id, order.name, configuration)
+    table.configure(topic, configuration)
+    table.add_partitions(topic, order.partition_ids[topic.partition_count :], shards.number)
+    shards.newest_id = max(shards.newest_id, order.partition_ids[-1], key=rank_of)
+    if order.was_tiered:
+        shards.tiered_ids.add(order.topic_id)

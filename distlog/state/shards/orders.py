@@ -1,0 +1,122 @@
+"""The orders that shard 0 gives to the further shards, and their encoding as MessagePack.
+
+An order states a result, which shard 0 has checked.  A shard applies it without a check.
+The tags and the order of the fields are part of the replicated format (docs/change/formats.md).
+"""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from distlog.state.ids import SHARD_COUNT_MAX
+
+ShardNumber = Annotated[int, msgspec.Meta(ge=0, lt=SHARD_COUNT_MAX)]
+Count = Annotated[int, msgspec.Meta(ge=0)]
+
+
+class Stored(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """A value in an entry or a checkpoint.  Unknown fields are an error, as unknown flags are."""
+
+
+class ShardInfo(Stored, frozen=True):
+    """The Raft group that a shard's number is bound to."""
+
+    number: ShardNumber
+    cluster_id: str
+    # The id and the peer address of each member.
+    nodes: tuple[tuple[str, str], ...] = ()
+    # The highest cluster level that all members support.
+    level: Count = 0
+
+
+class PutShard(Stored, frozen=True, tag=1):
+    """Add a shard, or replace its description."""
+
+    info: ShardInfo
+
+
+class PutTopic(Stored, frozen=True, tag=2):
+    """Create a topic unless it exists, add its missing partitions, and replace its settings."""
+
+    name: str
+    partition_ids: Annotated[tuple[Count, ...], msgspec.Meta(min_length=1)]
+    # The fields of `SegmentLimits`, and those of `Retention`.
+    limits: tuple[Count, Count]
+    retention: tuple[Count, Count]
+    # The topic's row in the checkpoint's section of settings.
+    settings: bytes
+    # Whether a further shard may have archived segments of the topic.
+    was_tiered: bool
+
+    @property
+    def topic_id(self) -> int:
+        return self.partition_ids[0]
+
+
+class DropTopic(Stored, frozen=True, tag=3):
+    """Delete a topic with its records."""
+
+    topic_id: Count
+
+
+class ChangeRules(Stored, frozen=True, tag=4):
+    """Add and remove rules of the access policy."""
+
+    # The body of a `ChangePolicy`.
+    change: bytes
+
+
+class PutUser(Stored, frozen=True, tag=5):
+    """Replace or remove a user."""
+
+    name: str
+    # The user's row in the checkpoint; empty to remove the user.
+    row: bytes
+
+
+class PutQuota(Stored, frozen=True, tag=6):
+    """Replace the limits of one entity.  0 removes a limit."""
+
+    subject: str
+    client_id: str
+    rates: tuple[float, float, float]
+
+
+# The orders that change the catalogue.
+Change = PutShard | PutTopic | DropTopic | ChangeRules | PutUser | PutQuota
+
+
+class Image(Stored, frozen=True, tag=7):
+    """Replace the copy of the catalogue, but keep every topic that has a partition here."""
+
+    # The shard that receives the image.
+    shard: ShardNumber
+    changes: tuple[Change, ...]
+
+
+class Part(Stored, frozen=True, tag=8):
+    """A piece of an encoded order that is too large for one entry."""
+
+    data: bytes
+    # The order takes effect with its last part.
+    is_last: bool
+
+
+Order = Change | Image | Part
+
+_decoder: msgspec.msgpack.Decoder[tuple[int, Order]] = msgspec.msgpack.Decoder(tuple[Count, Order])
+
+
+def encode_order(version: int, order: Order) -> bytes:
+    """Encode an order with the version that the copy has after it; 0 keeps the version."""
+    return msgspec.msgpack.encode((version, order))
+
+
+def decode_order(data: bytes) -> tuple[int, Order]:
+    """Return the arguments of `encode_order`.  Raises ValueError."""
+    try:
+        return _decoder.decode(data)
+    except (msgspec.MsgspecError, RecursionError) as error:
+        raise ValueError(f"a malformed order ({error})") from error
