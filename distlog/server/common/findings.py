@@ -7,6 +7,7 @@ An error needs action now.  A warning can wait.
 from __future__ import annotations
 
 import asyncio
+import re
 import statistics
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -48,6 +49,18 @@ REJOIN = (
 FREE_JOURNAL_SPACE = (
     "Free space on the disk of --journal-dir, enlarge it, or lower --journal-size-max."
 )
+ORDERS_BEHIND_MAX = 1000
+# The commands in remedies that need `--shard` on a further shard.
+SHARD_COMMAND = re.compile(r"`distlog (cluster remove|serve)")
+READ_SHARD_LOG = "Read the log of its leader. Meanwhile it keeps its old topics, users and rules."
+# By the state of a shard.
+SHARD_REMEDIES = {
+    "silent": (
+        "Start a majority of its nodes, and check that they reach the peer ports of shard 0. If "
+        'they are lost for good, follow the runbook "A shard is lost".'
+    ),
+    "unaccepted": "If that is the right group, accept it with `distlog shard replace {number}`.",
+}
 
 
 class Finding(msgspec.Struct, frozen=True):
@@ -169,6 +182,37 @@ def examine(
     found += _queues(queues)
     found += _issuers(survey)
     return sorted(found, key=lambda each: (each.severity, each.check, each.subject))
+
+
+def examine_shard(number: int, survey: Survey, unreachable: Mapping[str, str]) -> list[Finding]:
+    """Return the findings about the nodes of a further shard.
+
+    Each problem names the shard, and so do the commands in its remedy.
+    """
+    return [
+        msgspec.structs.replace(
+            each,
+            problem=f"Shard {number}: {each.problem.replace('The cluster', 'The shard')}",
+            remedy=SHARD_COMMAND.sub(rf"\g<0> --shard {number}", each.remedy),
+        )
+        for each in examine(survey, unreachable, ())
+    ]
+
+
+def examine_shards(shards: Sequence[log_pb2.ShardSummary]) -> list[Finding]:
+    """Return the findings about the shards as wholes, from the response of ListShards."""
+    found = []
+    for shard in shards:
+        subject = f"shard {shard.number}"
+        if shard.state != "ok":
+            problem = f"Shard {shard.number} is {shard.state}: {shard.problem}."
+            remedy = SHARD_REMEDIES.get(shard.state, READ_SHARD_LOG).format(number=shard.number)
+            found.append(Finding("shard", "error", subject, problem, remedy))
+        elif shard.orders_behind > ORDERS_BEHIND_MAX:
+            problem = f"Shard {shard.number} is {shard.orders_behind:,} orders behind shard 0."
+            remedy = "If the number does not fall, check the disks and the network of its nodes."
+            found.append(Finding("shard", "warning", subject, problem, remedy))
+    return found
 
 
 def _leader(survey: Survey) -> Iterator[Finding]:
