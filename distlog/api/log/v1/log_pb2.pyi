@@ -1140,7 +1140,7 @@ class TransactResponse(_message.Message):
     def __init__(self, base_offsets: _Optional[_Iterable[int]] = ..., duplicate: _Optional[bool] = ...) -> None: ...
 
 class TransactionSummary(_message.Message):
-    __slots__ = ("transactional_id", "state", "producer_id", "epoch", "timeout_ms", "age_ms", "partition_count", "held_count")
+    __slots__ = ("transactional_id", "state", "producer_id", "epoch", "timeout_ms", "age_ms", "partition_count", "held_count", "awaited_shards")
     TRANSACTIONAL_ID_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     PRODUCER_ID_FIELD_NUMBER: _ClassVar[int]
@@ -1149,6 +1149,7 @@ class TransactionSummary(_message.Message):
     AGE_MS_FIELD_NUMBER: _ClassVar[int]
     PARTITION_COUNT_FIELD_NUMBER: _ClassVar[int]
     HELD_COUNT_FIELD_NUMBER: _ClassVar[int]
+    AWAITED_SHARDS_FIELD_NUMBER: _ClassVar[int]
     transactional_id: str
     state: str
     producer_id: int
@@ -1157,7 +1158,8 @@ class TransactionSummary(_message.Message):
     age_ms: int
     partition_count: int
     held_count: int
-    def __init__(self, transactional_id: _Optional[str] = ..., state: _Optional[str] = ..., producer_id: _Optional[int] = ..., epoch: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., age_ms: _Optional[int] = ..., partition_count: _Optional[int] = ..., held_count: _Optional[int] = ...) -> None: ...
+    awaited_shards: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, transactional_id: _Optional[str] = ..., state: _Optional[str] = ..., producer_id: _Optional[int] = ..., epoch: _Optional[int] = ..., timeout_ms: _Optional[int] = ..., age_ms: _Optional[int] = ..., partition_count: _Optional[int] = ..., held_count: _Optional[int] = ..., awaited_shards: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class TransactionPartition(_message.Message):
     __slots__ = ("topic", "partition", "first_offset", "high_watermark")
