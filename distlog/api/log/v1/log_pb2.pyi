@@ -1488,23 +1488,27 @@ class OffsetReset(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., old_offset: _Optional[int] = ..., new_offset: _Optional[int] = ...) -> None: ...
 
 class WorkRequest(_message.Message):
-    __slots__ = ("join", "job_count_max", "outcomes", "renews", "leaves", "started")
+    __slots__ = ("join", "job_count_max", "outcomes", "renews", "leaves", "started", "has_lost_job", "has_trial_job")
     JOIN_FIELD_NUMBER: _ClassVar[int]
     JOB_COUNT_MAX_FIELD_NUMBER: _ClassVar[int]
     OUTCOMES_FIELD_NUMBER: _ClassVar[int]
     RENEWS_FIELD_NUMBER: _ClassVar[int]
     LEAVES_FIELD_NUMBER: _ClassVar[int]
     STARTED_FIELD_NUMBER: _ClassVar[int]
+    HAS_LOST_JOB_FIELD_NUMBER: _ClassVar[int]
+    HAS_TRIAL_JOB_FIELD_NUMBER: _ClassVar[int]
     join: JoinQueue
     job_count_max: int
     outcomes: _containers.RepeatedCompositeFieldContainer[JobOutcomes]
     renews: bool
     leaves: bool
     started: _containers.RepeatedCompositeFieldContainer[JobIds]
-    def __init__(self, join: _Optional[_Union[JoinQueue, _Mapping]] = ..., job_count_max: _Optional[int] = ..., outcomes: _Optional[_Iterable[_Union[JobOutcomes, _Mapping]]] = ..., renews: _Optional[bool] = ..., leaves: _Optional[bool] = ..., started: _Optional[_Iterable[_Union[JobIds, _Mapping]]] = ...) -> None: ...
+    has_lost_job: bool
+    has_trial_job: bool
+    def __init__(self, join: _Optional[_Union[JoinQueue, _Mapping]] = ..., job_count_max: _Optional[int] = ..., outcomes: _Optional[_Iterable[_Union[JobOutcomes, _Mapping]]] = ..., renews: _Optional[bool] = ..., leaves: _Optional[bool] = ..., started: _Optional[_Iterable[_Union[JobIds, _Mapping]]] = ..., has_lost_job: _Optional[bool] = ..., has_trial_job: _Optional[bool] = ...) -> None: ...
 
 class JoinQueue(_message.Message):
-    __slots__ = ("group", "member_id", "topics", "client_id", "configs", "is_rejoin", "held", "reports_empty", "reports_starts")
+    __slots__ = ("group", "member_id", "topics", "client_id", "configs", "is_rejoin", "held", "reports_empty", "reports_starts", "shard")
     class ConfigsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -1521,6 +1525,7 @@ class JoinQueue(_message.Message):
     HELD_FIELD_NUMBER: _ClassVar[int]
     REPORTS_EMPTY_FIELD_NUMBER: _ClassVar[int]
     REPORTS_STARTS_FIELD_NUMBER: _ClassVar[int]
+    SHARD_FIELD_NUMBER: _ClassVar[int]
     group: str
     member_id: str
     topics: _containers.RepeatedScalarFieldContainer[str]
@@ -1530,7 +1535,8 @@ class JoinQueue(_message.Message):
     held: _containers.RepeatedCompositeFieldContainer[JobIds]
     reports_empty: bool
     reports_starts: bool
-    def __init__(self, group: _Optional[str] = ..., member_id: _Optional[str] = ..., topics: _Optional[_Iterable[str]] = ..., client_id: _Optional[str] = ..., configs: _Optional[_Mapping[str, str]] = ..., is_rejoin: _Optional[bool] = ..., held: _Optional[_Iterable[_Union[JobIds, _Mapping]]] = ..., reports_empty: _Optional[bool] = ..., reports_starts: _Optional[bool] = ...) -> None: ...
+    shard: int
+    def __init__(self, group: _Optional[str] = ..., member_id: _Optional[str] = ..., topics: _Optional[_Iterable[str]] = ..., client_id: _Optional[str] = ..., configs: _Optional[_Mapping[str, str]] = ..., is_rejoin: _Optional[bool] = ..., held: _Optional[_Iterable[_Union[JobIds, _Mapping]]] = ..., reports_empty: _Optional[bool] = ..., reports_starts: _Optional[bool] = ..., shard: _Optional[int] = ...) -> None: ...
 
 class JobIds(_message.Message):
     __slots__ = ("partition_id", "offsets")
@@ -1563,14 +1569,16 @@ class WorkResponse(_message.Message):
     def __init__(self, jobs: _Optional[_Iterable[_Union[PartitionJobs, _Mapping]]] = ..., confirmation: _Optional[_Union[WorkConfirmation, _Mapping]] = ..., is_empty: _Optional[bool] = ...) -> None: ...
 
 class WorkConfirmation(_message.Message):
-    __slots__ = ("lost", "lock_ms", "warning")
+    __slots__ = ("lost", "lock_ms", "warning", "shards")
     LOST_FIELD_NUMBER: _ClassVar[int]
     LOCK_MS_FIELD_NUMBER: _ClassVar[int]
     WARNING_FIELD_NUMBER: _ClassVar[int]
+    SHARDS_FIELD_NUMBER: _ClassVar[int]
     lost: _containers.RepeatedCompositeFieldContainer[JobIds]
     lock_ms: int
     warning: str
-    def __init__(self, lost: _Optional[_Iterable[_Union[JobIds, _Mapping]]] = ..., lock_ms: _Optional[int] = ..., warning: _Optional[str] = ...) -> None: ...
+    shards: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, lost: _Optional[_Iterable[_Union[JobIds, _Mapping]]] = ..., lock_ms: _Optional[int] = ..., warning: _Optional[str] = ..., shards: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class PartitionJobs(_message.Message):
     __slots__ = ("topic", "partition", "partition_id", "jobs")
@@ -1585,7 +1593,7 @@ class PartitionJobs(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., partition_id: _Optional[int] = ..., jobs: _Optional[_Iterable[_Union[Job, _Mapping]]] = ...) -> None: ...
 
 class Job(_message.Message):
-    __slots__ = ("offset", "value", "key", "headers", "timestamp_ms", "is_null", "delivery_count", "was_lost")
+    __slots__ = ("offset", "value", "key", "headers", "timestamp_ms", "is_null", "delivery_count", "was_lost", "is_trial")
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
@@ -1594,6 +1602,7 @@ class Job(_message.Message):
     IS_NULL_FIELD_NUMBER: _ClassVar[int]
     DELIVERY_COUNT_FIELD_NUMBER: _ClassVar[int]
     WAS_LOST_FIELD_NUMBER: _ClassVar[int]
+    IS_TRIAL_FIELD_NUMBER: _ClassVar[int]
     offset: int
     value: bytes
     key: bytes
@@ -1602,7 +1611,8 @@ class Job(_message.Message):
     is_null: bool
     delivery_count: int
     was_lost: bool
-    def __init__(self, offset: _Optional[int] = ..., value: _Optional[bytes] = ..., key: _Optional[bytes] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., timestamp_ms: _Optional[int] = ..., is_null: _Optional[bool] = ..., delivery_count: _Optional[int] = ..., was_lost: _Optional[bool] = ...) -> None: ...
+    is_trial: bool
+    def __init__(self, offset: _Optional[int] = ..., value: _Optional[bytes] = ..., key: _Optional[bytes] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., timestamp_ms: _Optional[int] = ..., is_null: _Optional[bool] = ..., delivery_count: _Optional[int] = ..., was_lost: _Optional[bool] = ..., is_trial: _Optional[bool] = ...) -> None: ...
 
 class TakeJobsRequest(_message.Message):
     __slots__ = ("group", "topic", "count_max", "wait_ms")
