@@ -66,6 +66,20 @@ class BeginTransaction(Command):
 
 
 @dataclass(frozen=True, slots=True)
+class JoinTransaction(Command):
+    """Give a further shard a copy of the transaction to which its waiting batches belong.
+
+    The command is refused, or opens the transaction, as these batches would on shard 0.
+    """
+
+    producer: TransactionalProducer
+    shard: int
+    partitions: tuple[Participant, ...]
+    # As in `ProducerStamp`.
+    may_join: bool
+
+
+@dataclass(frozen=True, slots=True)
 class StageOffsets(Command):
     """Add offsets of a consumer group to the open transaction.
 

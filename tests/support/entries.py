@@ -73,6 +73,7 @@ from distlog.state.transaction_commands import (
     BeginTransaction,
     EndTransaction,
     ExpireTransactionalIds,
+    JoinTransaction,
     OpenTransactionalProducer,
     Participant,
     SpillAborted,
@@ -227,6 +228,7 @@ def transaction_commands() -> st.SearchStrategy[Command]:
     return st.one_of(
         st.builds(OpenTransactionalProducer, producer, small, small),
         st.builds(BeginTransaction, producer),
+        st.builds(JoinTransaction, producer, st.integers(0, 15), added.map(tuple), st.booleans()),
         st.builds(BeginTransaction, producer, added.map(tuple)),
         st.builds(StageOffsets, producer, names, names, small, offsets.map(tuple), st.booleans()),
         st.builds(EndTransaction, producer, st.booleans(), st.just(0), small, st.integers(0, 2)),

@@ -31,6 +31,7 @@ from distlog.state.configs import (
     LOCAL_RETENTION_AGE,
     LOCAL_RETENTION_SIZE,
     LONG_MAX,
+    PLACEMENT,
     REMOTE_STORAGE,
     REPLICATION_FACTOR,
     TAKES_DEAD_LETTERS,
@@ -272,8 +273,14 @@ DOCUMENTED = (
         "its own.",
     ),
     Config(TAKES_DEAD_LETTERS, BOOLEAN, "false", "Queues may write their dead letters here."),
-    # This setting has no default, so it is listed only where it is set.
-    # Tools can then copy the other topics to Kafka, which does not know the setting.
+    # The next two settings have no default, so they are listed only where they are set.
+    # Tools can then copy the other topics to Kafka, which does not know these settings.
+    Config(
+        PLACEMENT,
+        _matching(ConfigKind.LIST, r"all|\d\d?(,\d\d?)*", "is all, or numbers of shards as in 1,2"),
+        None,
+        "The shards for the new partitions of the topic.",
+    ),
     Config(
         TRIMS_FINISHED,
         BOOLEAN,

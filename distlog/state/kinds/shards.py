@@ -13,9 +13,18 @@ from distlog.state.entry import Command
 from distlog.state.kinds.kind import Codec
 from distlog.state.levels import SHARDING, Need
 from distlog.state.results import Done
-from distlog.state.shards.orders import Image, Part, PutShard, ShardInfo, decode_order
+from distlog.state.shards.orders import (
+    CloseCopy,
+    Image,
+    OpenCopy,
+    Part,
+    PutShard,
+    ShardInfo,
+    decode_order,
+)
 from distlog.state.shards.table import SHARDS, OrderList, chained, decode_stored
 from distlog.state.tables import State
+from distlog.state.transaction_copies import close_copy, open_copy
 
 # The order's number, and its level; then the order.
 OBEY_HEAD = struct.Struct("<QI")
@@ -137,6 +146,10 @@ def apply_obey(state: State, command: Obey) -> Done | InvalidRequest:
             pass
         case Image():
             apply_image(state, order)
+        case OpenCopy():
+            open_copy(state, order)
+        case CloseCopy():
+            close_copy(state, order)
         case _:
             apply_change(state, order)
     table.progressed.notify()

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import struct
 
-from distlog.errors import DistlogError
+from distlog.errors import DistlogError, InvalidRequest
 from distlog.records.block import Block
 from distlog.records.kafka.control import control_batch
 from distlog.state.groups.stored import FieldReader, encode_text
@@ -24,6 +24,7 @@ from distlog.state.transaction_commands import (
     BeginTransaction,
     EndTransaction,
     ExpireTransactionalIds,
+    JoinTransaction,
     OpenTransactionalProducer,
     ProducerCommand,
     SpillAborted,
@@ -32,10 +33,11 @@ from distlog.state.transaction_commands import (
     decode_participants,
     encode_participants,
 )
+from distlog.state.transaction_copies import apply_with_orders, begin, transaction_key
 
 # BeginTransaction lists participants.
 FLAG_LISTS = 1
-# StageOffsets may join a transaction by itself.
+# StageOffsets, or the batches of JoinTransaction, may join a transaction by themselves.
 FLAG_JOINS = 1
 # EndTransaction has a new producer id.
 FLAG_NEW_EPOCH = 1
@@ -51,6 +53,7 @@ OPEN_TAIL = struct.Struct("<iq")
 END_TAIL = struct.Struct("<BQ")
 # PRODUCER_ID and NUMBER follow END_TAIL, each only if its flag is set.
 NUMBER = struct.Struct("<Q")
+SHARD = struct.Struct("<B")
 
 TRANSACTIONS = Need(TRANSACTIONS_LEVEL, "Kafka's transactions")
 
@@ -152,7 +155,45 @@ def check(state: State, command: ProducerCommand) -> DistlogError | None:
 
 
 def apply(state: State, command: ProducerCommand) -> Result:
+    if state.shards.lists:
+        return apply_with_orders(state, command)
     return state.transactions.apply(command, state.now_ms)
+
+
+def order_key(_state: State, command: ProducerCommand | JoinTransaction) -> str:
+    return transaction_key(command.producer.transactional_id)
+
+
+def _encode_join(command: JoinTransaction) -> tuple[int, bytes]:
+    tail = SHARD.pack(command.shard) + encode_participants(command.partitions)
+    flags = FLAG_JOINS if command.may_join else 0
+    return flags, _encode_producer(command.producer) + tail
+
+
+def _decode_join(flags: int, body: bytes) -> JoinTransaction:
+    producer, fields = _decode_producer(body)
+    (shard,) = fields.unpack(SHARD)
+    return JoinTransaction(producer, shard, decode_participants(fields.rest()), bool(flags))
+
+
+JOIN = Codec(_encode_join, _decode_join)
+
+
+def check_join(state: State, command: JoinTransaction) -> DistlogError | None:
+    """Check the batches of a further shard.
+
+    The transaction may end between the proposal and `apply`.  The second run of this check then
+    keeps the late batches from opening the next transaction.
+    """
+    if not command.partitions:
+        return InvalidRequest("partitions", "name at least one")
+    table = state.transactions
+    return table.check_writes(command.producer, command.partitions, may_join=command.may_join)
+
+
+def apply_join(state: State, command: JoinTransaction) -> Result:
+    adding = BeginTransaction(command.producer, command.partitions)
+    return begin(state, adding, {command.shard: command.partitions})
 
 
 SPILL = Codec[SpillAborted](

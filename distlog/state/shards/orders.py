@@ -104,7 +104,30 @@ class Part(Stored, frozen=True, tag=8):
     is_last: bool
 
 
-Order = Change | Image | Part
+class OpenCopy(Stored, frozen=True, tag=30):
+    """Keep a copy of an open transaction, and add partitions to the copy."""
+
+    transactional_id: str
+    producer_id: Count
+    epoch: Count
+    number: Count
+    timeout_ms: Count
+    began_ms: int
+    is_joinable: bool
+    # The topic and the number of each partition.
+    partitions: tuple[tuple[str, int], ...]
+
+
+class CloseCopy(Stored, frozen=True, tag=31):
+    """End the copy of this transaction, if the shard has it."""
+
+    transactional_id: str
+    producer_id: Count
+    number: Count
+    is_commit: bool
+
+
+Order = Change | Image | Part | OpenCopy | CloseCopy
 
 _decoder: msgspec.msgpack.Decoder[tuple[int, Order]] = msgspec.msgpack.Decoder(tuple[Count, Order])
 

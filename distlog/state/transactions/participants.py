@@ -1,6 +1,7 @@
 """The partitions and groups that open transactions have added.
 
 A transaction refuses writes to all other partitions and groups.
+The further shards that have a copy of a transaction are its participants, too.
 """
 
 from __future__ import annotations
@@ -8,7 +9,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Set
 
 from distlog.errors import DistlogError, InvalidRequest, Overloaded
+from distlog.state.ids import SHARD_COUNT_MAX
 from distlog.state.transaction_commands import (
+    GROUP,
     PRODUCER_ID,
     Participant,
     decode_participants,
@@ -18,6 +21,14 @@ from distlog.state.transactions.limits import TransactionLimits
 
 # No topic and no group has a longer name.
 NAME_SIZE_MAX = 255
+
+
+def shard_participant(shard: int) -> Participant:
+    """Return the participant that stands for a further shard.  No topic has an empty name."""
+    return Participant("", shard)
+
+
+SHARDS = frozenset(map(shard_participant, range(1, SHARD_COUNT_MAX)))
 
 
 class Participants:
@@ -45,6 +56,13 @@ class Participants:
 
     def of(self, producer_id: int) -> Set[Participant]:
         return self._added.get(producer_id, frozenset())
+
+    def partitions_of(self, producer_id: int) -> set[Participant]:
+        return {each for each in self.of(producer_id) if each.name and each.partition != GROUP}
+
+    def shards_of(self, producer_id: int) -> list[int]:
+        """Return the further shards that have a copy of a producer's transaction, sorted."""
+        return sorted(shard for _, shard in SHARDS & self.of(producer_id))
 
     def check(self, producer_id: int, added: Collection[Participant]) -> DistlogError | None:
         if any(len(each.name.encode()) > NAME_SIZE_MAX for each in added):

@@ -60,6 +60,7 @@ EXPIRED_AT_ONCE_COUNT = 1000
 ROW_HEAD = struct.Struct("<qhiQBqqqh")
 HAS_LIST = 0x40
 HAS_NEW_EPOCH = 0x80
+ABORTED_QUEUE = "aborted ranges in memory"
 
 
 class TransactionState(IntEnum):
@@ -247,6 +248,17 @@ class TransactionTable:
         refused = self._check_write(row, Participant(*name), may_join=stamp.may_join)
         return refused or self.partitions.check_append(partition_id, stamp.producer_id)
 
+    def check_writes(
+        self, producer: TransactionalProducer, targets: Iterable[Participant], *, may_join: bool
+    ) -> DistlogError | None:
+        """Return why a producer may not write to all of these partitions now, or None."""
+        row = self.find(producer.transactional_id)
+        refused = self.check_producer(producer)
+        if refused or row is None:
+            return refused
+        refusals = (self._check_write(row, each, may_join=may_join) for each in targets)
+        return next(filter(None, refusals), None)
+
     def _check_write(
         self, row: Transaction, target: Participant, *, may_join: bool
     ) -> DistlogError | None:
@@ -264,7 +276,7 @@ class TransactionTable:
         if len(self._open) >= limits.open_count_max:
             return Overloaded("open transactions", limits.open_count_max)
         if self.partitions.aborted_count >= limits.aborted_count_max:
-            return Overloaded("aborted ranges in memory", limits.aborted_count_max)
+            return Overloaded(ABORTED_QUEUE, limits.aborted_count_max)
         return None
 
     # --- Apply, after `check` has returned None --------------------------------------------------
@@ -412,6 +424,22 @@ class TransactionTable:
         for group, offsets in self.staged.end(row.transactional_id, is_commit=is_commit).items():
             self._groups.commit(group, offsets, now_ms)
         self.ended_counts[outcome] += 1
+
+    def open_copy(self, row: Transaction, added: Iterable[Participant]) -> None:
+        """On a further shard: store an open transaction of shard 0, with more partitions."""
+        known = self.find(row.transactional_id)
+        if known != row:
+            if known is not None:
+                # A recovery has lost the end of the earlier transaction.
+                self.close_copy(known, is_commit=False)
+            self._put(row)
+        self.participants.add(row.producer_id, added)
+
+    def close_copy(self, row: Transaction, *, is_commit: bool) -> None:
+        """On a further shard: end a transaction in the partitions here, and forget it."""
+        self.partitions.end(row.producer_id, is_commit=is_commit)
+        self.participants.end(row.producer_id)
+        self._drop(row)
 
     def fence_all(self) -> None:
         """Fence every producer, whatever its epoch.  The next instance gets a new producer id."""

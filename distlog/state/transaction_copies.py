@@ -1,0 +1,128 @@
+"""Keeps a copy of each open transaction on the further shards that it writes to.
+
+    shard 0                                          further shard
+    the transaction adds a partition   OpenCopy  ->  accepts the transaction's batches
+    the transaction ends, in any way   CloseCopy ->  closes the ranges, and drops the copy
+
+One command on shard 0 still decides the outcome.  No vote is needed: acknowledged records are
+durable, and a further shard never ends a transaction by itself.
+
+A producer must not learn of an end before the shards have closed their copies.  Otherwise its next
+batches would join the old copies.  So it waits for the orders with its `transaction_key`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from distlog.errors import DistlogError, ShardUnavailable
+from distlog.records.partitions import TopicPartition
+from distlog.state.results import Result
+from distlog.state.shards.orders import CloseCopy, OpenCopy
+from distlog.state.tables import State
+from distlog.state.transaction_commands import (
+    GROUP,
+    BeginTransaction,
+    Participant,
+    ProducerCommand,
+)
+from distlog.state.transactions.participants import shard_participant
+from distlog.state.transactions.table import Transaction, TransactionState
+
+KEY_PREFIX = "transaction "
+RETRY_DELAY_S = 0.1
+
+
+def transaction_key(transactional_id: str) -> str:
+    """Return the key of a transaction's orders.  The producer id would not do: it can change."""
+    return KEY_PREFIX + transactional_id
+
+
+# --- Shard 0 -------------------------------------------------------------------------------------
+
+
+def apply_with_orders(state: State, command: ProducerCommand) -> Result:
+    """Apply a command as `TransactionTable.apply` does, and give the orders that follow from it."""
+    if isinstance(command, BeginTransaction):
+        return begin(state, command, by_further_shard(state, command.added or ()))
+    table = state.transactions
+    name = command.producer.transactional_id
+    before = table.find(name)
+    shards = [] if before is None else table.participants.shards_of(before.producer_id)
+    result = table.apply(command, state.now_ms)
+    after = table.find(name)
+    if before and after and after.state is not TransactionState.OPEN:
+        is_commit = after.state is TransactionState.COMMITTED
+        order = CloseCopy(name, before.producer_id, before.number, is_commit)
+        for shard in shards:
+            # A shard may have been removed after the deletion of its topics.
+            if shard in state.shards.lists:
+                state.shards.send(shard, order, transaction_key(name))
+    return result
+
+
+def by_further_shard(state: State, added: Iterable[Participant]) -> dict[int, list[Participant]]:
+    """Return the partitions among `added` that further shards store."""
+    found: dict[int, list[Participant]] = {}
+    for each in added:
+        if each.partition != GROUP:
+            partition = state.partition_by_name(TopicPartition(*each))
+            if partition is not None and partition.shard:
+                found.setdefault(partition.shard, []).append(each)
+    return found
+
+
+def begin(
+    state: State, command: BeginTransaction, foreign: Mapping[int, Sequence[Participant]]
+) -> Result:
+    """Apply a command, and order each shard in `foreign` to accept batches for its partitions."""
+    table = state.transactions
+    for shard in foreign:
+        orders = state.shards.lists.get(shard)
+        if orders is None or orders.is_full:
+            problem = "it takes no new transactions until it has applied its orders"
+            return ShardUnavailable(problem=problem, retry_delay_s=RETRY_DELAY_S, shard=shard)
+    result = table.apply(command, state.now_ms)
+    row = table.find(command.producer.transactional_id)
+    if isinstance(result, DistlogError) or row is None:
+        return result
+    # The names of partitions cannot tell later who has a copy, because topics may be deleted.
+    table.participants.add(row.producer_id, map(shard_participant, foreign))
+    for shard, partitions in foreign.items():
+        order = OpenCopy(
+            transactional_id=row.transactional_id,
+            producer_id=row.producer_id,
+            epoch=row.epoch,
+            number=row.number,
+            timeout_ms=row.timeout_ms,
+            began_ms=row.began_ms,
+            is_joinable=row.is_joinable,
+            partitions=tuple(partitions),
+        )
+        state.shards.send(shard, order, transaction_key(row.transactional_id))
+    return result
+
+
+# --- The further shards --------------------------------------------------------------------------
+
+
+def open_copy(state: State, order: OpenCopy) -> None:
+    row = Transaction(
+        transactional_id=order.transactional_id,
+        producer_id=order.producer_id,
+        epoch=order.epoch,
+        timeout_ms=order.timeout_ms,
+        number=order.number,
+        state=TransactionState.OPEN,
+        began_ms=order.began_ms,
+        used_ms=order.began_ms,
+        has_list=True,
+        has_new_epoch=order.is_joinable,
+    )
+    state.transactions.open_copy(row, map(Participant._make, order.partitions))
+
+
+def close_copy(state: State, order: CloseCopy) -> None:
+    row = state.transactions.find(order.transactional_id)
+    if row is not None and (row.producer_id, row.number) == (order.producer_id, order.number):
+        state.transactions.close_copy(row, is_commit=order.is_commit)
