@@ -5,11 +5,12 @@ They describe and change topics, groups, queues, schemas, rules, users, quotas a
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
-from typing import Any, Literal
+from typing import Any, Literal, TypeVar
 
 import grpc.aio
 
@@ -101,6 +102,8 @@ from distlog.errors import (
     UserNotFound,
 )
 
+AnyClient = TypeVar("AnyClient", bound="AdminMethods")
+
 
 def routing_of(client: AdminMethods) -> Routing:
     """Return a client's routing, for distlog's own commands that call single nodes.
@@ -108,6 +111,16 @@ def routing_of(client: AdminMethods) -> Routing:
     This is a function, and `distlog.client` does not export it, so it is not public API.
     """
     return client._routing
+
+
+def at_shard(client: AnyClient, shard: int) -> AnyClient:
+    """Return a view of a client whose calls about nodes and members go to one shard.
+
+    Close only the client itself.  Like `routing_of`, this is not public API.
+    """
+    view = copy.copy(client)
+    view._routing = client._routing.of_shard(shard)
+    return view
 
 
 class AdminMethods:

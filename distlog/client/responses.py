@@ -68,17 +68,20 @@ def topic_range_of(topic: log_pb2.TopicStatus) -> TopicRange:
         record_size_max=topic.record_size_max,
         configs=dict(sorted(topic.configs.items())),
         unstable_count=topic.unstable_count,
-        others=tuple(
-            PartitionRange(
-                each.partition,
-                each.start_offset,
-                each.high_watermark,
-                each.last_timestamp_ms,
-                each.size,
-                each.unstable_count,
-            )
-            for each in topic.partitions
-        ),
+        shard=topic.shard,
+        others=tuple(map(partition_range_of, topic.partitions)),
+    )
+
+
+def partition_range_of(partition: log_pb2.PartitionStatus) -> PartitionRange:
+    return PartitionRange(
+        partition.partition,
+        partition.start_offset,
+        partition.high_watermark,
+        partition.last_timestamp_ms,
+        partition.size,
+        partition.unstable_count,
+        partition.shard,
     )
 
 

@@ -201,6 +201,7 @@ class PartitionRange:
         size: Bytes on disk, in whole segments.
         unstable_count: The offsets before the high watermark that an open Kafka transaction holds
             back from readers.
+        shard: The shard that stores the partition.
     """
 
     partition: int
@@ -209,6 +210,7 @@ class PartitionRange:
     last_timestamp_ms: int
     size: int = 0
     unstable_count: int = 0
+    shard: int = 0
 
     @property
     def stable_offset(self) -> int:
@@ -239,6 +241,7 @@ class TopicRange:
             `Client.record_size_max`.
         configs: Further settings by Kafka's names; only those that were set.
         unstable_count: As in `PartitionRange`.
+        shard: The shard of partition 0.
     """
 
     name: str
@@ -255,6 +258,7 @@ class TopicRange:
     record_size_max: int = 0
     configs: Mapping[str, str] = field(default_factory=dict, hash=False)
     unstable_count: int = 0
+    shard: int = 0
 
     @property
     def cleanup_policy(self) -> str:
@@ -282,8 +286,14 @@ class TopicRange:
             self.last_timestamp_ms,
             size,
             self.unstable_count,
+            self.shard,
         )
         return (first, *self.others)
+
+    @property
+    def shards(self) -> tuple[int, ...]:
+        """The shards that store partitions of the topic, in ascending order."""
+        return tuple(sorted({self.shard, *(each.shard for each in self.others)}))
 
     @property
     def record_count(self) -> int:

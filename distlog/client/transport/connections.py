@@ -21,6 +21,7 @@ from weakref import WeakKeyDictionary
 import grpc
 import grpc.aio
 
+from distlog.api.shards import KNOWS_SHARDS
 from distlog.api.status import DETAILS_KEY
 from distlog.client.forks import FORKS
 from distlog.client.monkey_patches import is_wall_clock_patched
@@ -133,7 +134,7 @@ class Connections:
             if self._login.is_due and path != GET_SERVERS:
                 await self._login.renew()
             began_at = asyncio.get_running_loop().time()
-            self._add_login(settings)
+            self._add_metadata(settings)
             connection = self._take()
             try:
                 method = self._method(connection, "unary_unary", path, serializers, options)
@@ -169,7 +170,7 @@ class Connections:
 
     def _stream(self, kind: str, path: str, serializers: Any, options: Any) -> Callable[..., Any]:
         def call(*arguments: Any, **settings: Any) -> Any:
-            self._add_login(settings)
+            self._add_metadata(settings)
             connection = self._take()
             try:
                 method = self._method(connection, kind, path, serializers, options)
@@ -183,10 +184,9 @@ class Connections:
 
         return call
 
-    def _add_login(self, settings: dict[str, Any]) -> None:
+    def _add_metadata(self, settings: dict[str, Any]) -> None:
         login = self._login.metadata + self._login.client_id
-        if login:
-            settings["metadata"] = (*(settings.get("metadata") or ()), *login)
+        settings["metadata"] = (*(settings.get("metadata") or ()), *login, KNOWS_SHARDS)
 
     def _ended(self, stream: Any) -> None:
         self._release(self._streams[stream])

@@ -7,6 +7,9 @@ The majority decides, because a partitioned node may still name itself.
 
 A client talks to one cluster: the cluster of most nodes at its addresses.
 So it ignores a node that lost its disk and formed a new cluster.
+
+Each shard has a routing of its own (`of_shard`).  The client's first routing is that of shard 0,
+whichever nodes it was given.  It owns the connections of all shards.
 """
 
 from __future__ import annotations
@@ -43,6 +46,7 @@ from distlog.client.transport.attempts import (
 )
 from distlog.client.transport.connections import Connections, channel_options
 from distlog.client.transport.login import NO_LOGIN, Login
+from distlog.client.transport.shards import KnownShard, KnownShards, is_authoritative, view_of
 from distlog.client.values import Server
 from distlog.errors import (
     DistlogError,
@@ -51,6 +55,7 @@ from distlog.errors import (
     NotLeader,
     OutcomeUnknown,
     RecordTooLarge,
+    ShardUnavailable,
     Unreachable,
     UpgradeNeeded,
 )
@@ -258,6 +263,13 @@ class Routing:
         # The event loop of the first use, to which the connections belong.
         self._loop: asyncio.AbstractEventLoop | None = None
         self._is_closed = False
+        # The number of this routing's shard.
+        self.shard = 0
+        self.shards = KnownShards()
+        # The routing of shard 0; None in that routing itself.
+        self._first: Routing | None = None
+        # In the routing of shard 0: those of the further shards that were used.
+        self._further: dict[int, Routing] = {}
 
     def copy(self, on_retry: OnRetry) -> Routing:
         """Return a routing to the same cluster with its own connections, for another event loop."""
@@ -272,11 +284,46 @@ class Routing:
         copy._announced = self._announced
         copy.cluster_id = self.cluster_id
         copy.has_answered = self.has_answered
+        copy.shards.by_number.update(self.shards.by_number)
+        copy.shards.at.update(self.shards.at)
         return copy
+
+    def of_shard(self, shard: int) -> Routing:
+        """Return the routing of a shard.  It is closed with the routing of shard 0."""
+        first = self._first or self
+        if shard == 0:
+            return first
+        if shard not in first._further:
+            routing = Routing(
+                self._given,
+                retry_pause_s=self._retry_pause_s,
+                random=self._random,
+                credentials=self._credentials,
+                on_retry=self._on_retry,
+                login=self._login,
+            )
+            known = self.shards.by_number.get(shard, KnownShard())
+            routing.shard = shard
+            routing.shards = self.shards
+            routing.cluster_id = known.cluster_id
+            routing.has_answered = first.has_answered
+            routing._announced = known.addresses
+            routing._is_identified = True
+            routing._first = first
+            routing._nodes = first._nodes
+            first._further[shard] = routing
+        return first._further[shard]
+
+    async def shard_numbers(self) -> list[int]:
+        """Ask for the shards, and return their numbers.  Raises the errors of `ask_all`."""
+        await self.of_shard(0).ask_all()
+        return sorted(self.shards.by_number) or [0]
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """Every known address, the given ones first."""
+        """Every known address, the given ones first.  A further shard has only its own."""
+        if self.shard:
+            return tuple(dict.fromkeys((*self._announced, *self.shards.addresses(self.shard))))
         return tuple(dict.fromkeys((*self._given, *self._announced)))
 
     def node(self, address: str) -> RemoteNode:
@@ -295,6 +342,11 @@ class Routing:
         return RemoteNode(address, self._credentials, known_as, login=self._login)
 
     def _connection(self, address: str) -> RemoteNode:
+        if self._first is not None:
+            node = self._first._connection(address)
+            if self.shards.at.get(address) == self.shard:
+                node.title = f"{address} of shard {self.shard}"
+            return node
         self._check_use()
         if address not in self._nodes:
             check_address(address)
@@ -318,7 +370,7 @@ class Routing:
         """
         FORKS.check()
         loop = asyncio.get_running_loop()
-        if self._is_closed:
+        if (self._first or self)._is_closed:
             raise InvalidRequest("client", "it is closed: make another one")
         if self._loop not in (None, loop):
             problem = "it was used in another event loop before: make one in each `asyncio.run`"
@@ -329,7 +381,7 @@ class Routing:
         self._loop = loop
 
     async def verified_node(self, address: str, *, is_idle: bool = False) -> RemoteNode:
-        """Return the node at `address` after checking that it belongs to the cluster.
+        """Return the node at `address` after checking that it belongs to the cluster and shard.
 
         Raises the errors of `servers`.
 
@@ -340,9 +392,27 @@ class Routing:
         now = asyncio.get_running_loop().time()
         if now - self._verified.get(address, float("-inf")) > POLL_AGE_MAX_S:
             await self.servers(address)
+        if self.shards.by_number and not self._may_be_own(address):
+            raise Unreachable(address, f"it is not a node of shard {self.shard}")
         # A stream opens without waiting, so its token must be ready.
         await self._login.renew()
         return self._connection(address) if is_idle else self.node(address)
+
+    def _may_be_own(self, address: str) -> bool:
+        """Return False if the node at an address is known to be in another shard."""
+        return self.shards.at.get(address, self.shard) == self.shard
+
+    def naming_shard(self, error: DistlogError) -> DistlogError:
+        """Return ShardUnavailable for an outage in a cluster with shards; otherwise `error`."""
+        if not self.shards.by_number:
+            return error
+        if type(error) is Unreachable:
+            problem = f"no answer from {error.addresses}: {error.problem}"
+        elif type(error) is NoLeader:
+            problem = f"it has no leader: {error.problem}"
+        else:
+            return error
+        return ShardUnavailable(problem, self._retry_pause_s, self.shard)
 
     def verify_again(self) -> None:
         """Check each node's cluster id before its next use: it may return in a new cluster."""
@@ -361,9 +431,10 @@ class Routing:
         if not self.is_of_this_loop:
             # The connections belonged to a loop that has ended, and ended with it.
             return
-        if self._polling is not None:
-            self._polling.cancel()
-            await asyncio.gather(self._polling, return_exceptions=True)
+        for routing in (self, *self._further.values()):
+            if routing._polling is not None:
+                routing._polling.cancel()
+                await asyncio.gather(routing._polling, return_exceptions=True)
         await asyncio.gather(*(node.close() for node in self._nodes.values()))
         if self._in_process is not None:
             await self._in_process.close()
@@ -430,17 +501,23 @@ class Routing:
 
         `verified_node` explains `is_idle`.
         """
-        await self._identify_cluster()
-        if not self._leader_address:
-            answers = await self.ask_all()
-            self._leader_address = leader_of(answers)
+        try:
+            await self._identify_cluster()
             if not self._leader_address:
-                nodes = "1 node" if len(answers) == 1 else f"{len(answers)} nodes"
-                problem = f"{nodes} answered and none knows one"
-                if self._node_problem:
-                    problem += f"; one of them says: {self._node_problem}"
-                raise NoLeader(problem=problem, retry_delay_s=self._retry_pause_s)
-        return await self.verified_node(self._leader_address, is_idle=is_idle)
+                await self._find_leader()
+            return await self.verified_node(self._leader_address, is_idle=is_idle)
+        except DistlogError as error:
+            raise self.naming_shard(error) from None
+
+    async def _find_leader(self) -> None:
+        answers = await self.ask_all()
+        self._leader_address = leader_of(answers)
+        if not self._leader_address:
+            nodes = "1 node" if len(answers) == 1 else f"{len(answers)} nodes"
+            problem = f"{nodes} answered and none knows one"
+            if self._node_problem:
+                problem += f"; one of them says: {self._node_problem}"
+            raise NoLeader(problem=problem, retry_delay_s=self._retry_pause_s)
 
     def note_failure(self, error: DistlogError) -> None:
         """Forget the leader after a failed write, or take the new leader from the refusal.
@@ -453,6 +530,8 @@ class Routing:
         self._leader_address = (
             normalized_address(error.leader_address) if isinstance(error, NotLeader) else ""
         )
+        if not self._may_be_own(self._leader_address):
+            self._leader_address = ""
         if self._leader_address:
             self._verified[self._leader_address] = asyncio.get_running_loop().time()
 
@@ -521,12 +600,35 @@ class Routing:
         """
         answers, problems = await self._ask(self._announced)
         if not answers:
-            answers, problems = await self._ask(self._given)
+            answers, problems = await self._ask(self._last_resort())
         if not answers:
             raise Unreachable(addresses=", ".join(self.addresses), problem="; ".join(problems))
         self._is_identified = True
         self._announce(answers)
         return answers
+
+    def _last_resort(self) -> Sequence[str]:
+        """Return the addresses to ask if no announced node answers.  Any shard knows the others."""
+        others = (self.shards.addresses(number) for number in self.shards.by_number)
+        return tuple(dict.fromkeys(itertools.chain(self._given, *others)))
+
+    async def meet(self, deadline: Deadline) -> None:
+        """Wait for the first answer of any node, which shows whether the cluster has shards.
+
+        Raises the errors of `ask_all`.
+        """
+        pauses = None
+        while not self.has_answered:
+            try:
+                await self._identify_cluster()
+                if not self.has_answered:
+                    self._leader_address = leader_of(await self.ask_all())
+            except DistlogError as error:
+                pauses = pauses or self.retry_pauses()
+                pause_s = pauses.next_pause_s(error)
+                if not is_retried(error) or not deadline.allows(pause_s):
+                    raise
+                await asyncio.sleep(pause_s)
 
     async def discover(self) -> None:
         """Learn the other nodes once, so that the client can continue without the given nodes."""
@@ -619,7 +721,23 @@ class Routing:
         except grpc.aio.AioRpcError as error:
             raise read_error(error, node.title) from None
         assert isinstance(response, log_pb2.GetServersResponse)
-        return response
+        return self._own_view(address, response) if self.shard else response
+
+    def _own_view(
+        self, address: str, response: log_pb2.GetServersResponse
+    ) -> log_pb2.GetServersResponse:
+        """Return the part of a response that is about this further shard.
+
+        Raises Unreachable if the node belongs to another cluster.
+        """
+        view = view_of(response, self.shard)
+        first = self.of_shard(0)
+        first.cluster_id = first.cluster_id or response.cluster_id
+        if response.cluster_id in ("", first.cluster_id):
+            self.shards.learn(address, response)
+        elif not self.cluster_id or view.cluster_id != self.cluster_id:
+            raise Unreachable(address, f"it belongs to cluster {response.cluster_id}")
+        return view
 
     def _record_response(self, address: str, response: log_pb2.GetServersResponse) -> list[Server]:
         """Store a node's answer and return the members in it.  Raises the errors of `servers`."""
@@ -627,7 +745,11 @@ class Routing:
         # send one.
         self.cluster_id = self.cluster_id or response.cluster_id
         if response.cluster_id not in ("", self.cluster_id):
+            if self.shard and is_authoritative(response):
+                raise self._replaced()
             self._reject_foreign(address, response.cluster_id)
+        if not self.shard and (response.shards or self.shards.by_number):
+            self.shards.learn(address, response)
         self._foreign.pop(address, None)
         self._verified[address] = asyncio.get_running_loop().time()
         self.has_answered = True
@@ -635,7 +757,16 @@ class Routing:
         self._record_size_max = response.record_size_max or self._record_size_max
         servers = servers_of(response)
         self._announced_by.update({server.address: (server.node_id, address) for server in servers})
+        if response.shard != self.shard:
+            self._announce([servers])
         return servers
+
+    def _replaced(self) -> InvalidRequest:
+        problem = (
+            f"shard {self.shard} was replaced, so its offsets may now mean other records: make "
+            "another client"
+        )
+        return InvalidRequest("client", problem)
 
     def _reject_foreign(self, address: str, cluster_id: str) -> NoReturn:
         is_new = self._foreign.get(address) != cluster_id
@@ -646,6 +777,8 @@ class Routing:
             f"{self.cluster_id}"
         )
         if all(each in self._foreign for each in self.addresses):
+            if self.shard:
+                raise self._replaced()
             raise InvalidRequest("addresses", f"{problem}: name nodes of one cluster")
         if is_new:
             logger.warning(
@@ -720,7 +853,7 @@ class Routing:
             pauses = pauses or self.retry_pauses()
             pause_s = pauses.next_pause_s(error)
             if not is_retried(error) or not deadline.allows(pause_s):
-                raise unknown or error
+                raise unknown or self.naming_shard(error)
             await asyncio.sleep(pause_s)
 
     async def change(
@@ -748,38 +881,61 @@ class Routing:
     def read_order(self, prefer: str) -> tuple[str, ...]:
         """Return the addresses to read from: the preferred one, the given, then the announced."""
         addresses = dict.fromkeys((prefer, *self.addresses) if prefer else self.addresses)
-        return tuple(each for each in addresses if each not in self._foreign) or self.addresses
+        if self.shards.by_number:
+            addresses = dict.fromkeys(filter(self._may_be_own, addresses))
+        usable = tuple(each for each in addresses if each not in self._foreign)
+        # Nodes of other shards serve no read, but may know this shard's addresses by now.
+        return usable or self.addresses or self.of_shard(0).addresses
+
+    def _shard_order(self) -> list[int]:
+        """Return the numbers of all shards, beginning with this one unless it seems down."""
+        numbers = dict.fromkeys((self.shard, *self.shards.by_number))
+        return sorted(numbers, key=self.shards.seems_down)
 
     async def read(
         self,
         call: Callable[[RemoteNode, float], Awaitable[Response]],
         deadline: Deadline,
         prefer: str = "",
+        *,
+        at_any_shard: bool = False,
     ) -> Response:
         """Return the first response of any node to `call(node, timeout_s)`, starting with `prefer`.
 
         Raises a final error at once.
         At the deadline it raises the last refusal, or Unreachable if there was none.
+
+        Args:
+            at_any_shard: Nodes of other shards may serve the call too, so try the shards in turn.
         """
         pauses = self.retry_pauses()
         refusal: DistlogError | None = None
-        for attempt in itertools.count():
-            addresses = self.read_order(prefer)
+        # The shards that have not had their turn in this round.
+        shards: list[int] = []
+        # By shard.
+        attempt_counts: dict[int, int] = {}
+        while True:
+            routing = self
+            if at_any_shard and self.shards.by_number:
+                shards = shards or self._shard_order()
+                routing = self.of_shard(shards.pop(0))
+            attempt = attempt_counts.get(routing.shard, 0)
+            attempt_counts[routing.shard] = attempt + 1
+            addresses = routing.read_order(prefer)
             address = addresses[attempt % len(addresses)]
             try:
-                node = await self.verified_node(address)
+                node = await routing.verified_node(address)
                 return await call(node, min(ATTEMPT_TIMEOUT_S, deadline.remaining_s()))
             except grpc.aio.AioRpcError as failure:
                 error = read_error(failure, self._connection(address).title)
             except DistlogError as failure:
                 error = failure
             if not isinstance(error, Unreachable):
-                refusal = error
+                refusal = routing.naming_shard(error)
             pause_s = pauses.next_pause_s(error)
             if not isinstance(error, READ_ELSEWHERE):
                 raise error
             if not deadline.allows(pause_s):
                 # The last attempt had little time, so an earlier refusal says more.
-                raise refusal or error
+                raise refusal or routing.naming_shard(error)
             await asyncio.sleep(pause_s)
-        raise AssertionError("attempts do not run out")

@@ -18,6 +18,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from distlog.api.client_id import CLIENT_ID
 from distlog.api.log.v1 import log_pb2
+from distlog.api.shards import KNOWS_SHARDS
 from distlog.api.status import error_from_status
 from distlog.cluster.relay import OTHER_METHODS, Relay, RelayedCall
 from distlog.cluster.replicated_log import ReplicatedLog
@@ -96,7 +97,7 @@ class Caller:
         return self.address
 
     def invocation_metadata(self) -> tuple[tuple[str, str], ...]:
-        return ((CLIENT_ID, self.client_id),)
+        return ((CLIENT_ID, self.client_id), KNOWS_SHARDS)
 
     async def abort(
         self, _code: Any, _text: str, trailers: Sequence[tuple[str, bytes]]

@@ -146,44 +146,62 @@ class ConsumeResponse(_message.Message):
     def __init__(self, record: _Optional[bytes] = ..., offset: _Optional[int] = ..., key: _Optional[bytes] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., timestamp_ms: _Optional[int] = ..., partition: _Optional[int] = ..., is_null: _Optional[bool] = ...) -> None: ...
 
 class OpenProducerRequest(_message.Message):
-    __slots__ = ("producer_id", "topic")
+    __slots__ = ("producer_id", "topic", "epoch")
     PRODUCER_ID_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
     producer_id: int
     topic: str
-    def __init__(self, producer_id: _Optional[int] = ..., topic: _Optional[str] = ...) -> None: ...
+    epoch: int
+    def __init__(self, producer_id: _Optional[int] = ..., topic: _Optional[str] = ..., epoch: _Optional[int] = ...) -> None: ...
 
 class OpenProducerResponse(_message.Message):
-    __slots__ = ("producer_id", "epoch", "partition_count", "attributes_known", "producer_byte_rate")
+    __slots__ = ("producer_id", "epoch", "partition_count", "attributes_known", "producer_byte_rate", "has_shards")
     PRODUCER_ID_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     PARTITION_COUNT_FIELD_NUMBER: _ClassVar[int]
     ATTRIBUTES_KNOWN_FIELD_NUMBER: _ClassVar[int]
     PRODUCER_BYTE_RATE_FIELD_NUMBER: _ClassVar[int]
+    HAS_SHARDS_FIELD_NUMBER: _ClassVar[int]
     producer_id: int
     epoch: int
     partition_count: int
     attributes_known: int
     producer_byte_rate: int
-    def __init__(self, producer_id: _Optional[int] = ..., epoch: _Optional[int] = ..., partition_count: _Optional[int] = ..., attributes_known: _Optional[int] = ..., producer_byte_rate: _Optional[int] = ...) -> None: ...
+    has_shards: bool
+    def __init__(self, producer_id: _Optional[int] = ..., epoch: _Optional[int] = ..., partition_count: _Optional[int] = ..., attributes_known: _Optional[int] = ..., producer_byte_rate: _Optional[int] = ..., has_shards: _Optional[bool] = ...) -> None: ...
 
 class GetServersRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
 class GetServersResponse(_message.Message):
-    __slots__ = ("servers", "cluster_id", "problem", "record_size_max", "level_max")
+    __slots__ = ("servers", "cluster_id", "problem", "record_size_max", "level_max", "shards", "shard")
     SERVERS_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
     RECORD_SIZE_MAX_FIELD_NUMBER: _ClassVar[int]
     LEVEL_MAX_FIELD_NUMBER: _ClassVar[int]
+    SHARDS_FIELD_NUMBER: _ClassVar[int]
+    SHARD_FIELD_NUMBER: _ClassVar[int]
     servers: _containers.RepeatedCompositeFieldContainer[Server]
     cluster_id: str
     problem: str
     record_size_max: int
     level_max: int
-    def __init__(self, servers: _Optional[_Iterable[_Union[Server, _Mapping]]] = ..., cluster_id: _Optional[str] = ..., problem: _Optional[str] = ..., record_size_max: _Optional[int] = ..., level_max: _Optional[int] = ...) -> None: ...
+    shards: _containers.RepeatedCompositeFieldContainer[ShardServers]
+    shard: int
+    def __init__(self, servers: _Optional[_Iterable[_Union[Server, _Mapping]]] = ..., cluster_id: _Optional[str] = ..., problem: _Optional[str] = ..., record_size_max: _Optional[int] = ..., level_max: _Optional[int] = ..., shards: _Optional[_Iterable[_Union[ShardServers, _Mapping]]] = ..., shard: _Optional[int] = ...) -> None: ...
+
+class ShardServers(_message.Message):
+    __slots__ = ("shard", "cluster_id", "servers")
+    SHARD_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    SERVERS_FIELD_NUMBER: _ClassVar[int]
+    shard: int
+    cluster_id: str
+    servers: _containers.RepeatedCompositeFieldContainer[Server]
+    def __init__(self, shard: _Optional[int] = ..., cluster_id: _Optional[str] = ..., servers: _Optional[_Iterable[_Union[Server, _Mapping]]] = ...) -> None: ...
 
 class Server(_message.Message):
     __slots__ = ("id", "rpc_addr", "is_leader", "connected")
@@ -222,7 +240,7 @@ class ProduceBatchRequest(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., block: _Optional[bytes] = ..., producer_id: _Optional[int] = ..., producer_epoch: _Optional[int] = ..., sequence: _Optional[int] = ..., traceparent: _Optional[str] = ..., partition: _Optional[int] = ..., partition_count: _Optional[int] = ..., records: _Optional[_Iterable[_Union[NewRecord, _Mapping]]] = ..., expected_offset: _Optional[int] = ...) -> None: ...
 
 class ProduceBatchResponse(_message.Message):
-    __slots__ = ("base_offset", "record_count", "duplicate", "error", "partition", "partition_count", "producer_byte_rate", "is_throttled")
+    __slots__ = ("base_offset", "record_count", "duplicate", "error", "partition", "partition_count", "producer_byte_rate", "is_throttled", "has_shards")
     BASE_OFFSET_FIELD_NUMBER: _ClassVar[int]
     RECORD_COUNT_FIELD_NUMBER: _ClassVar[int]
     DUPLICATE_FIELD_NUMBER: _ClassVar[int]
@@ -231,6 +249,7 @@ class ProduceBatchResponse(_message.Message):
     PARTITION_COUNT_FIELD_NUMBER: _ClassVar[int]
     PRODUCER_BYTE_RATE_FIELD_NUMBER: _ClassVar[int]
     IS_THROTTLED_FIELD_NUMBER: _ClassVar[int]
+    HAS_SHARDS_FIELD_NUMBER: _ClassVar[int]
     base_offset: int
     record_count: int
     duplicate: bool
@@ -239,7 +258,8 @@ class ProduceBatchResponse(_message.Message):
     partition_count: int
     producer_byte_rate: int
     is_throttled: bool
-    def __init__(self, base_offset: _Optional[int] = ..., record_count: _Optional[int] = ..., duplicate: _Optional[bool] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., partition: _Optional[int] = ..., partition_count: _Optional[int] = ..., producer_byte_rate: _Optional[int] = ..., is_throttled: _Optional[bool] = ...) -> None: ...
+    has_shards: bool
+    def __init__(self, base_offset: _Optional[int] = ..., record_count: _Optional[int] = ..., duplicate: _Optional[bool] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., partition: _Optional[int] = ..., partition_count: _Optional[int] = ..., producer_byte_rate: _Optional[int] = ..., is_throttled: _Optional[bool] = ..., has_shards: _Optional[bool] = ...) -> None: ...
 
 class Error(_message.Message):
     __slots__ = ("code", "reason", "text", "metadata")
@@ -805,7 +825,7 @@ class MemberStatus(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., client_address: _Optional[str] = ..., is_leader: _Optional[bool] = ..., connected: _Optional[bool] = ..., match_index: _Optional[int] = ..., lag: _Optional[int] = ..., storage_full: _Optional[bool] = ..., learner: _Optional[bool] = ..., peer_address: _Optional[str] = ..., level_max: _Optional[int] = ..., rack: _Optional[str] = ..., journal_wait_ms: _Optional[int] = ..., data_wait_ms: _Optional[int] = ..., storage_cause: _Optional[str] = ...) -> None: ...
 
 class TopicStatus(_message.Message):
-    __slots__ = ("name", "topic_id", "start_offset", "high_watermark", "last_timestamp_ms", "size", "segment_size_max", "segment_record_count_max", "retention_size", "retention_age_ms", "partitions", "record_size_max", "configs", "unstable_count")
+    __slots__ = ("name", "topic_id", "start_offset", "high_watermark", "last_timestamp_ms", "size", "segment_size_max", "segment_record_count_max", "retention_size", "retention_age_ms", "partitions", "record_size_max", "configs", "unstable_count", "shard")
     class ConfigsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -827,6 +847,7 @@ class TopicStatus(_message.Message):
     RECORD_SIZE_MAX_FIELD_NUMBER: _ClassVar[int]
     CONFIGS_FIELD_NUMBER: _ClassVar[int]
     UNSTABLE_COUNT_FIELD_NUMBER: _ClassVar[int]
+    SHARD_FIELD_NUMBER: _ClassVar[int]
     name: str
     topic_id: int
     start_offset: int
@@ -841,35 +862,52 @@ class TopicStatus(_message.Message):
     record_size_max: int
     configs: _containers.ScalarMap[str, str]
     unstable_count: int
-    def __init__(self, name: _Optional[str] = ..., topic_id: _Optional[int] = ..., start_offset: _Optional[int] = ..., high_watermark: _Optional[int] = ..., last_timestamp_ms: _Optional[int] = ..., size: _Optional[int] = ..., segment_size_max: _Optional[int] = ..., segment_record_count_max: _Optional[int] = ..., retention_size: _Optional[int] = ..., retention_age_ms: _Optional[int] = ..., partitions: _Optional[_Iterable[_Union[PartitionStatus, _Mapping]]] = ..., record_size_max: _Optional[int] = ..., configs: _Optional[_Mapping[str, str]] = ..., unstable_count: _Optional[int] = ...) -> None: ...
+    shard: int
+    def __init__(self, name: _Optional[str] = ..., topic_id: _Optional[int] = ..., start_offset: _Optional[int] = ..., high_watermark: _Optional[int] = ..., last_timestamp_ms: _Optional[int] = ..., size: _Optional[int] = ..., segment_size_max: _Optional[int] = ..., segment_record_count_max: _Optional[int] = ..., retention_size: _Optional[int] = ..., retention_age_ms: _Optional[int] = ..., partitions: _Optional[_Iterable[_Union[PartitionStatus, _Mapping]]] = ..., record_size_max: _Optional[int] = ..., configs: _Optional[_Mapping[str, str]] = ..., unstable_count: _Optional[int] = ..., shard: _Optional[int] = ...) -> None: ...
 
 class PartitionStatus(_message.Message):
-    __slots__ = ("partition", "start_offset", "high_watermark", "last_timestamp_ms", "size", "unstable_count")
+    __slots__ = ("partition", "start_offset", "high_watermark", "last_timestamp_ms", "size", "unstable_count", "shard")
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     START_OFFSET_FIELD_NUMBER: _ClassVar[int]
     HIGH_WATERMARK_FIELD_NUMBER: _ClassVar[int]
     LAST_TIMESTAMP_MS_FIELD_NUMBER: _ClassVar[int]
     SIZE_FIELD_NUMBER: _ClassVar[int]
     UNSTABLE_COUNT_FIELD_NUMBER: _ClassVar[int]
+    SHARD_FIELD_NUMBER: _ClassVar[int]
     partition: int
     start_offset: int
     high_watermark: int
     last_timestamp_ms: int
     size: int
     unstable_count: int
-    def __init__(self, partition: _Optional[int] = ..., start_offset: _Optional[int] = ..., high_watermark: _Optional[int] = ..., last_timestamp_ms: _Optional[int] = ..., size: _Optional[int] = ..., unstable_count: _Optional[int] = ...) -> None: ...
+    shard: int
+    def __init__(self, partition: _Optional[int] = ..., start_offset: _Optional[int] = ..., high_watermark: _Optional[int] = ..., last_timestamp_ms: _Optional[int] = ..., size: _Optional[int] = ..., unstable_count: _Optional[int] = ..., shard: _Optional[int] = ...) -> None: ...
 
 class DescribeTopicRequest(_message.Message):
-    __slots__ = ("topic",)
+    __slots__ = ("topic", "only_placement")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
+    ONLY_PLACEMENT_FIELD_NUMBER: _ClassVar[int]
     topic: str
-    def __init__(self, topic: _Optional[str] = ...) -> None: ...
+    only_placement: bool
+    def __init__(self, topic: _Optional[str] = ..., only_placement: _Optional[bool] = ...) -> None: ...
 
 class DescribeTopicResponse(_message.Message):
-    __slots__ = ("topic",)
+    __slots__ = ("topic", "placement")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
+    PLACEMENT_FIELD_NUMBER: _ClassVar[int]
     topic: TopicStatus
-    def __init__(self, topic: _Optional[_Union[TopicStatus, _Mapping]] = ...) -> None: ...
+    placement: TopicPlacement
+    def __init__(self, topic: _Optional[_Union[TopicStatus, _Mapping]] = ..., placement: _Optional[_Union[TopicPlacement, _Mapping]] = ...) -> None: ...
+
+class TopicPlacement(_message.Message):
+    __slots__ = ("topic_id", "shards", "own")
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    SHARDS_FIELD_NUMBER: _ClassVar[int]
+    OWN_FIELD_NUMBER: _ClassVar[int]
+    topic_id: int
+    shards: _containers.RepeatedScalarFieldContainer[int]
+    own: _containers.RepeatedCompositeFieldContainer[PartitionStatus]
+    def __init__(self, topic_id: _Optional[int] = ..., shards: _Optional[_Iterable[int]] = ..., own: _Optional[_Iterable[_Union[PartitionStatus, _Mapping]]] = ...) -> None: ...
 
 class ListTopicsRequest(_message.Message):
     __slots__ = ()
@@ -925,14 +963,16 @@ class CreateTopicResponse(_message.Message):
     def __init__(self, topic_id: _Optional[int] = ..., partition_count: _Optional[int] = ..., record_size_max: _Optional[int] = ..., knows_configs: _Optional[bool] = ...) -> None: ...
 
 class AddPartitionsRequest(_message.Message):
-    __slots__ = ("topic", "partition_count", "force")
+    __slots__ = ("topic", "partition_count", "force", "shards")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_COUNT_FIELD_NUMBER: _ClassVar[int]
     FORCE_FIELD_NUMBER: _ClassVar[int]
+    SHARDS_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition_count: int
     force: bool
-    def __init__(self, topic: _Optional[str] = ..., partition_count: _Optional[int] = ..., force: _Optional[bool] = ...) -> None: ...
+    shards: str
+    def __init__(self, topic: _Optional[str] = ..., partition_count: _Optional[int] = ..., force: _Optional[bool] = ..., shards: _Optional[str] = ...) -> None: ...
 
 class AddPartitionsResponse(_message.Message):
     __slots__ = ("partition_count",)

@@ -1,0 +1,123 @@
+"""Finds the shard of a partition, and sends calls there.
+
+The client remembers the placement of each topic.  A placement becomes wrong only if its topic is
+deleted and created again.  A node then refuses the call with WrongShard, and the client asks again.
+
+In a cluster without shards, no read or write asks for a placement.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from distlog.api.log.v1 import log_pb2
+from distlog.client.transport.attempts import Deadline
+from distlog.client.transport.routing import Routing
+from distlog.client.transport.shards import Placement
+from distlog.client.values import DEFAULT_TOPIC
+from distlog.errors import PartitionNotFound, ShardUnavailable, Unreachable, WrongShard
+
+Result = TypeVar("Result")
+# A client that has used more topics forgets their placements, and asks again.
+PLACEMENT_COUNT_MAX = 10_000
+
+
+async def placement_of(
+    routing: Routing, topic: str, deadline: Deadline, *, age_max_s: float = math.inf
+) -> Placement:
+    """Return the shard of each partition of a topic.  Raises TopicNotFound.
+
+    Shard 0 answers, or any shard of the topic.
+
+    Args:
+        age_max_s: Ask again if the remembered placement is this old; 0 always asks.
+    """
+    topic = topic or DEFAULT_TOPIC
+    known = routing.shards
+    oldest = asyncio.get_running_loop().time() - age_max_s
+    found = known.placements.get(topic)
+    if found is not None and found.asked_at > oldest:
+        return found
+    lookup = known.lookups.setdefault(topic, asyncio.Lock())
+    try:
+        async with asyncio.timeout_at(deadline.end):
+            await lookup.acquire()
+    except TimeoutError:
+        problem = f"no node has said where the partitions of {topic} are"
+        raise Unreachable(", ".join(routing.addresses), problem) from None
+    try:
+        found = known.placements.get(topic)
+        if found is None or found.asked_at <= oldest:
+            found = await _ask(routing, topic, deadline)
+            if len(known.placements) >= PLACEMENT_COUNT_MAX:
+                known.placements.clear()
+            known.placements[topic] = found
+        return found
+    finally:
+        lookup.release()
+
+
+async def _ask(routing: Routing, topic: str, deadline: Deadline) -> Placement:
+    asked_at = asyncio.get_running_loop().time()
+    request = log_pb2.DescribeTopicRequest(topic=topic, only_placement=True)
+    response: log_pb2.DescribeTopicResponse = await routing.read(
+        lambda node, timeout_s: node.cluster.DescribeTopic(request, timeout=timeout_s),
+        deadline,
+        at_any_shard=True,
+    )
+    if not response.HasField("placement"):
+        # The node is older than shards.
+        count = 1 + len(response.topic.partitions)
+        return Placement(response.topic.topic_id, (0,) * count, asked_at)
+    shards = tuple(response.placement.shards)
+    if any(shards):
+        routing.shards.expect(shards)
+    return Placement(response.placement.topic_id, shards, asked_at)
+
+
+def forget_placement(routing: Routing, topic: str, error: Exception) -> None:
+    """Forget a topic's placement, because `error` suggests that it is out of date."""
+    routing.shards.placements.pop(topic or DEFAULT_TOPIC, None)
+    if isinstance(error, WrongShard):
+        routing.shards.expect([error.shard])
+
+
+async def routing_for(
+    routing: Routing, topic: str, partition: int, deadline: Deadline, *, age_max_s: float = math.inf
+) -> Routing:
+    """Return the routing of a partition's shard.  Raises TopicNotFound and PartitionNotFound."""
+    await routing.meet(deadline)
+    if not routing.shards.by_number:
+        return routing
+    shards = (await placement_of(routing, topic, deadline, age_max_s=age_max_s)).shards
+    if partition >= len(shards):
+        shards = (await placement_of(routing, topic, deadline, age_max_s=0)).shards
+    if partition >= len(shards):
+        raise PartitionNotFound(topic or DEFAULT_TOPIC, partition)
+    return routing.of_shard(shards[partition])
+
+
+async def at_partition(
+    routing: Routing,
+    topic: str,
+    partition: int,
+    deadline: Deadline,
+    call: Callable[[Routing], Awaitable[Result]],
+) -> Result:
+    """Return the result of `call` with the routing of a partition's shard."""
+    pauses = None
+    while True:
+        try:
+            return await call(await routing_for(routing, topic, partition, deadline))
+        except (WrongShard, ShardUnavailable) as error:
+            forget_placement(routing, topic, error)
+            if isinstance(error, ShardUnavailable):
+                raise
+            pauses = pauses or routing.retry_pauses()
+            pause_s = pauses.next_pause_s(error)
+            if not deadline.allows(pause_s):
+                raise
+        await asyncio.sleep(pause_s)

@@ -1,0 +1,96 @@
+"""What a client knows about the shards of its cluster: their nodes, and the topics on them.
+
+No I/O.  Any node's response to `GetServers` names the nodes of all shards.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from typing import NamedTuple
+from weakref import WeakValueDictionary
+
+from distlog.api.log.v1 import log_pb2
+from distlog.client.responses import normalized_address
+
+
+class Placement(NamedTuple):
+    """The shards of a topic's partitions.  Partitions never move."""
+
+    topic_id: int
+    # The shard of each partition.
+    shards: tuple[int, ...]
+    # When the client asked for it, on the loop's clock.
+    asked_at: float = 0.0
+
+
+class KnownShard(NamedTuple):
+    """A shard, as the last node that answered sees it."""
+
+    # The id of the shard's own group of nodes; "" if the node does not know it.
+    cluster_id: str = ""
+    addresses: tuple[str, ...] = ()
+    has_leader: bool = False
+
+
+class KnownShards:
+    """Shared by the routings of one client and event loop."""
+
+    def __init__(self) -> None:
+        # By number, including shard 0.  Empty in a cluster that has no further shard.
+        self.by_number: dict[int, KnownShard] = {}
+        # The shard of the node at each address.
+        self.at: dict[str, int] = {}
+        # By topic.
+        self.placements: dict[str, Placement] = {}
+        # By topic: held while a call asks for its placement, so that concurrent calls ask once.
+        self.lookups = WeakValueDictionary[str, asyncio.Lock]()
+
+    def learn(self, address: str, response: log_pb2.GetServersResponse) -> None:
+        """Store the response of the node at `address`."""
+        self.at[address] = response.shard
+        listed = {0, *(each.shard for each in response.shards)}
+        for number in sorted(listed):
+            view = view_of(response, number)
+            known = self.by_number.get(number, KnownShard())
+            addresses = [normalized_address(each.rpc_addr) for each in view.servers]
+            self.by_number[number] = KnownShard(
+                view.cluster_id or known.cluster_id,
+                tuple(filter(None, addresses)) or known.addresses,
+                has_leader=any(each.is_leader for each in view.servers),
+            )
+            self.at.update(dict.fromkeys(filter(None, addresses), number))
+        if is_authoritative(response):
+            for removed in self.by_number.keys() - listed:
+                del self.by_number[removed]
+                self.placements.clear()
+
+    def expect(self, shards: Iterable[int]) -> None:
+        """Note that these shards exist, although no node may have listed them yet."""
+        for number in (0, *shards):
+            self.by_number.setdefault(number, KnownShard(has_leader=True))
+
+    def addresses(self, shard: int) -> tuple[str, ...]:
+        """Return the addresses of a shard's nodes."""
+        return self.by_number[shard].addresses if shard in self.by_number else ()
+
+    def seems_down(self, shard: int) -> bool:
+        """Return whether the last node that answered knew no leader of a shard."""
+        return shard in self.by_number and not self.by_number[shard].has_leader
+
+
+def is_authoritative(response: log_pb2.GetServersResponse) -> bool:
+    """Return whether a ready node of shard 0 has answered.  Other nodes may have an old list."""
+    return response.shard == 0 and not response.problem
+
+
+def view_of(response: log_pb2.GetServersResponse, shard: int) -> log_pb2.GetServersResponse:
+    """Return a response with the servers and the cluster id of `shard`, in place of shard 0's."""
+    if shard == 0:
+        return response
+    view = log_pb2.GetServersResponse(shard=response.shard, problem=response.problem)
+    for each in response.shards:
+        if each.shard == shard:
+            view.cluster_id = each.cluster_id
+            view.servers.extend(each.servers)
+    return view
