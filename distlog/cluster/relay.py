@@ -139,7 +139,7 @@ class Relay:
         if reply is None:
             raise OutcomeUnknown(cause=f"{node_id} did not reply")
         if reply.reason:
-            raise _error_of(node_id, reply)
+            raise error_of(node_id, reply)
         return reply.response
 
     def frame_received(self, sender: str, payload: bytes) -> None:
@@ -197,7 +197,8 @@ class Relay:
         return len(payload) <= CALL_SIZE_MAX and self._send(node_id, payload)
 
 
-def _error_of(node_id: str, reply: Reply) -> DistlogError:
+def error_of(node_id: str, reply: Reply) -> DistlogError:
+    """Return the error in the reply of a node."""
     try:
         return CLASSES[reply.reason].from_metadata(reply.fields)
     except (KeyError, ValueError):

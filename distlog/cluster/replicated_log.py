@@ -62,6 +62,7 @@ from distlog.cluster.replica.staleness import Staleness
 from distlog.cluster.schemas.decoder import SchemaDecoder
 from distlog.cluster.schemas.job_queue import JobQueue
 from distlog.cluster.schemas.registry import SchemaRegistry
+from distlog.cluster.shards.links import Links
 from distlog.cluster.writes import Writes
 from distlog.errors import (
     ShuttingDown,
@@ -81,6 +82,8 @@ class Host:
     files_status: Callable[[], dict[str, Any]]
     # See `ClusterAdmin.leave`.
     leave: Callable[[], Awaitable[None]]
+    # Returns the settings that must be equal on all shards: a value or a digest for each flag.
+    shared_settings: Callable[[], dict[str, str]]
 
 
 class ReplicatedLog:
@@ -95,6 +98,7 @@ class ReplicatedLog:
         settings: ReplicatedLogSettings,
         durability: Durability,
         peers: Peers,
+        links: Links,
         host: Host,
         compaction: CompactionInterfaces,
         archive: ArchiveInterfaces,
@@ -106,6 +110,7 @@ class ReplicatedLog:
         self._durability = durability.value
         self._host = host
         self.peers = peers
+        self.links = links
         self.clock = LeaderClock(clock)
         self.has_object_store = archive.store is not None
         self.read_replicas = ReadReplicas(peers.offer_of)

@@ -18,6 +18,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 
+from distlog.base.addresses import address_text
 from distlog.base.reserve import Reserve, ReservedDisk, ReservePair, Reserves, SpareDescriptors
 from distlog.base.runtime import Worker
 from distlog.cluster.maintenance.archiver import PROBE, ArchiveInterfaces
@@ -30,6 +31,7 @@ from distlog.cluster.replica.members import ReplacementPolicy, Surroundings
 from distlog.cluster.replica.replica import GROUP, Replica, ReplicaInterfaces
 from distlog.cluster.replicated_log import Host, ReplicatedLog
 from distlog.cluster.schemas.job_queue import JobQueue
+from distlog.cluster.shards.links import Links, ShardView
 from distlog.cluster.snapshot.file_channel import FileChannel, FileChannelInterfaces
 from distlog.cluster.snapshot.install import SnapshotIncomplete, open_state, put_in_place
 from distlog.cluster.snapshot.transfer import TransferredSnapshot
@@ -118,6 +120,9 @@ class Node:
         )
         self.peers = self._known_peers.peers
         self.relay = Relay(self._send_call, self._known_peers.takes_calls)
+        self.links = self._make_links()
+        # See `Host.shared_settings`.  The process sets it, because the settings are its ports'.
+        self.shared_settings: Callable[[], dict[str, str]] = dict
         self.discovery = NodeDiscovery(
             settings, interfaces, self._known_peers, discovered, lambda: self.replica
         )
@@ -147,6 +152,23 @@ class Node:
             self._reserves = ReservePair(self.reserve, self.journal_reserve)
         self._reserved_disk = ReservedDisk(self._interfaces.disk, self._reserves, self._spares)
 
+    def _make_links(self) -> Links:
+        settings = self.settings
+        links = Links(
+            shard=settings.shard,
+            node_id=settings.node_id,
+            first_shard=[address_text(*address) for address in settings.first_shard],
+            network=self._interfaces.network,
+            random=self._interfaces.random,
+            own_view=self._shard_view,
+            relay_handlers=self.relay.handlers,
+        )
+        self.peers.accept_link = links.accept
+        return links
+
+    def _shard_view(self) -> ShardView:
+        return self._known_peers.shard_view(takes_writes=self.replicated_log.is_leader)
+
     def _make_log(self) -> ReplicatedLog:
         settings = self.settings
         interfaces = self._interfaces
@@ -157,11 +179,13 @@ class Node:
             settings=settings.replicated_log,
             durability=settings.durability,
             peers=self._known_peers,
+            links=self.links,
             host=Host(
                 waiting_for=self._joining.waiting_for,
                 opening=lambda: self._opening,
                 files_status=lambda: {} if self.files is None else self.files.status(),
                 leave=lambda: self.leaving.leave(),
+                shared_settings=lambda: self.shared_settings(),
             ),
             compaction=CompactionInterfaces(
                 cleaner=interfaces.cleaner or LocalCleaner(self._disk),
@@ -181,6 +205,7 @@ class Node:
         )
         self.relay.handlers[PROBE] = log.archiver.probe
         log.on_role_change(self._known_peers.check_met)
+        log.on_role_change(self.links.refresh)
         return log
 
     def _members(self) -> tuple[Configuration, Configuration] | None:
@@ -206,7 +231,9 @@ class Node:
     def is_formed(self) -> bool:
         return self._formation.configuration is not None
 
-    async def start(self, client_address: str, kafka_address: str = "") -> None:
+    async def start(
+        self, client_address: str, kafka_address: str = "", console_url: str = ""
+    ) -> None:
         """Listen for peers, and take part in the cluster as soon as it is formed.
 
         Raises AddressUnavailable, CorruptJournal, CorruptCheckpoint, DiskFailed, StorageFull.
@@ -214,9 +241,11 @@ class Node:
         Args:
             client_address: The HOST:PORT that the node tells to clients.
             kafka_address: The same for Kafka clients, or "".
+            console_url: The URL of the node's console, or "".
         """
         self._known_peers.client_address = client_address
         self._known_peers.kafka_address = kafka_address
+        self._known_peers.console_url = console_url
         settings = self.settings
         configuration = self._formation.known()
         if configuration is not None:
@@ -255,6 +284,7 @@ class Node:
         """Sync everything, write a checkpoint, and close all connections and files."""
         self._joining.stop()
         self.replicated_log.close()
+        self.links.close()
         if self.files is not None:
             self.files.close()
         if self._installing is not None:
@@ -277,6 +307,7 @@ class Node:
             self.replica.abandon()
         self.discovery.abandon()
         self.peers.abandon()
+        self.links.close()
         self.replicated_log.close()
 
     def close_files(self) -> None:
@@ -303,7 +334,9 @@ class Node:
         """Store a new configuration durably, and create what a member needs."""
         directory = self._directory
         if directory.cluster_id is None:
-            directory.form(configuration.cluster_id, dict(configuration.voters))
+            directory.form(
+                configuration.cluster_id, dict(configuration.voters), self.settings.shard
+            )
             if self.settings.node_id in configuration.voters:
                 logger.info(
                     "cluster formed cluster_id=%s voters=%s",
@@ -399,6 +432,7 @@ class Node:
             ),
             rules=self._rules,
         )
+        self.links.attach(self.replica)
         self.replicated_log.attach(self.replica)
         self.replica.start()
 
@@ -509,6 +543,7 @@ class Node:
         if not self.failed.done():
             self.failed.set_exception(error)
         self.peers.abandon()
+        self.links.close()
         self.replicated_log.close()
 
     # --- Peers ---------------------------------------------------------------------------------
@@ -555,10 +590,12 @@ class Node:
             )
         self._known_peers.check_met()
         self.discovery.peer_connected(node_id)
+        self.links.refresh()
 
     def peer_disconnected(self, node_id: str) -> None:
         self._known_peers.peer_disconnected(node_id)
         self.relay.peer_disconnected(node_id)
+        self.links.refresh()
         if self.files is not None:
             self.files.peer_disconnected(node_id)
         if self.replica is not None:

@@ -134,6 +134,7 @@ def node_settings(config: ServeConfig) -> NodeSettings:
         bootstrap=config.bootstrap,
         join=tuple((address.host, address.port) for address in config.join or ()),
         expect=config.expect or 0,
+        first_shard=tuple((address.host, address.port) for address in config.first_shard or ()),
         dead_after_s=config.dead_after_s,
         read_offer=ReadOffer(config.rack, config.kafka_spread_reads),
         discovery=DiscoverySettings(
@@ -162,6 +163,8 @@ def node_settings(config: ServeConfig) -> NodeSettings:
             ),
             compaction_rate_max=config.compaction_rate_max,
             sweep_interval_s=config.object_store_sweep_interval_s,
+            shard=config.shard,
+            default_shards=config.default_shards,
         ),
         copy_rate_max=config.copy_rate_max,
         scrub=ScrubSettings(config.scrub_interval_s, config.scrub_rate_max),

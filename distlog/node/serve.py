@@ -48,6 +48,7 @@ from distlog.node.security_setup import (
 )
 from distlog.node.self_report import ProcessFacts, Vitals
 from distlog.node.settings import NodeInterfaces, NodeSettings
+from distlog.node.shared_settings import shared_settings
 from distlog.security.audit import CLOSE_TIMEOUT_S
 from distlog.security.tls import Credentials
 from distlog.server.common.gate import Gate
@@ -172,6 +173,7 @@ async def _run(
     audit_worker = ThreadWorker(f"{config.node_id}-audit")
     authorization = make_authorization(config, node.replicated_log, audit_worker)
     gate = authorization.gate
+    node.shared_settings = partial(shared_settings, config, authorization, node.replicated_log)
     clock = SystemClock()
     process = ProcessFacts(node, clock, log)
     vitals = Vitals(config, node, gate, clock, credentials, partial(_disk_size, config.data_dir))
@@ -224,7 +226,7 @@ async def _run(
             await monitor.start(networks.monitoring, listen.host, listen.port, console.host_names)
         kafka_address = await kafka.start(networks.kafka)
         url = await console.start(networks.console)
-        await node.start(address, kafka_address)
+        await node.start(address, kafka_address, url)
         authorization.start()
     except BaseException:
         # Otherwise gRPC prints a traceback below the line with the error.

@@ -81,6 +81,8 @@ class NodeSettings:
     join: tuple[tuple[str, int], ...] = ()
     # The number of nodes that form a new cluster if there is none to join; 0: form none.
     expect: int = 0
+    # On a further shard: peer addresses of nodes of shard 0.
+    first_shard: tuple[tuple[str, int], ...] = ()
     # How long a voter must have failed before a learner replaces it.
     dead_after_s: float = DEAD_AFTER_S
     discovery: DiscoverySettings = field(default_factory=DiscoverySettings)
@@ -99,6 +101,10 @@ class NodeSettings:
     replica: ReplicaSettings = field(default_factory=ReplicaSettings)
     replicated_log: ReplicatedLogSettings = field(default_factory=ReplicatedLogSettings)
     peer_limits: PeerLimits = field(default_factory=PeerLimits)
+
+    @property
+    def shard(self) -> int:
+        return self.replicated_log.shard
 
     @property
     def joins(self) -> bool:
@@ -165,6 +171,16 @@ def stored_configuration(settings: NodeSettings, directory: DataDirectory) -> Co
     """
     voters = directory.voters
     cluster_id = directory.cluster_id
+    has_shard = cluster_id is not None or directory.shard != 0
+    if has_shard and directory.shard != settings.shard:
+        flags = f"with --shard {directory.shard}" if directory.shard else "without --shard"
+        raise ConfigurationInvalid(
+            key="--shard",
+            problem=(
+                f"is {settings.shard}, but {settings.data_dir} belongs to shard {directory.shard}: "
+                f"start the node {flags}, or with an empty --data-dir"
+            ),
+        )
     if voters is None or cluster_id is None:
         agreed_on, is_agreed = directory.proposal
         if is_agreed and not settings.joins:

@@ -278,6 +278,9 @@ class TlsTransport(asyncio.Transport):
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         return self._secured.get_extra_info(name, default)
 
+    def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
+        self._secured.set_protocol(protocol)
+
     def close(self) -> None:
         self._secured.close()
 

@@ -39,6 +39,8 @@ class PolicyFile:
         self._policy_path = policy_path
         self._model_path = model_path
         self._stamps: tuple[FileStamp | None, FileStamp | None] = (None, None)
+        # The rules and the model in force, without the comments and blanks of the policy file.
+        self.content = ""
 
     def load(self) -> Enforcer:
         """Read the files.
@@ -50,9 +52,18 @@ class PolicyFile:
         rows = parse_rows(data, POLICY_FLAG, self._policy_path, own_model=bool(self._model_path))
         if not rows:
             raise ConfigurationInvalid(key=POLICY_FLAG, problem=f"{self._policy_path} {NO_RULE}")
+        enforcer: Enforcer
+        lines = [",".join(row) for _, row in rows]
         if self._model_path:
-            return ModelEnforcer(self._read_model(), [row for _, row in rows])
-        return PolicyEnforcer(policy_of(rows, self._policy_path))
+            model = self._read_model()
+            enforcer = ModelEnforcer(model, [row for _, row in rows])
+            lines.append(model)
+        else:
+            enforcer = PolicyEnforcer(policy_of(rows, self._policy_path))
+            # Only an operator's own model can depend on the order of the rules.
+            lines.sort()
+        self.content = "\n".join(lines)
+        return enforcer
 
     def refresh(self, authorizer: Authorizer) -> None:
         """Apply the files if they have changed since the last time."""

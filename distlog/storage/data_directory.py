@@ -3,7 +3,8 @@
     FORMAT       1: the journal is in this directory; 2: it is in a journal directory.
                  Any other format is refused
     LOCK         held by the process that uses the directory
-    node.json    node id, random directory id, and, once the cluster is formed, its id and voters
+    node.json    node id, random directory id, and, once the cluster is formed, its id and voters;
+                 on a further shard also the shard's number
     groups/0/    one Raft group: journal/, checkpoint, topics/PARTITION_ID/
     journal.json with format 2: names the journal directory (journal_directory.py)
 
@@ -77,6 +78,8 @@ IDENTITY_KEYS = frozenset({"node_id", "directory_id", "cluster_id", "voters"})
 # A key of node.json while the node looks for others to form a cluster with
 # (node/membership/formation.py).
 PROPOSAL_KEY = "proposal"
+# A key of node.json on all shards but shard 0.  Versions without shards refuse the directory then.
+SHARD_KEY = "shard"
 IS_JOURNAL_DIRECTORY = (
     "it is a journal directory: name the data directory, and this one with --journal-dir"
 )
@@ -104,6 +107,8 @@ class DirectoryIdentity:
     # Before the cluster is formed: the proposed voters, and whether the node has agreed to them for
     # good.  None without a proposal.
     proposal: tuple[dict[str, str], bool] | None = None
+    # The number of the node's shard.  It is stored with the cluster id, and never changes.
+    shard: int = 0
 
 
 class DataDirectory:
@@ -178,7 +183,14 @@ class DataDirectory:
 
     @classmethod
     def begin(
-        cls, disk: Disk, path: str, node_id: str, random: Random, *, may_repeat: bool = False
+        cls,
+        disk: Disk,
+        path: str,
+        node_id: str,
+        random: Random,
+        *,
+        may_repeat: bool = False,
+        shard: int = 0,
     ) -> DataDirectory:
         """Create a directory on which no node can start before `finish`.  Blocks.
 
@@ -187,13 +199,18 @@ class DataDirectory:
         Args:
             may_repeat: Also accept a directory that was begun and never finished.  That directory
                 keeps its identity and its logs, and loses everything else.
+            shard: The shard that `form` stores.
         """
         if may_repeat and _is_unfinished(disk, path):
             lock = _lock(disk, path)
             try:
                 # Another process may have finished the directory before the lock was taken.
                 if _is_unfinished(disk, path):
-                    directory = cls(disk, path, lock, _settle(disk, path, node_id, random))
+                    identity = _settle(disk, path, node_id, random)
+                    if identity.cluster_id is not None and identity.shard != shard:
+                        problem = f"it was begun for shard {identity.shard}: name a new one"
+                        raise DataDirectoryUnusable(path=path, problem=problem)
+                    directory = cls(disk, path, lock, replace(identity, shard=shard))
                     for name in set(disk.list_directory(directory.group_path)) - {"topics"}:
                         _remove_tree(disk, f"{directory.group_path}/{name}")
                     disk.make_directory(directory.journal_path)
@@ -204,7 +221,9 @@ class DataDirectory:
             lock.release()
         if disk.is_directory(path) and not BEFORE_FORMAT.issuperset(disk.list_directory(path)):
             raise DataDirectoryUnusable(path=path, problem="it is not empty: name a new one")
-        return cls._open(disk, path, node_id, random, UNFINISHED)
+        directory = cls._open(disk, path, node_id, random, UNFINISHED)
+        directory._identity = replace(directory._identity, shard=shard)
+        return directory
 
     def finish(self) -> None:
         """Allow nodes to start on a directory that `begin` created.  Blocks; durable on return."""
@@ -297,6 +316,10 @@ class DataDirectory:
         return self._identity.cluster_id
 
     @property
+    def shard(self) -> int:
+        return self._identity.shard
+
+    @property
     def voters(self) -> dict[str, str] | None:
         """Directory id by node id; None until the cluster is formed."""
         return self._identity.voters
@@ -347,13 +370,17 @@ class DataDirectory:
         """
         return f"{self.topics_path}/{partition_id:020d}"
 
-    def form(self, cluster_id: str, voters: Mapping[str, str]) -> None:
+    def form(self, cluster_id: str, voters: Mapping[str, str], shard: int = 0) -> None:
         """Write the id and the voters of the cluster that this node belongs to, once and durably.
 
-        Blocks.
+        Blocks.  A directory that has a further shard's number keeps it.
         """
         identity = replace(
-            self._identity, cluster_id=cluster_id, voters=dict(voters), proposal=None
+            self._identity,
+            cluster_id=cluster_id,
+            voters=dict(voters),
+            proposal=None,
+            shard=self.shard or shard,
         )
         if identity == self._identity:
             return
@@ -796,6 +823,9 @@ def _decode_identity(data: bytes) -> DirectoryIdentity:
     if checksum is not None and checksum != json_checksum(values):
         raise ValueError("its checksum is wrong")
     proposal = _decode_proposal(values.pop(PROPOSAL_KEY, None))
+    shard = values.pop(SHARD_KEY, 0)
+    if type(shard) is not int or shard < 0:
+        raise ValueError("shard is a whole number")
     if values.keys() != IDENTITY_KEYS:
         raise ValueError(f"its keys are not {', '.join(sorted(IDENTITY_KEYS))}")
     node_id = values["node_id"]
@@ -807,12 +837,12 @@ def _decode_identity(data: bytes) -> DirectoryIdentity:
     if len(bytes.fromhex(directory_id)) != DIRECTORY_ID_SIZE:
         raise ValueError(f"directory_id has {2 * DIRECTORY_ID_SIZE} digits")
     if cluster_id is None and voters is None:
-        return DirectoryIdentity(node_id, directory_id, proposal=proposal)
+        return DirectoryIdentity(node_id, directory_id, proposal=proposal, shard=shard)
     if not (isinstance(cluster_id, str) and cluster_id and isinstance(voters, dict) and voters):
         raise ValueError("cluster_id and voters are both null, or a string and an object")
     if not all(isinstance(voter, str) for voter in voters.values()):
         raise ValueError("voters are directory ids")
-    return DirectoryIdentity(node_id, directory_id, cluster_id, voters)
+    return DirectoryIdentity(node_id, directory_id, cluster_id, voters, shard=shard)
 
 
 def _decode_proposal(value: object) -> tuple[dict[str, str], bool] | None:
@@ -833,4 +863,6 @@ def _write_identity(disk: Disk, path: str, identity: DirectoryIdentity) -> None:
     values = asdict(identity)
     if identity.proposal is None:
         del values[PROPOSAL_KEY]
+    if not identity.shard:
+        del values[SHARD_KEY]
     replace_json(disk, path, IDENTITY_NAME, values)

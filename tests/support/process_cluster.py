@@ -8,6 +8,7 @@ test at once.  Nodes are stopped by process handle, never by name.  Their output
 from __future__ import annotations
 
 import asyncio
+import copy
 import os
 import random
 import shutil
@@ -16,11 +17,13 @@ import socket
 import subprocess
 import sys
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
 import grpc
 import grpc.aio
+from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.client.tls import tls_credentials
@@ -299,9 +302,19 @@ class ProcessCluster:
     """Nodes that know each other.  They are created stopped and empty."""
 
     def __init__(
-        self, directory: Path, node_ids: Sequence[str] = NODE_IDS, settings: Sequence[str] = ()
+        self,
+        directory: Path,
+        node_ids: Sequence[str] = NODE_IDS,
+        settings: Sequence[str] = (),
+        shards: int = 1,
     ) -> None:
-        """Create stopped nodes.  `settings` are extra arguments for every node."""
+        """Create stopped nodes.  `settings` are extra arguments for every node.
+
+        With several `shards`, the nodes of shard 1 are s1n1, s1n2 and so on.  The cluster then
+        starts, stops and configures the nodes of all shards, but observes only shard 0.
+        """
+        self._directory = directory
+        self._settings = settings
         directory.mkdir(parents=True, exist_ok=True)
         host = random_host()
         self.nodes = {
@@ -320,6 +333,32 @@ class ProcessCluster:
             ]
         # The test's credentials for connecting; None means no TLS.
         self.credentials: grpc.ChannelCredentials | None = None
+        # Each shard as a cluster of its own; empty without further shards.
+        self.shards: list[ProcessCluster] = []
+        for _ in range(1, shards):
+            self.add_shard()
+
+    def add_shard(self) -> ProcessCluster:
+        """Create the stopped nodes of the next shard, with the settings of the constructor."""
+        if not self.shards:
+            self.shards = [copy.copy(self)]
+        first = self.shards[0]
+        for node in first:
+            if len(first.nodes) == 1 and "--peers" in node.arguments:
+                # Otherwise a single node does not open its peer port.
+                place = node.arguments.index("--peers")
+                node.arguments[place : place + 2] = ["--bootstrap"]
+        number = len(self.shards)
+        addresses = ",".join(node.peer_address for node in first)
+        shard = ProcessCluster(
+            self._directory,
+            [f"s{number}{node_id}" for node_id in first.nodes],
+            [*self._settings, "--shard", str(number), "--first-shard", addresses],
+        )
+        shard.credentials = self.credentials
+        self.shards.append(shard)
+        self.nodes = self.nodes | shard.nodes
+        return shard
 
     def secure(self, certificates: Path, client: str) -> None:
         """Give each node, and the test as `client`, its certificate from `distlog certs`."""
@@ -327,6 +366,8 @@ class ProcessCluster:
             node.arguments += tls_flags(certificates, node.node_id)
         ca, cert, key = tls_flags(certificates, client)[1::2]
         self.credentials = tls_credentials(ca, cert, key)
+        for shard in self.shards:
+            shard.credentials = self.credentials
 
     def __iter__(self) -> Any:
         return iter(self.nodes.values())
@@ -374,7 +415,8 @@ class ProcessCluster:
 
     @property
     def running(self) -> list[NodeProcess]:
-        return [node for node in self if node.is_running]
+        """The running nodes of shard 0."""
+        return [node for node in (self.shards or [self])[0] if node.is_running]
 
     def close(self) -> None:
         """Kill all processes before waiting for any, because the wait may be interrupted."""
@@ -444,6 +486,25 @@ class ProcessCluster:
             return leader if is_ready else None
 
         return await until(agreed, "one leader", timeout_s=timeout_s, describe=self.describe)
+
+    async def all_ready(self) -> None:
+        """Wait until the running nodes of all shards are ready for clients."""
+
+        async def is_ready(node_id: str) -> bool:
+            async with self.channel(node_id) as channel:
+                check = health_pb2_grpc.HealthStub(channel).Check
+                try:
+                    answer = await check(
+                        health_pb2.HealthCheckRequest(service="log.v1.Log"), **CALL
+                    )
+                except grpc.aio.AioRpcError:
+                    return False
+            return answer.status == answer.SERVING
+
+        for node in self:
+            if node.is_running:
+                condition = partial(is_ready, node.node_id)
+                await until(condition, f"{node.node_id} is ready", describe=self.describe)
 
     async def leader_of_any(self) -> str:
         """Wait until any running node leads, whether or not the others agree; return its id."""

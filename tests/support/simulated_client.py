@@ -28,7 +28,7 @@ KINDS = ("unary_unary", "unary_stream", "stream_stream")
 def client_of(
     cluster: SimulatedCluster, is_offline: Callable[[], bool] = lambda: False, **options: Any
 ) -> Client:
-    """Return a client of the cluster.
+    """Return a client with the addresses of `cluster`.  It also reaches the other shards.
 
     is_offline(): whether the client has no network.  Calls then fail, and streams end with their
         next message.
@@ -36,10 +36,28 @@ def client_of(
     machines = {each.address: each for each in cluster.machines.values()}
     client = Client(list(machines), random=Random(cluster.random.getrandbits(64)), **options)
     client.needs_group_thread = False
-    for address, machine in machines.items():
-        in_process: Any = MachineServices(machine, is_offline)
-        client._routing._nodes[address] = RemoteNode(address, None, in_process=in_process)
+    client._routing._nodes = Connections(cluster, is_offline)
     return client
+
+
+class Connections(dict[str, RemoteNode]):
+    """A client's connections by address.  It has every machine, also one that is added later."""
+
+    def __init__(self, cluster: SimulatedCluster, is_offline: Callable[[], bool]) -> None:
+        self._cluster = cluster
+        self._is_offline = is_offline
+        self._add_machines()
+
+    def __contains__(self, address: object) -> bool:
+        if not super().__contains__(address):
+            self._add_machines()
+        return super().__contains__(address)
+
+    def _add_machines(self) -> None:
+        for machine in self._cluster.all_machines().values():
+            if self.get(machine.address) is None:
+                in_process: Any = MachineServices(machine, self._is_offline)
+                self[machine.address] = RemoteNode(machine.address, None, in_process=in_process)
 
 
 class MachineServices:
@@ -48,8 +66,10 @@ class MachineServices:
     def __init__(self, machine: Machine, is_offline: Callable[[], bool]) -> None:
         self._machine = machine
         self._is_offline = is_offline
-        self._log = machine.log
-        self._services = self._services_of(machine.log)
+        # While the machine is down, the services of another one supply the serializers.
+        logs = (each.log for each in machine.cluster.all_machines().values())
+        self._log = machine.log or next(filter(None, logs))
+        self._services = self._services_of(self._log)
 
     def channel(self) -> InProcessChannel:
         services: Any = [self]

@@ -58,6 +58,7 @@ class SimulatedCluster:
         version: str = "0.1.0",
         stores: Mapping[str, ObjectStore] | None = None,
         read_offers: Mapping[str, ReadOffer] | None = None,
+        network: SimulatedNetwork | None = None,
     ) -> None:
         """Create machines for the initial nodes `names`, and for the `spares` that join later.
 
@@ -69,6 +70,7 @@ class SimulatedCluster:
         released: the machines that start with the release `version`.
         discovery: the backend of all nodes.  With dns, the name resolves to the running machines,
             unless `lacks_name_server`.
+        network: a network that the cluster shares with others.
         """
         self.loop = loop
         # The object store of each machine that has one.
@@ -86,7 +88,13 @@ class SimulatedCluster:
         self.replicated_log = replicated_log
         self._durabilities = durabilities
         self.power_cuts = power_cuts
-        self.network = SimulatedNetwork(loop, Random(self.random.getrandbits(64)))
+        self.network = network or SimulatedNetwork(loop, Random(self.random.getrandbits(64)))
+        # All clusters on the network, including this one.
+        self.neighbours = [self]
+        # The machines in every node's --first-shard.
+        self.first_shard: Sequence[str] = ()
+        # Called with each machine whose node has started, in the node's process.
+        self.started: list[Callable[[Machine], None]] = []
         self.counts: Counter[str] = Counter()
         # One sentence for each failure.  A run passes if this stays empty.
         self.failures: list[str] = []
@@ -116,6 +124,24 @@ class SimulatedCluster:
     async def start(self) -> None:
         for name in self.names:
             await self.machines[name].start()
+
+    @property
+    def shard(self) -> int:
+        return self.replicated_log.shard
+
+    def all_machines(self) -> dict[str, Machine]:
+        """Return the machines of all clusters on the network, by name."""
+        return {name: each for other in self.neighbours for name, each in other.machines.items()}
+
+    def kill_all(self) -> None:
+        """End all processes with -9."""
+        for machine in self.machines.values():
+            machine.kill()
+
+    async def stop_all(self) -> None:
+        """Stop all nodes cleanly."""
+        for machine in self.machines.values():
+            await machine.stop()
 
     def durability_of(self, name: str) -> Durability:
         """Return a machine's durability setting.  The machine may have been added later."""

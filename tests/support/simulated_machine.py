@@ -216,6 +216,8 @@ class Machine:
             self._log: Any = ReleasedLog(log) if release and release.is_early else log
             self._watch(node, incarnation)
             await node.start(self.address)
+            for callback in cluster.started:
+                callback(self)
             self._server = make_server(node.replicated_log, random)
             await self._server.listen(cluster.network.host(self.name), self.name, CLIENT_PORT)
         except PowerCut:
@@ -229,7 +231,7 @@ class Machine:
     def _settings(self) -> NodeSettings:
         cluster = self.cluster
         is_fixed = self.way == "fixed"
-        members = cluster.names if is_fixed else (self.node_id,)
+        members = [cluster.machines[name] for name in cluster.names] if is_fixed else [self]
         # If all nodes have the same configuration, each also finds itself in the list.
         others = cluster.join_names or [
             each.name for each in cluster.machines.values() if cluster.expect or each is not self
@@ -238,10 +240,11 @@ class Machine:
             node_id=self.node_id,
             data_dir="data",
             peer_listen=(self.name, PEER_PORT),
-            peers={name: (name if is_fixed else self.name, PEER_PORT) for name in members},
+            peers={each.node_id: (each.name, PEER_PORT) for each in members},
             bootstrap=self.way == "bootstrap",
             join=tuple((name, CLIENT_PORT) for name in others) if self.way == "join" else (),
             expect=cluster.expect if self.way in ("join", "alone") else 0,
+            first_shard=tuple((name, PEER_PORT) for name in cluster.first_shard),
             dead_after_s=cluster.dead_after_s,
             discovery=cluster.discovery,
             reserve_size=RESERVE_SIZE,
@@ -307,7 +310,7 @@ class Machine:
         await self.cluster.network.host(self.name).connect(Probe, host, port)
         for probe in probes:
             probe.close()
-        machine = self.cluster.machines[host]
+        machine = self.cluster.all_machines()[host]
         if machine.log is None:
             raise ConnectionRefusedError(f"{host} is down")
         return machine

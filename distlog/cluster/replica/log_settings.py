@@ -30,3 +30,7 @@ class ReplicatedLogSettings:
     compaction_rate_max: int = 256 << 20
     # An archived object stays for at least this long after its records were trimmed or deleted.
     sweep_interval_s: float = 3600.0
+    # The number of this node's shard.
+    shard: int = 0
+    # The shards of a new topic whose creator names none: "all", or numbers with commas.
+    default_shards: str = "0"

@@ -109,7 +109,8 @@ def rejoin(
         incoming = Incoming(disk, directory.incoming_path, directory.topics_path)
         staged = _stage_all(disk, incoming, directory.topics_path, progress)
         move(disk, directory.topics_path, f"{backup}/topics")
-        directory.become(DirectoryIdentity(name, random.randbytes(16).hex()))
+        shard = identity.shard if identity is not None else 0
+        directory.become(DirectoryIdentity(name, random.randbytes(16).hex(), shard=shard))
     return Rejoining(name, backup, *staged, was_split, journal_backup)
 
 
@@ -369,6 +370,7 @@ def force_new_cluster(
                 directory_id,
                 configuration.cluster_id,
                 dict(configuration.voters),
+                shard=identity.shard,
             )
         )
     return NewCluster(

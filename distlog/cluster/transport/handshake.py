@@ -20,6 +20,8 @@ from typing import Annotated
 import msgspec
 
 PROTOCOL_VERSION = 2
+# A greeting in this version asks for a link between shards (cluster/shards/link_messages.py).
+LINK_VERSION = 1001
 
 # Names go to logs and metrics: no blanks, no control characters.  Anything else is malformed.
 Name = Annotated[str, msgspec.Meta(max_length=255, pattern=r"^[^\s\x00-\x1f\x7f-\x9f]+\Z")]
@@ -77,6 +79,12 @@ class Hello(msgspec.Struct, frozen=True, kw_only=True):
     rack: NameOrNone = ""
     # Whether this node serves a share of all other Kafka consumers as a follower.
     spreads_reads: bool = False
+    # The number of this node's shard.  Nodes of shard 0 do not send this field.
+    shard: Unsigned | msgspec.UnsetType = msgspec.UNSET
+
+    @property
+    def shard_number(self) -> int:
+        return 0 if self.shard is msgspec.UNSET else self.shard
 
 
 class Greeting(msgspec.Struct, frozen=True, tag_field="kind", tag="greeting"):
@@ -188,6 +196,14 @@ def copied_problem(hello: Hello) -> str:
     )
 
 
+def other_shard_problem(node_id: str, shard: int, own_id: str, own_shard: int) -> str:
+    """Return the problem and the remedy for a node of another shard that was taken for a peer."""
+    return (
+        f"{node_id} belongs to shard {shard} and {own_id} to shard {own_shard}: check --shard on "
+        "both nodes, and name only nodes of the same shard in --peers and --join"
+    )
+
+
 def identity_problem(hello: Hello, own: Hello, dialled_id: str | None) -> str | None:
     """Return why the sender of `hello` cannot be a peer of `own`, or None.
 
@@ -198,6 +214,8 @@ def identity_problem(hello: Hello, own: Hello, dialled_id: str | None) -> str | 
         dialled_id: The node that was expected at the dialled address; None for an incoming
             connection.
     """
+    if hello.shard_number != own.shard_number:
+        return other_shard_problem(hello.node_id, hello.shard_number, own.node_id, own.shard_number)
     if hello.node_id == own.node_id:
         return (
             f"two nodes call themselves {own.node_id}, at {hello.peer_address} and "

@@ -33,6 +33,7 @@ from distlog.cluster.transport.connection import (
 )
 from distlog.cluster.transport.dialling import Backoff, Dialler
 from distlog.cluster.transport.handshake import (
+    LINK_VERSION,
     Alive,
     Greeting,
     Hello,
@@ -174,6 +175,8 @@ class PeerNetwork:
         self._stream_was_lost = asyncio.Event()
         # The number of events since the start, by the names in COUNTERS.
         self.counters: dict[str, int] = dict.fromkeys(COUNTERS, 0)
+        # Takes over a connection on which a node has asked for a link between shards.
+        self.accept_link: Callable[[asyncio.Transport], None] | None = None
         self._server: asyncio.AbstractServer | None = None
         self._beat_timer: asyncio.TimerHandle | None = None
 
@@ -485,8 +488,7 @@ class PeerNetwork:
         elif isinstance(event, HandshakeFinished):
             self._handshake_finished(stream)
         elif isinstance(event, VersionDiffers):
-            problem = version_problem(event.protocol_version, self._identity())
-            self._refuse(stream, problem, "a node of another version")
+            self._version_differs(stream, event.protocol_version)
         elif isinstance(event, Refused):
             self.counters["refused_by_peer"] += 1
             self._settle_as_refused(stream)
@@ -565,6 +567,16 @@ class PeerNetwork:
             self._supersede(loser)
         if stream.connection.phase is Phase.DECIDING:
             stream.write(stream.connection.accept())
+
+    def _version_differs(self, stream: Stream, protocol_version: int) -> None:
+        """Pass on a link between shards, and refuse any other version."""
+        is_link = protocol_version == LINK_VERSION and stream.dialled_id is None
+        if is_link and self.accept_link is not None:
+            self.stream_lost(stream, "it has become a link")
+            self.accept_link(stream.transport)
+        else:
+            problem = version_problem(protocol_version, self._identity())
+            self._refuse(stream, problem, "a node of another version")
 
     def _peer_problem(self, stream: Stream, hello: Hello) -> str | None:
         """Return why the far end is not welcome, or None."""

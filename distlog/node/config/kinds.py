@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 from distlog.base.addresses import address_text, is_loopback, is_wildcard, split_address
 from distlog.cluster.discovery.backend import Backend
+from distlog.state.ids import SHARD_COUNT_MAX
 
 KIB = 1 << 10
 MIB = 1 << 20
@@ -224,6 +225,18 @@ def parse_number(value: object) -> int:
     return int(value)
 
 
+def parse_shards(value: object) -> str:
+    """Parse `all`, NUMBER,... or, from a file, a number or a list of numbers."""
+    if value == ALL:
+        return ALL
+    parts = value if isinstance(value, list) else str(value).split(",")
+    numbers = [str(part).strip() for part in parts]
+    known = [str(number) for number in range(SHARD_COUNT_MAX)]
+    if not numbers or not all(number in known for number in numbers):
+        raise ValueError(f"must be {ALL}, or shards from 0 to {known[-1]}, for example 1,2")
+    return ",".join(dict.fromkeys(numbers))
+
+
 def parse_seconds(value: object) -> float:
     if isinstance(value, bool) or not isinstance(value, int | float | str):
         raise ValueError("must be a number of seconds")
@@ -345,5 +358,6 @@ KEPT_AGE = ValueSyntax(
     f"AGE|{FOREVER}", parse_kept_age, lambda age: age_text(age) if age else FOREVER
 )
 NUMBER = ValueSyntax("NUMBER", parse_number)
+SHARDS = ValueSyntax(f"NUMBER,...|{ALL}", parse_shards)
 SECONDS = ValueSyntax("SECONDS", parse_seconds, lambda seconds: f"{seconds:.10g}")
 SWITCH = ValueSyntax("true|false", parse_switch, lambda switch: str(switch).lower())

@@ -161,6 +161,7 @@ def _check(config: ServeConfig, given: Iterable[str]) -> ServeConfig:
                 "--peers", f"must contain this node: {config.node_id} is not in {names}"
             )
     _check_beginning(config, given)
+    _check_shard(config)
     _check_serf(config, given)
     _check_tls(config, given)
     _check_passwords(config, given)
@@ -297,9 +298,34 @@ def _check_beginning(config: ServeConfig, given: Iterable[str]) -> None:
         problem = "has no effect with --peers, which has the address of each node"
         raise ConfigurationInvalid("--peer-advertise", problem)
     is_nowhere = config.peer_listen.is_wildcard and config.peer_advertise is None
-    if is_nowhere and (config.bootstrap or joins):
+    if is_nowhere and (config.bootstrap or joins or (config.shard and not config.peers)):
         problem = f"is required because nodes cannot connect to --peer-listen {config.peer_listen}"
         raise ConfigurationInvalid("--peer-advertise", problem)
+
+
+def _check_shard(config: ServeConfig) -> None:
+    """Raise ConfigurationInvalid unless exactly the further shards name shard 0."""
+    shard = config.shard
+    if shard and config.first_shard is None:
+        problem = f"is required with --shard {shard}: give the peer addresses of shard 0"
+        raise ConfigurationInvalid("--first-shard", problem)
+    if not shard and config.first_shard is not None:
+        problem = (
+            "is only for further shards, and this node belongs to shard 0: add --shard with the "
+            "number of its shard, or leave the flag out"
+        )
+        raise ConfigurationInvalid("--first-shard", problem)
+    own = [config.listen, config.peer_listen, config.peer_advertise]
+    own += config.join or ()
+    own += (config.peers or {}).values()
+    for address in config.first_shard or ():
+        if address in own:
+            problem = (
+                f"names {address}, which another flag gives to shard {shard}: name the peer "
+                f"addresses of shard 0 here, and only addresses of shard {shard} in --listen, "
+                "--peer-listen, --peers and --join"
+            )
+            raise ConfigurationInvalid("--first-shard", problem)
 
 
 def _check_acl(config: ServeConfig) -> None:

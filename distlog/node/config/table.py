@@ -33,6 +33,7 @@ from distlog.node.config.kinds import (
     PROGRAM,
     RACK,
     SECONDS,
+    SHARDS,
     SWITCH,
     TEXT,
     URL,
@@ -44,6 +45,7 @@ from distlog.node.config.kinds import (
     ValueSyntax,
     one_of,
 )
+from distlog.state.ids import SHARD_COUNT_MAX
 
 ENVIRONMENT_PREFIX = "DISTLOG_"
 # Values of the settings for client certificates.
@@ -260,6 +262,20 @@ class ServeConfig:
         minimum=2,
         maximum=VOTER_COUNT_MAX,
     )
+    shard: int = setting(
+        NUMBER,
+        0,
+        "the shard of this node. The nodes of a further shard form a group of their own, which "
+        "adds its capacity to the cluster of --first-shard",
+        minimum=0,
+        maximum=SHARD_COUNT_MAX - 1,
+    )
+    first_shard: tuple[Address, ...] | None = setting(
+        ADDRESSES,
+        None,
+        "with --shard: peer addresses of nodes of shard 0",
+        derived="none",
+    )
     dead_after_s: float = setting(
         SECONDS,
         600.0,
@@ -472,6 +488,12 @@ class ServeConfig:
         "partitions of a new topic, unless its creator gives a number; the same on every node",
         minimum=1,
         maximum=1000,
+    )
+    default_shards: str = setting(
+        SHARDS,
+        "0",
+        "shards that store a new topic, unless its creator names some; the same on every node of "
+        "shard 0",
     )
     default_retention_size: int = setting(
         KEPT_SIZE,

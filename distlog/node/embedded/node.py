@@ -161,7 +161,8 @@ def prepare(settings: NodeSettings) -> NodeSettings:
                 settings = replace(settings, node_id=identity.node_id, peers=peers)
     directory = DataDirectory.open(disk, path, settings.node_id, random)
     try:
-        if directory.voters is not None and directory.voters.keys() != {settings.node_id}:
+        is_alone = directory.voters is None or directory.voters.keys() == {settings.node_id}
+        if directory.shard or not is_alone:
             raise belongs_to_others(path)
         stored_configuration(settings, directory)
         Reserve(disk, directory.reserve_path, settings.reserve_size).close()

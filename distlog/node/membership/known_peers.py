@@ -14,12 +14,15 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping
 
+import msgspec
+
 from distlog.base.addresses import address_text, host_and_port
 from distlog.cluster.discovery.backend import Backend
 from distlog.cluster.discovery.view import NodeDescription
 from distlog.cluster.reads.read_replicas import NO_OFFER, ReadOffer
 from distlog.cluster.relay import RELAY_LEVEL
 from distlog.cluster.replica.replica import Replica
+from distlog.cluster.shards.links import ShardNode, ShardView
 from distlog.cluster.transport.handshake import Hello
 from distlog.cluster.transport.network import PeerEvents, PeerNetwork
 from distlog.errors import InvalidRequest, PeerRefused
@@ -70,6 +73,8 @@ class KnownPeers:
         self.client_address = ""
         # The addresses of this node for Kafka clients, separated by commas; "": none.
         self.kafka_address = ""
+        # The URL of this node's console; "": none.
+        self.console_url = ""
         # The Kafka addresses in the last hello of each node.
         self._kafka_addresses: dict[str, str] = {}
         # The monotonic time at which the last connection to each node was lost.
@@ -143,6 +148,7 @@ class KnownPeers:
             more_kafka_addresses=tuple(more_kafka_addresses),
             rack=self._settings.read_offer.rack,
             spreads_reads=self._settings.read_offer.spreads,
+            shard=self._settings.shard or msgspec.UNSET,
         )
 
     def _own_addresses(self) -> Addresses:
@@ -182,6 +188,34 @@ class KnownPeers:
             # A cluster of one does not listen for peers.
             return Addresses("", self.client_address)
         return self.configuration.addresses_of(node_id) if self._replica() is not None else NOWHERE
+
+    def shard_view(self, *, takes_writes: bool) -> ShardView:
+        """Describe this node's shard.  The node names itself as leader only if it takes writes."""
+        replica = self._replica()
+        if replica is None:
+            return ShardView()
+        raft = replica.raft
+        is_led = takes_writes if raft.is_leader else raft.is_led
+        leader_id = raft.leader_id if is_led else None
+        nodes = [self._shard_node(replica, each) for each in sorted(replica.configuration.members)]
+        return ShardView(raft.term, leader_id or "", tuple(nodes))
+
+    def _shard_node(self, replica: Replica, node_id: str) -> ShardNode:
+        is_own = node_id == self._settings.node_id
+        addresses = self.addresses_of(node_id)
+        offer = self.offer_of(node_id)
+        return ShardNode(
+            node_id=node_id,
+            connected=is_own or node_id in replica.raft.replicas.reachable,
+            is_voter=node_id in replica.configuration.voters,
+            peer_address=addresses.peer,
+            client_address=addresses.client,
+            kafka_address=self.kafka_address_of(node_id),
+            lost_kafka_address=self.lost_kafka_address_of(node_id),
+            console_url=self.console_url if is_own else "",
+            rack=offer.rack,
+            spreads_reads=offer.spreads,
+        )
 
     def knows_all(self) -> bool:
         """Tell whether this node belongs to a cluster and knows the addresses of all members."""
@@ -234,10 +268,11 @@ class KnownPeers:
 
     @property
     def has_others(self) -> bool:
-        """Tell whether the cluster of this node has other members."""
+        """Tell whether the cluster of this node has other members, or other shards."""
         replica = self._replica()
         return replica is not None and (
             bool(replica.raft.replicas.others)
+            or bool(self._settings.shard or replica.state_machine.shards.by_number)
             or self._settings.node_id not in replica.configuration.members
         )
 

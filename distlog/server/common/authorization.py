@@ -140,6 +140,11 @@ class Authorization:
         self._tasks.append(loop.create_task(following))
 
     @property
+    def file_content(self) -> str:
+        """The rules in force from the policy file; "" without a file."""
+        return "" if self._file is None else self._file.content
+
+    @property
     def decision_counts(self) -> Mapping[tuple[str, str], int]:
         """How many requests were allowed and denied, by action."""
         return self.gate.decision_counts

@@ -1,0 +1,285 @@
+"""The two ends of one link: a connection on which one node calls a node of another shard.
+
+A link checks the far end's certificate against the node id in its Presence, as a connection between
+members does.  `Links` decides which calls that node may make.  A link never repeats a call.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from typing import cast
+
+import msgspec
+
+from distlog.base.runtime import Network
+from distlog.cluster.relay import COUNT_MAX, Reply, error_of
+from distlog.cluster.shards.link_messages import (
+    OPENING,
+    Ask,
+    LinkMessage,
+    Origin,
+    Presence,
+    decode_link_message,
+)
+from distlog.cluster.transport.connection import (
+    Frame,
+    FrameDecoder,
+    MalformedFrame,
+    encode_frame,
+    encode_message,
+)
+from distlog.cluster.transport.handshake import (
+    LINK_VERSION,
+    MalformedMessage,
+    Refused,
+    UnsupportedVersion,
+    decode_message,
+    printable,
+)
+from distlog.cluster.transport.limits import CALL_SIZE_MAX, CONTROL, KIB, Channel
+from distlog.errors import DistlogError, InternalError, OutcomeUnknown, Overloaded
+
+logger = logging.getLogger("distlog.peer.links")
+
+# A link closes after this many beats in a row without a received byte.  Counting beats instead of
+# time keeps a process that was suspended from blaming the far end.
+SILENT_BEAT_COUNT_MAX = 3
+# The largest frame before the far end has identified itself.
+FIRST_FRAME_SIZE_MAX = 64 * KIB
+# The bytes that may wait for the far end.
+UNSENT_SIZE_MAX = 2 * CALL_SIZE_MAX
+TOO_OLD = "it runs a version of distlog without shards: upgrade all nodes of that shard"
+NO_PEER_PORT = "it does not answer like a peer port: name the node's --peer-listen"
+CLOSED_AT_ONCE = (
+    "it closed the connection: name the node's --peer-listen, and give all shards certificates "
+    "of the same authority, or none"
+)
+
+
+class Link(asyncio.Protocol):
+    """Frames, the far end's identity, and silence: the part that is equal at both ends."""
+
+    def __init__(self, network: Network, changed: Callable[[], None]) -> None:
+        """Prepare a link.  It calls `changed` after a new Presence, and when it has closed."""
+        self._network = network
+        self._changed = changed
+        self._transport: asyncio.Transport | None = None
+        self._decoder = FrameDecoder({CONTROL: FIRST_FRAME_SIZE_MAX, Channel.CALLS: CALL_SIZE_MAX})
+        self._decoder.payload_size_limit = FIRST_FRAME_SIZE_MAX
+        # The beats since the link has opened, and since its last received byte.
+        self.beat_count = 0
+        self._silent_beat_count = 0
+        # The Presence that this end has sent since the last beat.
+        self._announced: Presence | None = None
+        # The last Presence of the far end; None until it has identified itself.
+        self.far: Presence | None = None
+        # "" while the link is open.
+        self.closed_because = ""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        if self.closed_because:
+            self._transport.abort()
+
+    def data_received(self, data: bytes) -> None:
+        if self.closed_because:
+            return
+        self._decoder.receive_data(data)
+        try:
+            while not self.closed_because and (frame := self._decoder.next_frame()):
+                self._frame_received(frame)
+        except (MalformedFrame, MalformedMessage, UnsupportedVersion) as error:
+            self.close(f"it broke the protocol: {error}" if self.far else NO_PEER_PORT)
+        if self.far is not None:
+            # A stranger cannot keep its link open by sending single bytes.
+            self._silent_beat_count = 0
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.close("it closed the connection" if self.far else CLOSED_AT_ONCE)
+
+    def _frame_received(self, frame: Frame) -> None:
+        if frame.channel == CONTROL:
+            refusal = decode_message(frame.payload)
+            if not isinstance(refusal, Refused):
+                raise MalformedMessage("a handshake between members")
+            is_old = f"version {LINK_VERSION}" in refusal.problem
+            self.close(TOO_OLD if is_old else f"it refuses this node: {refusal.problem}")
+            return
+        message = decode_link_message(frame.payload)
+        if isinstance(message, Presence):
+            self._presence_received(message)
+        elif self.far is None:
+            raise MalformedMessage("a call before the sender's identity")
+        else:
+            self._message_received(self.far.origin, message)
+
+    def _presence_received(self, presence: Presence) -> None:
+        assert self._transport is not None
+        if presence == self.far:
+            return
+        node_id = presence.origin.node_id
+        if self.far is None or node_id != self.far.origin.node_id:
+            problem = self._network.identity_problem(self._transport, node_id)
+            if problem is not None:
+                self.refuse(problem)
+                return
+        self._decoder.payload_size_limit = CALL_SIZE_MAX
+        self.far = presence
+        self._changed()
+
+    def _message_received(self, origin: Origin, message: Ask | Reply) -> None:
+        """Handle a message of an identified node.  Raises MalformedMessage."""
+        raise NotImplementedError
+
+    def announce(self, presence: Presence) -> None:
+        """Send this node's Presence, unless the far end has just received the same."""
+        if presence != self._announced and self._send(presence):
+            self._announced = presence
+
+    def beat(self) -> None:
+        """Close the link if the far end is silent.  The next `announce` sends in any case."""
+        self._announced = None
+        self.beat_count += 1
+        self._silent_beat_count += 1
+        if self._silent_beat_count > SILENT_BEAT_COUNT_MAX:
+            self.close("it does not respond: check its machine and the network")
+
+    def _send(self, message: LinkMessage) -> bool:
+        """Send a message.  Return False if the link is closed, or has no room for it."""
+        transport = self._transport
+        if transport is None or self.closed_because or transport.is_closing():
+            return False
+        payload = msgspec.msgpack.encode(message)
+        room = min(CALL_SIZE_MAX, UNSENT_SIZE_MAX - transport.get_write_buffer_size())
+        if len(payload) > room:
+            return False
+        transport.write(encode_frame(Channel.CALLS, 0, payload))
+        return True
+
+    def refuse(self, problem: str) -> None:
+        """Tell the far end why it is not welcome, and close."""
+        assert self._transport is not None
+        self._transport.write(encode_message(Refused(printable(problem))))
+        self.close(problem)
+
+    def close(self, problem: str) -> None:
+        """Close the link, and end its calls."""
+        if self.closed_because:
+            return
+        self.closed_because = problem
+        if self._transport is not None:
+            if self._transport.get_write_buffer_size():
+                # The far end may never read these bytes.
+                self._transport.abort()
+            else:
+                self._transport.close()
+        self.end_calls()
+        self._changed()
+
+    def end_calls(self) -> None:
+        """Give up the calls that are under way."""
+        raise NotImplementedError
+
+
+class OutgoingLink(Link):
+    """The end that has dialled, and makes calls."""
+
+    def __init__(self, network: Network, changed: Callable[[], None]) -> None:
+        super().__init__(network, changed)
+        self._number = 0
+        # The calls that wait for a reply, by number.
+        self._asked: dict[int, asyncio.Future[Reply | None]] = {}
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        assert self._transport is not None
+        if not self.closed_because:
+            self._transport.write(OPENING)
+
+    async def ask(self, method: str, request: bytes, timeout_s: float) -> bytes:
+        """Return the response of the far end, or raise its error.
+
+        Raises OutcomeUnknown if no reply comes, and Overloaded if nothing was sent.
+        """
+        assert self.far is not None, "only an identified node is called"
+        name = f"{self.far.origin.node_id} of shard {self.far.origin.shard}"
+        if len(self._asked) >= COUNT_MAX:
+            raise Overloaded(f"calls to {name}", COUNT_MAX)
+        self._number += 1
+        number = self._number
+        if not self._send(Ask(number, method, request, timeout_s)):
+            raise Overloaded(f"the connection to {name}", CALL_SIZE_MAX)
+        future: asyncio.Future[Reply | None] = asyncio.get_running_loop().create_future()
+        self._asked[number] = future
+        try:
+            await asyncio.wait([future], timeout=timeout_s)
+        finally:
+            del self._asked[number]
+        reply = future.result() if future.done() else None
+        if reply is None:
+            raise OutcomeUnknown(cause=f"{name} did not reply")
+        if reply.reason:
+            raise error_of(name, reply)
+        return reply.response
+
+    def _message_received(self, origin: Origin, message: Ask | Reply) -> None:
+        if not isinstance(message, Reply):
+            raise MalformedMessage("a call from the called end")
+        future = self._asked.get(message.number)
+        if future is not None and not future.done():
+            future.set_result(message)
+
+    def end_calls(self) -> None:
+        for future in self._asked.values():
+            if not future.done():
+                future.set_result(None)
+
+
+class IncomingLink(Link):
+    """The end that was dialled, and answers calls."""
+
+    def __init__(
+        self,
+        network: Network,
+        changed: Callable[[], None],
+        run: Callable[[Origin, Ask], Awaitable[bytes]],
+    ) -> None:
+        """Prepare a link whose calls `run` checks and executes."""
+        super().__init__(network, changed)
+        self._run = run
+        # The running calls.  A dict, because the order of a set differs between runs.
+        self._tasks: dict[asyncio.Task[None], None] = {}
+
+    def _message_received(self, origin: Origin, message: Ask | Reply) -> None:
+        if not isinstance(message, Ask):
+            raise MalformedMessage("a reply from the calling end")
+        if len(self._tasks) >= COUNT_MAX:
+            self._send_error(message, Overloaded(f"calls of shard {origin.shard}", COUNT_MAX))
+            return
+        task = asyncio.get_running_loop().create_task(self._answer(origin, message))
+        self._tasks[task] = None
+        task.add_done_callback(self._tasks.pop)
+
+    async def _answer(self, origin: Origin, ask: Ask) -> None:
+        try:
+            response = await self._run(origin, ask)
+        except DistlogError as error:
+            self._send_error(ask, error)
+        except Exception:
+            incident_id = f"{origin.shard}-{origin.node_id}-{ask.number}"
+            logger.exception(
+                "internal error: please report it, with the lines below incident_id=%s", incident_id
+            )
+            self._send_error(ask, InternalError(incident_id))
+        else:
+            if not self._send(Reply(ask.number, response)):
+                self._send_error(ask, OutcomeUnknown("the response does not fit the connection"))
+
+    def _send_error(self, ask: Ask, error: DistlogError) -> None:
+        self._send(Reply(ask.number, b"", error.reason, error.metadata()))
+
+    def end_calls(self) -> None:
+        for task in self._tasks:
+            task.cancel()

@@ -1,0 +1,206 @@
+"""The links of one node to all nodes of one shard, and the view that their reports add up to.
+
+Every node of the shard reports each change of its leader at once.  So a caller learns of a new
+leader as soon as it is elected, also if the old one is frozen and its connection stays open.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from random import Random
+
+from msgspec.structs import replace
+
+from distlog.base.addresses import host_and_port
+from distlog.base.runtime import Network
+from distlog.cluster.shards.link_connection import OutgoingLink
+from distlog.cluster.shards.link_messages import Presence, ShardNode, ShardView
+from distlog.cluster.transport.dialling import Backoff, Dialler
+from distlog.cluster.transport.limits import PeerLimits
+
+# The most addresses of one shard that a node dials.
+ADDRESS_COUNT_MAX = 64
+# The most addresses whose problems an error names.
+PROBLEM_COUNT_MAX = 3
+LIMITS = PeerLimits()
+UNTRIED = "it has not answered yet"
+
+
+class RemoteShard:
+    """One shard, as seen from a node that calls it."""
+
+    def __init__(
+        self, number: int, network: Network, random: Random, changed: Callable[[], None]
+    ) -> None:
+        """Begin without links.  After each call of `changed`, the owner must call `update`."""
+        self._number = number
+        self._network = network
+        self._random = random
+        self._changed = changed
+        # By peer address.
+        self._endpoints: dict[str, Endpoint] = {}
+        # The group that the catalogue binds to the number; None without a catalogue.
+        self._cluster_id: str | None = None
+        # Describes only the bound group.  Its term never falls while the binding lasts.
+        self.view = ShardView()
+
+    def update(
+        self, cluster_id: str | None, members: Sequence[tuple[str, str]], seeds: Sequence[str]
+    ) -> None:
+        """Compute the view from the newest reports, and dial all known addresses.
+
+        Args:
+            cluster_id: The bound group; None if this node has no catalogue.
+            members: The node ids and the peer addresses in the catalogue.
+            seeds: Further peer addresses, whose nodes may name the other members.
+        """
+        if cluster_id != self._cluster_id or cluster_id is None:
+            self._cluster_id = cluster_id
+            self.view = ShardView()
+        self.view = self._merged_view(members)
+        for link, far in self._reports():
+            if self._is_deposed(far):
+                # A frozen leader would keep its callers waiting.
+                link.end_calls()
+        addresses = [*seeds, *(address for _, address in members)]
+        addresses += [node.peer_address for node in self.view.nodes]
+        for seed in seeds:
+            endpoint = self._endpoints.get(seed)
+            report = endpoint.report if endpoint else None
+            if report is not None and report.origin.shard == self._number:
+                addresses += [node.peer_address for node in report.view.nodes]
+        self._dial_only(list(dict.fromkeys(addresses))[:ADDRESS_COUNT_MAX])
+
+    def _reports(self) -> list[tuple[OutgoingLink, Presence]]:
+        """Return the open links to nodes with the shard's number, each with its last report."""
+        return [
+            (link, link.far)
+            for link in self.links()
+            if link.far is not None and link.far.origin.shard == self._number
+        ]
+
+    def _is_bound(self, far: Presence) -> bool:
+        return self._cluster_id in (None, far.origin.cluster_id)
+
+    def _is_deposed(self, far: Presence) -> bool:
+        return far.is_leader and self._is_bound(far) and far.view.term < self.view.term
+
+    def _merged_view(self, members: Sequence[tuple[str, str]]) -> ShardView:
+        last = self.view
+        reports = [far for _, far in self._reports() if self._is_bound(far)]
+        if not reports:
+            nodes = [replace(node, connected=False) for node in last.nodes]
+            listed = [ShardNode(node_id, peer_address=address) for node_id, address in members]
+            return ShardView(last.term, "", tuple(nodes or listed))
+        led = [far for far in reports if far.view.leader_id and far.view.term >= last.term]
+        best = max(led or reports, key=lambda far: (far.view.term, far.is_leader)).view
+        # Each node knows its own addresses best.
+        selves = {far.origin.node_id: far.view.node(far.origin.node_id) for far in reports}
+        nodes = [_with_own_addresses(node, selves.get(node.node_id)) for node in best.nodes]
+        if not led:
+            return ShardView(last.term, "", tuple(nodes))
+        return ShardView(best.term, best.leader_id, tuple(nodes))
+
+    def _dial_only(self, addresses: Sequence[str]) -> None:
+        for address in [each for each in self._endpoints if each not in addresses]:
+            self._endpoints.pop(address).close()
+        for address in addresses:
+            if address not in self._endpoints and (place := host_and_port(address)):
+                endpoint = Endpoint(place, self._network, self._random, self._changed)
+                self._endpoints[address] = endpoint
+
+    @property
+    def is_met(self) -> bool:
+        """Whether a node has described the shard, or all addresses have failed once."""
+        is_tried = all(each.report or each.problem != UNTRIED for each in self._endpoints.values())
+        return is_tried or bool(self._reports())
+
+    def links(self) -> list[OutgoingLink]:
+        """Return the open links."""
+        return [each.link for each in self._endpoints.values() if each.link is not None]
+
+    def leader(self) -> OutgoingLink | None:
+        """Return the link to the leader.  Only if the bound group has none, take another group."""
+        leading = {
+            link: (self._is_bound(far), far.view.term)
+            for link, far in self._reports()
+            if far.is_leader and not self._is_deposed(far)
+        }
+        return max(leading, key=leading.__getitem__, default=None)
+
+    def problem(self) -> str:
+        """Say why `leader` returns None."""
+        if self._reports() and not self.view.leader_id:
+            return "it has no leader: an election is under way, or too few of its nodes are up"
+        problems = []
+        for address, endpoint in self._endpoints.items():
+            report = endpoint.report
+            if report is None:
+                problems.append(f"{address}: {endpoint.problem}")
+            elif report.origin.shard != self._number:
+                problems.append(f"{address}: that node belongs to shard {report.origin.shard}")
+        return "; ".join(problems[:PROBLEM_COUNT_MAX]) or "its leader has not been found yet"
+
+    def close(self) -> None:
+        self._dial_only(())
+
+
+def _with_own_addresses(node: ShardNode, itself: ShardNode | None) -> ShardNode:
+    if itself is None:
+        return node
+    return replace(itself, connected=node.connected, is_voter=node.is_voter)
+
+
+class Endpoint:
+    """Keeps one link to one peer address."""
+
+    def __init__(
+        self, place: tuple[str, int], network: Network, random: Random, changed: Callable[[], None]
+    ) -> None:
+        self._network = network
+        self._changed = changed
+        self._backoff = Backoff(LIMITS, random)
+        self._dialler = Dialler(
+            network=network,
+            address=place,
+            protocol_factory=self._new_link,
+            is_wanted=lambda: self.link is None,
+            on_failure=self._dial_failed,
+            backoff=self._backoff,
+            deadline_s=LIMITS.handshake_deadline_s,
+        )
+        # None while no link is open.
+        self.link: OutgoingLink | None = None
+        # Why the last dial or link has failed.
+        self.problem = UNTRIED
+        self._dialler.dial_now()
+
+    @property
+    def report(self) -> Presence | None:
+        """The last Presence on the open link."""
+        return None if self.link is None else self.link.far
+
+    def _new_link(self) -> OutgoingLink:
+        self.link = OutgoingLink(self._network, self._link_changed)
+        return self.link
+
+    def _dial_failed(self, problem: str) -> None:
+        # The dialler puts the address first.
+        self.problem = problem.partition(": ")[2]
+
+    def _link_changed(self) -> None:
+        link = self.link
+        if link is not None and link.closed_because:
+            self.link = None
+            self.problem = link.closed_because
+            if link.far is not None and link.beat_count > 1:
+                self._backoff.succeeded()
+            else:
+                self._backoff.failed()
+            self._dialler.dial_later()
+        self._changed()
+
+    def close(self) -> None:
+        self._dialler.abandon()
+        if self.link is not None:
+            self.link.close("this node no longer uses the address")
