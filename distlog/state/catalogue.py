@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from typing import assert_never
 
 from distlog.security.policy import NO_POLICY, Rule
+from distlog.state import queue_catalogue
 from distlog.state.access import decode_change, decode_user, encode_change, encode_user
 from distlog.state.ids import rank_of
 from distlog.state.quotas import NO_RATES, QuotaEntity
@@ -17,8 +18,12 @@ from distlog.state.settings import TopicConfiguration, decode_settings_rows, enc
 from distlog.state.shards.orders import (
     Change,
     ChangeRules,
+    DropQueue,
     DropTopic,
     Image,
+    PutCursors,
+    PutQueue,
+    PutQueueTopic,
     PutQuota,
     PutShard,
     PutTopic,
@@ -83,6 +88,7 @@ def _changes(state: State) -> Iterator[Change]:
         yield _quota_order(state, entity)
     for topic in state.topics():
         yield _topic_order(state, topic)
+    yield from queue_catalogue.image_of_queues(state)
 
 
 def _topic_order(state: State, topic: Topic) -> PutTopic:
@@ -159,6 +165,7 @@ def apply_image(state: State, image: Image) -> None:
     state.quotas.rates = {}
     for user in state.users.all():
         state.users.remove(user.name, ())
+    queue_catalogue.prepare_for_image(state, image)
     for change in image.changes:
         _apply(state, change)
     state.policy_changed.notify()
@@ -185,6 +192,8 @@ def _apply(state: State, change: Change) -> None:
                 state.users.remove(name, ())
         case PutQuota(subject, client_id, rates):
             state.quotas.change(QuotaEntity(subject, client_id), rates)
+        case PutQueue() | PutQueueTopic() | PutCursors() | DropQueue():
+            queue_catalogue.apply_order(state, change)
         case _:
             assert_never(change)
 

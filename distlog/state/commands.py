@@ -51,7 +51,7 @@ from distlog.state.kinds.cleaning import (
     BeginCleaning,
     FinishCleaning,
 )
-from distlog.state.kinds.finished import TrimFinished
+from distlog.state.kinds.finished import TrimFinished, TrimFinishedUpTo
 from distlog.state.kinds.groups import (
     CommitOffsets,
     ConfigureGroup,
@@ -68,6 +68,7 @@ from distlog.state.kinds.queues import (
     FoldRecords,
     RedriveDeadLetters,
     SettleRecords,
+    StartOnShards,
     StartQueue,
     WriteDeadLetter,
 )
@@ -178,11 +179,13 @@ KINDS: tuple[Kind[Any], ...] = (
     Kind(34, TrimLocal, 0, fixed(TrimLocal, "<QQ"),
          archiving.need, archiving.check, archiving.apply, frees_space=True),
     Kind(35, ConfigureQueue, 0, queues.CONFIGURE,
-         always(queues.QUEUES), queues.check_configure, queues.apply_configure, delegated_level=5),
+         always(queues.QUEUES), queues.check_configure, queues.apply_configure, delegated_level=5,
+         order_key=queues.configure_key),
     Kind(36, StartQueue, queues.FLAG_RESET, queues.START,
          always(queues.QUEUES), queues.check_start, queues.apply_start),
     Kind(37, DeleteQueue, 0, queues.DELETE,
-         always(queues.QUEUES), queues.check_exists, queues.apply_delete),
+         always(queues.QUEUES), queues.check_exists, queues.apply_delete,
+         order_key=queues.delete_key),
     Kind(38, SettleRecords, 0, queues.SETTLE,
          always(queues.QUEUES), queues.check_settle, queues.apply_settle, finishes_work=True),
     Kind(39, WriteDeadLetter, 0, queues.DEAD_LETTER,
@@ -210,7 +213,7 @@ KINDS: tuple[Kind[Any], ...] = (
     Kind(45, FoldRecords, 0, queues.FOLD,
          always(queues.FOLDING), queues.check_fold, queues.apply_fold, frees_space=True),
     Kind(50, TrimFinished, 0, finished.CODEC,
-         always(topics.FINISHED_TRIMS), accept, finished.apply, frees_space=True),
+         always(topics.FINISHED_TRIMS), accept, finished.apply, frees_space=True, is_central=True),
     Kind(51, ConfigureGroup, 0, groups.CONFIGURE,
          always(groups.TIMINGS), groups.check_configure, groups.apply_configure, delegated_level=6,
          is_central=True),
@@ -221,6 +224,11 @@ KINDS: tuple[Kind[Any], ...] = (
     Kind(54, Obey, 0, shards.OBEY,
          shards.need_of_obey, accept, shards.apply_obey, frees_space=True,
          as_text=shards.obey_text, as_json=shards.obey_fields),
+    Kind(56, StartOnShards, queues.FLAG_RESET, queues.ON_SHARDS,
+         always(SHARDING), queues.check_on_shards, queues.apply_on_shards, is_central=True,
+         as_json=queues.on_shards_fields),
+    Kind(57, TrimFinishedUpTo, 0, finished.UP_TO,
+         always(SHARDING), accept, finished.apply_up_to, frees_space=True),
     Kind(59, JoinTransaction, transactions.FLAG_JOINS, transactions.JOIN,
          always(SHARDING), transactions.check_join, transactions.apply_join,
          order_key=transactions.order_key),

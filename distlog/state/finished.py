@@ -4,27 +4,34 @@ A *reader* of a topic is a queue with a position in any of its partitions, or a 
 committed offset, a staged offset or a subscribed member.  A reader needs all records of a partition
 for which it has stored no usable progress.  A topic without readers keeps everything.
 
+Only shard 0 knows the groups.  So a further shard asks for `needed_by_groups` before it trims.
+
 Applying `TrimFinished` depends on these rules, so they are part of the replicated format.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 
 from distlog.state.queues.table import StoredQueue
 from distlog.state.tables import State
-from distlog.state.topics import Partition
+from distlog.state.topics import ForeignPartition, Partition, Topic
 
 # Returns the first offset of a partition that one reader still needs.
 FirstNeeded = Callable[[Partition], int]
 
 
-def finished_ends(state: State, partitions: Sequence[Partition]) -> dict[Partition, int]:
+def finished_ends(
+    state: State, partitions: Sequence[Partition], *, needs_reader: bool = True
+) -> dict[Partition, int]:
     """Return the offset to trim to, for each of the partitions that begin with finished records.
 
     The function walks all queues and groups once, so pass many partitions together.
+
+    Args:
+        needs_reader: Leave out the topics of which this shard knows no reader.
     """
     # Topic id -> partition -> the offset to trim to, which each reader may lower.
     # A partition drops out when nothing is left to trim.
@@ -35,7 +42,7 @@ def finished_ends(state: State, partitions: Sequence[Partition]) -> dict[Partiti
             ends.setdefault(partition.topic.topic_id, {})[partition] = end
     if not ends:
         return {}
-    topics_with_readers = set()
+    topics_with_readers = set() if needs_reader else set(ends)
     for topic_id, first_needed in _readers(state, set(ends)):
         topics_with_readers.add(topic_id)
         for partition in list(ends[topic_id]):
@@ -52,6 +59,25 @@ def finished_ends(state: State, partitions: Sequence[Partition]) -> dict[Partiti
         for topic_id in sorted(topics_with_readers)
         for partition, end in ends[topic_id].items()
     }
+
+
+def needed_by_groups(state: State, next_offsets: Mapping[int, int]) -> dict[int, int]:
+    """On shard 0: return the first offset that any group needs, by the id of a foreign partition.
+
+    Partitions of topics that no group reads are left out.
+
+    Args:
+        next_offsets: The end of each partition to look at, by its id.
+    """
+    by_topic: dict[int, list[ForeignPartition]] = {}
+    for partition in filter(None, map(state.topic_table.foreign.get, next_offsets)):
+        by_topic.setdefault(partition.topic.topic_id, []).append(partition)
+    needed: dict[int, int] = {}
+    for group, topic_id in _groups(state, [state.topic_table.by_id[each] for each in by_topic]):
+        for each in by_topic[topic_id]:
+            offset = _first_of_group(state, group, each, next_offsets[each.partition_id])
+            needed[each.partition_id] = min(offset, needed.get(each.partition_id, offset))
+    return needed
 
 
 def reader_counts(state: State, topic_ids: set[int]) -> Counter[int]:
@@ -78,12 +104,18 @@ def _readers(state: State, topic_ids: set[int]) -> Iterator[tuple[int, FirstNeed
     }
     for queue in state.queues.by_name.values():
         read_partition_ids = topic_id_of.keys() & queue.positions.keys()
-        for topic_id in {topic_id_of[each] for each in read_partition_ids}:
+        read_topic_ids = {topic_id_of[each] for each in read_partition_ids}
+        for topic_id in read_topic_ids | topic_ids.intersection(queue.starts):
             yield topic_id, partial(_needed_by_queue, queue)
-    groups = set(state.groups.readers({topic.name: topic.topic_id for topic in topics}))
-    groups.update(state.transactions.staged.readers(topic_ids))
-    for group, topic_id in groups:
+    for group, topic_id in _groups(state, topics):
         yield topic_id, partial(_needed_by_group, state, group)
+
+
+def _groups(state: State, topics: Sequence[Topic]) -> set[tuple[str, int]]:
+    """Return each group that reads one of the topics, with the id of that topic."""
+    groups = set(state.groups.readers({topic.name: topic.topic_id for topic in topics}))
+    groups.update(state.transactions.staged.readers({topic.topic_id for topic in topics}))
+    return groups
 
 
 def _needed_by_queue(queue: StoredQueue, partition: Partition) -> int:
@@ -92,6 +124,12 @@ def _needed_by_queue(queue: StoredQueue, partition: Partition) -> int:
 
 
 def _needed_by_group(state: State, group: str, partition: Partition) -> int:
+    return _first_of_group(state, group, partition, partition.log.next_offset)
+
+
+def _first_of_group(
+    state: State, group: str, partition: Partition | ForeignPartition, next_offset: int
+) -> int:
     place = partition.topic.topic_id, partition.name.partition
     committed = state.groups.offset_of(group, *place)
     if committed is None:
@@ -100,4 +138,4 @@ def _needed_by_group(state: State, group: str, partition: Partition) -> int:
     offsets = [committed.offset, *state.transactions.staged.offsets_at(group, place)]
     # Kafka's clients may commit any number.  A consumer whose offset is beyond the end of the log
     # may reset to the start, and then needs all records.
-    return min(offsets) if max(offsets) <= partition.log.next_offset else 0
+    return min(offsets) if max(offsets) <= next_offset else 0

@@ -326,4 +326,10 @@ SECTIONS = (
         capture=lambda state: state.shards.capture(),
         restorer=lambda state: state.shards.restore,
     ),
+    Section(
+        [26],
+        "topics of queues",
+        capture=lambda state: [state.queues.start_rows()],
+        restorer=lambda state: state.queues.restore_starts,
+    ),
 )

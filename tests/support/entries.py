@@ -47,9 +47,11 @@ from distlog.state.commands import (
     SettleRecords,
     SetTopicSettings,
     SetUser,
+    StartOnShards,
     StartQueue,
     StoreGroup,
     TrimFinished,
+    TrimFinishedUpTo,
     TrimLocal,
     TrimTopic,
     WriteDeadLetter,
@@ -69,6 +71,7 @@ from distlog.state.settings import (
     SettingsChange,
     TopicSettings,
 )
+from distlog.state.shards.orders import TopicStart
 from distlog.state.transaction_commands import (
     BeginTransaction,
     EndTransaction,
@@ -179,6 +182,14 @@ def queue_commands() -> st.SearchStrategy[Command]:
     return st.one_of(
         st.builds(ConfigureQueue, name, some(st.tuples(name, name))),
         st.builds(StartQueue, name, some(st.tuples(small, small)), st.booleans()),
+        st.builds(
+            StartOnShards,
+            name,
+            some(st.tuples(small, st.builds(TopicStart, small, small, st.booleans()))),
+            some(st.tuples(small, small)),
+            st.booleans(),
+        ),
+        st.builds(TrimFinishedUpTo, some(st.tuples(small, small))),
         st.builds(DeleteQueue, name, some(small)),
         st.builds(SettleRecords, name, small, small, some(row)),
         st.builds(FoldRecords, name, small, small, small, small, small, st.integers(0, 9)),

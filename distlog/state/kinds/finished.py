@@ -1,4 +1,4 @@
-"""The command that trims finished records."""
+"""The commands that trim finished records."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ from distlog.state.results import Done
 from distlog.state.tables import State
 
 PARTITION_ID = struct.Struct("<Q")
+# A partition id, and an offset.
+LIMIT = struct.Struct("<QQ")
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,4 +39,32 @@ def apply(state: State, command: TrimFinished) -> Done:
     partitions = [each for each in found if each is not None]
     for partition, end in finished_ends(state, partitions).items():
         state.trim(partition, end)
+    return Done()
+
+
+@dataclass(frozen=True, slots=True)
+class TrimFinishedUpTo(Command):
+    """As `TrimFinished`, on a further shard, which does not know the consumer groups.
+
+    The leader has checked at shard 0 that each topic has a reader, and that no group needs a record
+    before these limits.
+    """
+
+    # (partition id, offset)
+    limits: tuple[tuple[int, int], ...]
+
+
+UP_TO = Codec[TrimFinishedUpTo](
+    lambda command: (0, b"".join(LIMIT.pack(*each) for each in command.limits)),
+    lambda _flags, body: TrimFinishedUpTo(tuple(LIMIT.iter_unpack(body))),
+)
+
+
+def apply_up_to(state: State, command: TrimFinishedUpTo) -> Done:
+    limits = dict(command.limits)
+    partitions = [each for each in map(state.partition_by_id, limits) if each is not None]
+    for partition, end in finished_ends(state, partitions, needs_reader=False).items():
+        limit = limits[partition.partition_id]
+        if limit > partition.start_offset:
+            state.trim(partition, min(end, limit))
     return Done()

@@ -5,6 +5,8 @@ from __future__ import annotations
 import struct
 from dataclasses import astuple, dataclass
 
+import msgspec
+
 from distlog.errors import (
     DistlogError,
     GroupNotFound,
@@ -13,8 +15,10 @@ from distlog.errors import (
     Overloaded,
 )
 from distlog.records.block import ATTRIBUTES_KNOWN, Block
+from distlog.state import queue_catalogue
 from distlog.state.entry import Command
 from distlog.state.groups.stored import FieldReader, encode_text, is_group_name
+from distlog.state.ids import shard_of
 from distlog.state.kinds.appends import Append, apply_append, check_append
 from distlog.state.kinds.kind import Codec
 from distlog.state.levels import Need
@@ -22,12 +26,13 @@ from distlog.state.queues.rows import ROW, Row, Status, decode_rows
 from distlog.state.queues.table import (
     POSITION_COUNT_MAX,
     QUEUE_COUNT_MAX,
-    Position,
     StoredQueue,
     decode_configs,
     encode_configs,
 )
 from distlog.state.results import AppendResult
+from distlog.state.shards.orders import Count, PutCursors, PutQueueTopic, TopicStart
+from distlog.state.shards.table import decode_stored
 from distlog.state.tables import State
 
 QUEUES = Need(5, "Queues and share groups")
@@ -44,7 +49,7 @@ REDRIVE_HEAD = struct.Struct("<QQQQ")
 
 
 def check_exists(
-    state: State, command: StartQueue | DeleteQueue | RedriveDeadLetters
+    state: State, command: StartQueue | StartOnShards | DeleteQueue | RedriveDeadLetters
 ) -> DistlogError | None:
     return None if command.queue in state.queues.by_name else GroupNotFound(command.queue)
 
@@ -92,6 +97,11 @@ def apply_configure(state: State, command: ConfigureQueue) -> None:
     queue = state.queues.by_name.setdefault(command.queue, StoredQueue())
     changed = queue.configs | dict(command.configs)
     queue.configs = {name: text for name, text in changed.items() if text}
+    queue_catalogue.announce_settings(state, command.queue)
+
+
+def configure_key(_state: State, command: ConfigureQueue) -> str:
+    return queue_catalogue.queue_key(command.queue)
 
 
 # --- StartQueue and DeleteQueue ------------------------------------------------------------------
@@ -144,10 +154,14 @@ DELETE = Codec[DeleteQueue](
 def check_start(state: State, command: StartQueue) -> DistlogError | None:
     if refused := check_exists(state, command):
         return refused
-    positions = state.queues.by_name[command.queue].positions
+    queue = state.queues.by_name[command.queue]
+    positions = queue.positions
     for partition_id, cursor in command.cursors:
         if (partition := state.partition_by_id(partition_id)) is None:
             return state.not_found(partition_id)
+        if state.shards.number and partition.topic.topic_id not in queue.starts:
+            # Only shard 0 adds a topic to a queue.  It has removed this topic meanwhile.
+            return GroupNotFound(command.queue)
         if cursor > partition.log.next_offset:
             return InvalidRequest("offset", f"{cursor} is beyond the end of the partition")
     added = [partition_id for partition_id, _ in command.cursors if partition_id not in positions]
@@ -157,19 +171,108 @@ def check_start(state: State, command: StartQueue) -> DistlogError | None:
 
 
 def apply_start(state: State, command: StartQueue) -> None:
+    topics = (state.topic_table.partitions[each].topic for each, _ in command.cursors)
+    queue_catalogue.announce_topics(state, command.queue, topics)
     queue = state.queues.by_name[command.queue]
-    for partition_id, cursor in command.cursors:
-        if command.is_reset or partition_id not in queue.positions:
-            old = queue.positions.get(partition_id)
-            position = Position(state.last_applied_index, cursor, old.dead_count if old else 0)
-            state.queues.put(queue, partition_id, position)
+    queue_catalogue.put_cursors(state, queue, command.cursors, is_reset=command.is_reset)
 
 
 def apply_delete(state: State, command: DeleteQueue) -> None:
     queue = state.queues.by_name[command.queue]
-    state.queues.drop(queue, command.partition_ids or list(queue.positions))
-    if not command.partition_ids:
-        del state.queues.by_name[command.queue]
+    if not state.shards.lists:
+        state.queues.drop(queue, command.partition_ids or list(queue.positions))
+        if not command.partition_ids:
+            del state.queues.by_name[command.queue]
+    elif not command.partition_ids:
+        queue_catalogue.drop_everywhere(state, command.queue, None)
+    else:
+        for topic in filter(None, map(state.topic_by_id, command.partition_ids)):
+            queue_catalogue.drop_everywhere(state, command.queue, topic)
+
+
+def delete_key(_state: State, command: DeleteQueue) -> str:
+    return queue_catalogue.progress_key(command.queue)
+
+
+# --- StartOnShards -------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class StartOnShards(Command):
+    """On shard 0: start or reset a queue in topics that have partitions on further shards."""
+
+    queue: str
+    # (topic id, start).  The queue keeps the start of a topic that it reads already.
+    topics: tuple[tuple[int, TopicStart], ...]
+    # As in `StartQueue`, but for partitions of any shard.
+    cursors: tuple[tuple[int, int], ...] = ()
+    is_reset: bool = False
+
+
+def _encode_on_shards(command: StartOnShards) -> tuple[int, bytes]:
+    flags = FLAG_RESET if command.is_reset else 0
+    return flags, msgspec.msgpack.encode((command.queue, command.topics, command.cursors))
+
+
+def _decode_on_shards(flags: int, body: bytes) -> StartOnShards:
+    queue, topics, cursors = decode_stored(
+        body, tuple[str, tuple[tuple[Count, TopicStart], ...], tuple[tuple[Count, Count], ...]]
+    )
+    return StartOnShards(queue, topics, cursors, bool(flags))
+
+
+ON_SHARDS = Codec(_encode_on_shards, _decode_on_shards)
+
+
+def check_on_shards(state: State, command: StartOnShards) -> DistlogError | None:
+    if refused := check_exists(state, command):
+        return refused
+    known = queue_catalogue.topics_of(state, state.queues.by_name[command.queue])
+    added_count = 0
+    for topic_id, _ in command.topics:
+        if (topic := state.topic_by_id(topic_id)) is None:
+            return state.not_found(topic_id)
+        if topic not in known:
+            added_count += topic.partition_count
+    if added_count and _position_count(state) + added_count > POSITION_COUNT_MAX:
+        return Overloaded("the partitions of all queues", POSITION_COUNT_MAX)
+    return None
+
+
+def _position_count(state: State) -> int:
+    """Return the number of positions that shard 0 has, or has ordered."""
+    count = state.queues.position_count
+    for queue in state.queues.by_name.values():
+        for topic in filter(None, map(state.topic_by_id, queue.starts)):
+            count += topic.partition_count - len(topic.own_partitions)
+    return count
+
+
+def apply_on_shards(state: State, command: StartOnShards) -> None:
+    name = command.queue
+    known = {each.topic_id for each in queue_catalogue.topics_of(state, state.queues.by_name[name])}
+    new_topics = {topic_id: start for topic_id, start in command.topics if topic_id not in known}
+    if not (new_topics or command.is_reset):
+        # Another start came first, so these cursors may be beyond jobs of the queue.
+        return
+    by_shard: dict[int, list[tuple[int, int]]] = {}
+    for partition_id, cursor in command.cursors:
+        by_shard.setdefault(shard_of(partition_id), []).append((partition_id, cursor))
+    # The cursors come first: a shard that knows a topic finds its missing cursors by itself.
+    for shard, cursors in by_shard.items():
+        order = PutCursors(name, tuple(cursors), command.is_reset)
+        if shard == 0:
+            queue_catalogue.apply_order(state, order)
+        elif shard in state.shards.lists:
+            state.shards.send(shard, order, queue_catalogue.progress_key(name))
+    for topic_id, start in new_topics.items():
+        addition = PutQueueTopic(name, topic_id, start)
+        queue_catalogue.apply_order(state, addition)
+        state.shards.announce(addition, queue_catalogue.queue_key(name))
+
+
+def on_shards_fields(command: StartOnShards) -> dict[str, object]:
+    return dict(msgspec.to_builtins(command))
 
 
 # --- SettleRecords and WriteDeadLetter -----------------------------------------------------------

@@ -19,8 +19,12 @@ import struct
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
+import msgspec
+
 from distlog.state.groups.stored import FieldReader, encode_text
 from distlog.state.queues.rows import Row, Rows, Status, Usage
+from distlog.state.shards.orders import Count, TopicStart
+from distlog.state.shards.table import decode_stored
 
 QUEUE_COUNT_MAX = 10_000
 # The partitions that all queues read, each counted once for each queue.
@@ -124,12 +128,18 @@ class StoredQueue:
     configs: dict[str, str] = field(default_factory=dict)
     # By partition id.
     positions: dict[int, Position] = field(default_factory=dict)
-    # Counts the positions that were added, replaced or dropped.  The checkpoint does not store it.
+    # Counts the changes of `starts`, and the positions that were added, replaced or dropped.
+    # The checkpoint does not store it.
     generation: int = 0
     usage: Usage = field(default_factory=Usage)
     # By partition id of a dead-letter topic: the offsets that hold the queue's dead letters that
     # were not sent back yet.  A range may hold other records, too.  No range is empty.
     dead_letters: dict[int, range] = field(default_factory=dict)
+    # The queue's topics, by id.  Shard 0 lists only those that had partitions on further shards
+    # when the queue began; its positions name the others.
+    starts: dict[int, TopicStart] = field(default_factory=dict)
+    # The raft index at which `starts` last gained a topic.
+    started_index: int = 0
 
     def drop_dead_letters(self, partition_ids: Iterable[int]) -> None:
         for partition_id in partition_ids:
@@ -184,6 +194,9 @@ class QueueTable:
         for queue in self.by_name.values():
             self.drop(queue, [each for each in queue.positions if each in partition_ids])
             queue.drop_dead_letters(partition_ids.intersection(queue.dead_letters))
+            # A topic has the id of its first partition.
+            for topic_id in partition_ids.intersection(queue.starts):
+                del queue.starts[topic_id]
 
     def _count(self, queue: StoredQueue, position: Position, sign: int) -> None:
         queue.usage.add(position.rows.usage, sign)
@@ -223,6 +236,23 @@ class QueueTable:
             partition_id, version, cursor, dead_count = fields.unpack(POSITION_HEAD)
             rows = Rows(fields.rest())
             self.put(queue, partition_id, Position(version, cursor, dead_count, rows))
+
+    def start_rows(self) -> list[bytes]:
+        return [
+            msgspec.msgpack.encode((name, queue.started_index, queue.starts))
+            for name, queue in self.by_name.items()
+            if queue.starts
+        ]
+
+    def restore_starts(self, rows: Sequence[bytes]) -> None:
+        """Add the result of `start_rows` to the restored queues.  Raises ValueError."""
+        for row in rows:
+            name, index, starts = decode_stored(row, tuple[str, Count, dict[int, TopicStart]])
+            queue = self.by_name.get(name)
+            if queue is None:
+                raise ValueError("topics without a queue")
+            queue.started_index = index
+            queue.starts = starts
 
 
 def encode_configs(configs: Iterable[tuple[str, str]]) -> bytes:

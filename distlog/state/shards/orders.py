@@ -84,8 +84,50 @@ class PutQuota(Stored, frozen=True, tag=6):
     rates: tuple[float, float, float]
 
 
+class PutQueue(Stored, frozen=True, tag=20):
+    """Create a queue unless it exists, and replace its settings."""
+
+    name: str
+    configs: tuple[tuple[str, str], ...]
+
+
+class TopicStart(Stored, frozen=True):
+    """Where a queue begins in those partitions of a topic for which it has got no cursor."""
+
+    # The topic's first partitions begin at the records of `since_ms`, and the rest at their start.
+    partition_count: Count = 0
+    since_ms: Count = 0
+    # Whether the time of a record's append counts, instead of its timestamp.
+    is_append_time: bool = False
+
+
+class PutQueueTopic(Stored, frozen=True, tag=21):
+    """Add a topic to a queue."""
+
+    name: str
+    topic_id: Count
+    start: TopicStart
+
+
+class PutCursors(Stored, frozen=True, tag=22):
+    """Start or reset a queue in partitions of the shard that gets the order."""
+
+    name: str
+    # (partition id, offset)
+    cursors: tuple[tuple[Count, Count], ...]
+    is_reset: bool
+
+
+class DropQueue(Stored, frozen=True, tag=23):
+    """Remove a topic from a queue, with the positions in it.  The topic 0 deletes the queue."""
+
+    name: str
+    topic_id: Count
+
+
+QueueChange = PutQueue | PutQueueTopic | PutCursors | DropQueue
 # The orders that change the catalogue.
-Change = PutShard | PutTopic | DropTopic | ChangeRules | PutUser | PutQuota
+Change = PutShard | PutTopic | DropTopic | ChangeRules | PutUser | PutQuota | QueueChange
 
 
 class Image(Stored, frozen=True, tag=7):

@@ -54,9 +54,11 @@ from distlog.state.commands import (
     SettleRecords,
     SetTopicSettings,
     SetUser,
+    StartOnShards,
     StartQueue,
     StoreGroup,
     TrimFinished,
+    TrimFinishedUpTo,
     TrimLocal,
     TrimTopic,
     WriteDeadLetter,
@@ -72,6 +74,7 @@ from distlog.state.queues.rows import Row
 from distlog.state.quotas import QuotaEntity
 from distlog.state.schemas import Reference
 from distlog.state.settings import NO_SETTINGS, SettingsChange
+from distlog.state.shards.orders import TopicStart
 from distlog.state.tables import SECTIONS
 from distlog.state.transaction_commands import (
     BeginTransaction,
@@ -199,6 +202,8 @@ SAMPLES: list[tuple[int, int, Command]] = [
     (7, 6, ChangePolicy((Permission("alice", "cluster:*", "idempotent-write"),), ())),
     (51, 6, ConfigureGroup("g", GroupTiming(6000, KEEP))),
     (50, 6, TrimFinished((1, 2))),
+    (56, 6, StartOnShards("q", ((1, TopicStart(2, 3, True)),), ((1, 4),), is_reset=True)),
+    (57, 6, TrimFinishedUpTo(((1, 2),))),
     (15, 6, SetTopicSettings(1, SettingsChange(configs=((REPLICATION_FACTOR, "2"),)))),
     (15, 6, SetTopicSettings(1, SettingsChange(configs=((TRIMS_FINISHED, "true"),)))),
 ]
