@@ -62,12 +62,12 @@ class InProcessChannel:
 
     def unary_stream(
         self, path: str, request_serializer: Any = None, response_deserializer: Any = None
-    ) -> Callable[[Any], InProcessStream]:
+    ) -> Callable[..., InProcessStream]:
         found = self._find(path)
 
-        def call(request: Any) -> InProcessStream:
+        def call(request: Any, metadata: Metadata = ()) -> InProcessStream:
             data = request_serializer(request)
-            return self._begin(found, found.unary_stream, data, response_deserializer)
+            return self._begin(found, found.unary_stream, data, response_deserializer, metadata)
 
         return call
 
