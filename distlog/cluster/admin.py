@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import msgspec
 
 from distlog.cluster.peers import Peers
 from distlog.cluster.raft.messages import DELEGATED_SIZE_MAX
@@ -13,11 +16,15 @@ from distlog.cluster.replica.delegation import (
     DelegatedWrite,
     OpenKafkaProducer,
     RunCommand,
+    delegated_command,
 )
+from distlog.cluster.shards.links import Method, Origin
+from distlog.cluster.shards.shards import Shards
 from distlog.cluster.writes import Writes
 from distlog.errors import (
     DistlogError,
     InvalidRequest,
+    NoLeader,
     NotLeader,
     TopicNotFound,
 )
@@ -34,6 +41,7 @@ from distlog.state.commands import (
     TrimTopic,
     encode_entry,
 )
+from distlog.state.ids import shard_of
 from distlog.state.results import (
     PartitionsAdded,
     TopicConfigured,
@@ -46,8 +54,25 @@ from distlog.state.settings import (
     TopicDefaults,
     TopicSettings,
 )
+from distlog.state.shards.table import topic_key
 from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import SegmentLimits
+
+# The time for a command on another shard.  The ports' timeouts are longer.
+FORWARD_TIMEOUT_S = 8.0
+
+
+class Forwarded(msgspec.Struct, frozen=True):
+    """A command for the leader of another shard."""
+
+    # An entry with the command.
+    entry: bytes
+    # The version of the catalogue by which the asking node has checked its caller.
+    version: int
+
+
+RUN_COMMAND = Method("RunCommand", Forwarded, int)
+CREATE_DEFAULT_TOPIC = Method("CreateDefaultTopic", str, int)
 
 
 class ClusterAdmin:
@@ -62,12 +87,16 @@ class ClusterAdmin:
         attachment: Attachment,
         writes: Writes,
         peers: Peers,
+        shards: Shards,
         topic_defaults: TopicDefaults,
         leave: Callable[[], Awaitable[None]],
     ) -> None:
         self._attachment = attachment
         self._writes = writes
         self._peers = peers
+        self._shards = shards
+        shards.links.serve(RUN_COMMAND, self._run_forwarded)
+        shards.links.serve(CREATE_DEFAULT_TOPIC, self._create_forwarded)
         self.topic_defaults = topic_defaults
         # Removes this node from the cluster permanently, and then stops it
         # (node/membership/leaving.py).
@@ -82,33 +111,50 @@ class ClusterAdmin:
         retention: Retention = KEEP_ALL,
         partition_count: int = 1,
         settings: TopicSettings = NO_SETTINGS,
+        shards: tuple[int, ...] = (),
     ) -> TopicCreated:
-        """Create a topic.
+        """Create a topic.  Without `shards`, its config or --default-shards places it.
 
         Raises TopicExists, InvalidRequest, and the errors of `Writes.propose_append` and its
         future.
         """
-        created: TopicCreated = await self._writes.execute(
-            lambda: CreateTopic(name, limits, retention, partition_count, settings)
-        )
+        command = CreateTopic(name, limits, retention, partition_count, settings, shards)
+        created: TopicCreated = await self._writes.execute(lambda: self._placed(command))
         return created
 
-    async def add_partitions(self, name: str, partition_count: int) -> PartitionsAdded:
-        """Add partitions until the topic has `partition_count`.
+    async def add_partitions(
+        self, name: str, partition_count: int, shards: str = "", force: bool = False
+    ) -> PartitionsAdded:
+        """Add partitions until the topic has `partition_count` (`Placement.of_partitions`).
 
         Raises TopicNotFound, and the errors of `create_topic`.
         """
         added: PartitionsAdded = await self._writes.execute(
-            lambda: AddPartitions(self._attachment.topic(name).topic_id, partition_count)
+            lambda: self._addition(name, partition_count, shards, force)
         )
         return added
 
-    def check_partitions(self, name: str, partition_count: int) -> None:
+    def _addition(self, name: str, partition_count: int, shards: str, force: bool) -> AddPartitions:
+        command = AddPartitions(self._attachment.topic(name).topic_id, partition_count)
+        return self._shards.placement.of_partitions(command, shards, force=force)
+
+    def _placed(self, command: Command) -> Command:
+        """Give a command that creates partitions its shards."""
+        if isinstance(command, CreateTopic):
+            return self._shards.placement.of_topic(command)
+        if isinstance(command, AddPartitions):
+            # Kafka's clients have no flag for force.  They spread a topic by changing its config.
+            return self._shards.placement.of_partitions(command, force=True)
+        return command
+
+    def check_partitions(
+        self, name: str, partition_count: int, shards: str = "", force: bool = True
+    ) -> None:
         """Raise the error with which `add_partitions` would be refused now.
 
         Only the leader checks the cluster level.
         """
-        command = AddPartitions(self._attachment.topic(name).topic_id, partition_count)
+        command = self._addition(name, partition_count, shards, force)
         refused: object = self._attachment.state.check(command)
         if not refused and self._attachment.is_leader:
             refused = self._attachment.replica.level.check(command)
@@ -163,7 +209,7 @@ class ClusterAdmin:
                 raise TopicNotFound(topic=f"{topic.name} with id {topic_id}")
             return DeleteTopic(topic.topic_id)
 
-        await self._writes.execute(command)
+        await self._writes.execute(command, topic_key(name))
 
     # --- Through the leader, from any node -----------------------------------------------------
 
@@ -172,7 +218,11 @@ class ClusterAdmin:
 
         Raises the errors of `create_topic`, and OutcomeUnknown if the leader changes.
         """
-        await self._by_leader(CreateDefaultTopic(name))
+        if self._shards.number == 0:
+            await self._by_leader(CreateDefaultTopic(name))
+            return
+        await self._shards.links.call(0, CREATE_DEFAULT_TOPIC, name, FORWARD_TIMEOUT_S)
+        await self._see_change()
 
     async def open_producer_by_leader(self) -> int:
         """Open a Kafka producer through the leader, from any node, and return its id.
@@ -208,10 +258,32 @@ class ClusterAdmin:
                 f"{len(encoded)} bytes exceed the limit of {DELEGATED_SIZE_MAX}: split the request"
             )
             raise InvalidRequest("command", problem)
+        owner = shard_of(command.partition_id) if isinstance(command, TrimTopic) else 0
+        if owner != self._shards.number:
+            request = Forwarded(encoded, self._attachment.state.shards.version)
+            result = await self._shards.links.call(owner, RUN_COMMAND, request, FORWARD_TIMEOUT_S)
+            if owner == 0:
+                await self._see_change()
+            return result
         if not self._attachment.replica.delegation.is_understood(command):
             raise self._attachment.refusal()
         self._attachment.replica.delegation.check_level(command)
         return await self._by_leader(RunCommand(command, self._attachment.state.last_applied_index))
+
+    async def _see_change(self) -> None:
+        """Try to get the change that shard 0 has just made.  A failure does not undo it."""
+        with suppress(NoLeader):
+            await self._shards.catch_up()
+
+    async def _run_forwarded(self, _origin: Origin, request: Forwarded) -> int:
+        command = delegated_command(request.entry)
+        state = self._attachment.state
+        if isinstance(command, ConfigureQueue) and request.version != state.shards.version:
+            raise no_leader("the topics of the queue may just have changed")
+        return await self.execute(RunCommand(command, state.last_applied_index))
+
+    async def _create_forwarded(self, _origin: Origin, name: str) -> int:
+        return await self.execute(CreateDefaultTopic(name))
 
     async def match_indexes(self) -> dict[str, int]:
         """Return the last raft index that each member has acknowledged to the leader.
@@ -244,7 +316,7 @@ class ClusterAdmin:
             case RunCommand(command, applied_index):
                 if isinstance(command, ConfigureQueue) and applied_index:
                     self._require_same_topics(command.queue, applied_index)
-                result = await self._writes.execute(lambda: command)
+                result = await self._writes.execute(lambda: self._placed(command))
                 return result.start_offset if isinstance(result, TopicTrimmed) else 0
             case CreateDefaultTopic(name):
                 count, retention = self.topic_defaults

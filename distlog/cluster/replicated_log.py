@@ -11,6 +11,7 @@
     queue_admin            describes and changes queues
     schemas                judges new schemas
     decoder                decodes records by their schemas
+    shards                 the other shards, and their orders
     backups                reads the state of one instant
 """
 
@@ -63,6 +64,7 @@ from distlog.cluster.schemas.decoder import SchemaDecoder
 from distlog.cluster.schemas.job_queue import JobQueue
 from distlog.cluster.schemas.registry import SchemaRegistry
 from distlog.cluster.shards.links import Links
+from distlog.cluster.shards.shards import Shards
 from distlog.cluster.writes import Writes
 from distlog.errors import (
     ShuttingDown,
@@ -131,7 +133,19 @@ class ReplicatedLog:
             capacity.count_delays,
         )
         self.writes = writes
-        self.admin = ClusterAdmin(attachment, writes, peers, settings.topic_defaults, host.leave)
+        self.shards = Shards(
+            attachment=attachment,
+            writes=writes,
+            reads=reads,
+            links=links,
+            clock=self.clock,
+            settings=settings,
+            shared_settings=host.shared_settings,
+        )
+        self.shards.changed.append(self._role_changed.notify)
+        self.admin = ClusterAdmin(
+            attachment, writes, peers, self.shards, settings.topic_defaults, host.leave
+        )
         self.policy = ReplicatedPolicy(writes.execute, reads.confirm, self.admin.by_leader)
         self.users = ReplicatedUsers(writes.execute, reads.confirm)
         self.quotas = ReplicatedQuotas()
@@ -175,8 +189,9 @@ class ReplicatedLog:
             propose=writes.propose,
             execute=writes.execute,
             confirmed_refusal=writes.confirmed_refusal,
-            leading_term=attachment.leading_term,
+            leading_term=self._first_term if self.shards.number else attachment.leading_term,
             catch_up=self.reads.confirm,
+            stable_offsets=self.shards.owners.stable_offsets,
         )
         transactions = TransactionCoordinator(
             clock=self.clock,
@@ -189,6 +204,11 @@ class ReplicatedLog:
             delegate=lambda command: attachment.replica.delegation.ask(RunCommand(command)),
         )
         return groups, transactions
+
+    def _first_term(self) -> int:
+        """As `Attachment.leading_term`, for the work that only shard 0 does."""
+        self.shards.require_first()
+        return self._attachment.leading_term()
 
     def _not_ready(self) -> str:
         missing = ", ".join(self._host.waiting_for()) or "its configuration"
@@ -215,6 +235,7 @@ class ReplicatedLog:
         self.users.attach(replica.state_machine)
         self.quotas.attach(replica.state_machine)
         self.groups.attach(replica.state_machine, replica.random, replica.tick_interval_s)
+        self.shards.attach()
 
     def detach(self, why: str) -> None:
         """Refuse everything with NoLeader, and say why, until the next `attach`."""
@@ -252,6 +273,7 @@ class ReplicatedLog:
         self._finished_trimmer.stop()
         self.compactor.stop()
         self.archiver.stop()
+        self.shards.stop()
 
     # --- Calls from the replica ----------------------------------------------------------------
 
@@ -283,7 +305,10 @@ class ReplicatedLog:
         if self._attachment.is_leader:
             self._finished_trimmer.tick(self._attachment.state)
             self.compactor.tick(self._attachment.state)
-            self.groups.tick()
+            if self.shards.is_sharded:
+                self.shards.tick()
+            if self.shards.number == 0:
+                self.groups.tick()
             self.transactions.tick()
             self.queues.tick()
 

@@ -9,8 +9,8 @@ OutcomeUnknown.  Appends are never forwarded to another node.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, NamedTuple, Protocol
 
 from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.raft.space import ENTRY_TOPIC_COUNT_MAX
@@ -21,6 +21,7 @@ from distlog.cluster.replica.proposals import STALE_IF_DEPOSED, Proposals, Refus
 from distlog.cluster.replica.replica import Replica
 from distlog.errors import (
     DistlogError,
+    InvalidRequest,
     NoLeader,
     Overloaded,
     ProducerUnknown,
@@ -34,6 +35,7 @@ from distlog.state.commands import (
     Command,
     OpenProducer,
     ProducerStamp,
+    kind_of,
 )
 from distlog.state.kafka_producers import new_producer_id
 from distlog.state.results import (
@@ -54,6 +56,16 @@ class NewAppend(NamedTuple):
     block: Block
     producer: ProducerStamp | None = None
     expected_offset: int | None = None
+
+
+class ShardRules(Protocol):
+    """The rules that shards add to a command.  cluster/shards/shards.py implements them."""
+
+    def admit(self, command: Command) -> None:
+        """Raise unless this shard may propose a command now."""
+
+    async def settle(self, key: str, version: int) -> None:
+        """Wait for the orders of a command, which found the catalogue at `version`."""
 
 
 class Writes:
@@ -82,6 +94,8 @@ class Writes:
         self._refused_batches = RefusedBatches()
         self._check_delays = check_delays
         self._count_delays = count_delays
+        # None in a cluster without shards.
+        self.shards: ShardRules | None = None
 
     def attach(self, replica: Replica) -> None:
         """Propose to `replica` from now on."""
@@ -220,17 +234,49 @@ class Writes:
         opened: ProducerOpened = await self.execute(command)
         return opened
 
-    async def execute(self, command: Callable[[], Command]) -> Any:
-        """Propose a command and return its result.
+    def execute(self, command: Callable[[], Command], key: str = "") -> Coroutine[Any, Any, Any]:
+        """Propose a command, and return its result once further shards have applied its orders.
 
         An immediate refusal goes through `confirmed_refusal` before it is raised.
+
+        Args:
+            key: The key of the orders to wait for if `command` itself raises.
         """
+        if self.shards is None:
+            return self._execute(command)
+        return self._execute_with_orders(self.shards, command, key)
+
+    async def _execute_with_orders(
+        self, shards: ShardRules, command: Callable[[], Command], key: str
+    ) -> Any:
+        version = self._attachment.state.shards.version
+
+        def keyed() -> Command:
+            nonlocal key
+            made = command()
+            if order_key := kind_of(made).order_key:
+                key = order_key(self._attachment.state, made)
+            return made
+
+        try:
+            result = await self._execute(keyed)
+        except DistlogError as error:
+            # A client that retries takes "exists", "not found" and "has that many" for success.
+            is_count = isinstance(error, InvalidRequest) and error.field == "partition_count"
+            if key and (is_count or isinstance(error, STALE_IF_DEPOSED)):
+                await shards.settle(key, version)
+            raise
+        if key:
+            await shards.settle(key, version)
+        return result
+
+    async def _execute(self, command: Callable[[], Command]) -> Any:
         self._attachment.require_leadership()
         try:
             proposed = self.propose(command())
         except UpgradeNeeded as error:
             if await self._attachment.replica.level.await_reports(error.nodes):
-                return await self.execute(command)
+                return await self._execute(command)
             raise await self._confirmed(error) from None
         except DistlogError as error:
             raise await self._confirmed(error) from None
@@ -241,6 +287,8 @@ class Writes:
 
         The caller has checked that this node leads.  Raises the errors of `propose_append`.
         """
+        if self.shards is not None:
+            self.shards.admit(command)
         self._check_journal(self._attachment.replica)
         return self.proposals.submit(command)
 

@@ -28,9 +28,14 @@ from distlog.cluster.coordinators.group_lifetime import GroupLifetime
 from distlog.cluster.coordinators.group_offsets import (
     MEMBER_ID_LENGTH_MAX,
     GroupOffsets,
+    StableOffsets,
     require_no_queue,
 )
-from distlog.cluster.coordinators.group_progress import PartitionProgress, progress_of
+from distlog.cluster.coordinators.group_progress import (
+    ForeignProgress,
+    PartitionProgress,
+    progress_of,
+)
 from distlog.errors import (
     DistlogError,
     GroupNotFound,
@@ -171,6 +176,7 @@ class GroupCoordinator:
         confirmed_refusal: Callable[[DistlogError], Awaitable[DistlogError]],
         leading_term: Callable[[], int],
         catch_up: Callable[[], Awaitable[None]],
+        stable_offsets: StableOffsets,
     ) -> None:
         """Create a coordinator that has no state until `attach`.
 
@@ -201,6 +207,7 @@ class GroupCoordinator:
             execute=execute,
             confirmed_refusal=confirmed_refusal,
             catch_up=catch_up,
+            stable_offsets=stable_offsets,
         )
         self._state: StateMachine | None = None
         self._random: Random | None = None
@@ -467,7 +474,7 @@ class GroupCoordinator:
         running = (name for name, each in self._running.items() if not each.group.is_idle)
         return sorted({*self._known_state.groups.names(), *running})
 
-    def progress(self, view: GroupView) -> Sequence[PartitionProgress]:
+    def progress(self, view: GroupView) -> Sequence[PartitionProgress | ForeignProgress]:
         """Return a group's progress in each partition that is assigned or has a committed offset.
 
         Raises the errors of `join`.

@@ -22,6 +22,7 @@ from distlog.errors import (
 )
 from distlog.records.partitions import TopicPartition
 from distlog.state.commands import Command, CommitOffsets, DeleteOffsets
+from distlog.state.configs import LONG_MAX
 from distlog.state.groups.classic import (
     ClassicGroup,
     MemberRefused,
@@ -42,6 +43,7 @@ from distlog.state.groups.stored import (
 )
 from distlog.state.levels import TRANSACTIONS_LEVEL
 from distlog.state.machine import StateMachine
+from distlog.state.topics import Partition
 
 # Limit on the characters of metadata in one commit.  At four bytes each they still fit an entry.
 METADATA_TOGETHER_MAX = 1 << 20
@@ -51,6 +53,9 @@ MEMBER_ID_LENGTH_MAX = 300
 UNSTABLE_WAIT_S = 2.0
 # The interval at which the waiting request checks the offsets.
 UNSTABLE_INTERVAL_S = 0.05
+
+# Returns the stable offsets of partitions of any shard.  Raises ShardUnavailable.
+StableOffsets = Callable[[Iterable[TopicPartition]], Awaitable[dict[TopicPartition, int]]]
 
 
 class NewOffset(NamedTuple):
@@ -78,6 +83,7 @@ class GroupOffsets:
         execute: Callable[[Callable[[], Command]], Awaitable[Any]],
         confirmed_refusal: Callable[[DistlogError], Awaitable[DistlogError]],
         catch_up: Callable[[], Awaitable[None]],
+        stable_offsets: StableOffsets,
     ) -> None:
         """Serve the offsets of a `GroupCoordinator`, which describes the other arguments.
 
@@ -95,6 +101,7 @@ class GroupOffsets:
         self._execute = execute
         self._confirmed_refusal = confirmed_refusal
         self._catch_up = catch_up
+        self._stable_offsets = stable_offsets
         # Group name -> the lock of `begin_at_end`, while a call uses it.
         self._beginnings: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
@@ -293,25 +300,35 @@ class GroupOffsets:
         async with self._beginnings.setdefault(name, asyncio.Lock()):
             self._lead()
             await self._catch_up()
-            state = self._state()
-            known = {offset.topic_id for offset in state.groups.offsets_of(name)}
-            known.update(topic_id for topic_id, _ in state.transactions.staged.places_of(name))
-            ends: list[CommittedOffset] = []
-            for each in topics:
-                topic = state.topic_by_name(each)
-                if topic is None:
-                    raise TopicNotFound(each)
-                if topic.topic_id not in known:
-                    ends += [
-                        CommittedOffset(topic.topic_id, number, state.stable_offset(partition))
-                        for number, partition in enumerate(topic.partitions)
-                    ]
+            topics = list(topics)
+            unread = self._unread(name, topics)
+            found = await self._stable_offsets(unread)
+            # While other shards answered, a member may have committed, or a topic changed.
+            ends = [
+                CommittedOffset(topic_id, partition.partition, found[partition])
+                for partition, topic_id in self._unread(name, topics).items()
+                if unread.get(partition) == topic_id
+            ]
             if ends:
                 try:
                     self._check_cooperative(name, member_id, generation)
                     await self._commits.add(CommitOffsets(name, member_id, generation, tuple(ends)))
                 except DistlogError as error:
                     raise await self._confirmed_refusal(error) from None
+
+    def _unread(self, name: str, topics: Iterable[str]) -> dict[TopicPartition, int]:
+        """Return the partitions of the topics that a group has no offsets for, with topic ids."""
+        state = self._state()
+        known = {offset.topic_id for offset in state.groups.offsets_of(name)}
+        known.update(topic_id for topic_id, _ in state.transactions.staged.places_of(name))
+        unread = {}
+        for each in topics:
+            topic = state.topic_by_name(each)
+            if topic is None:
+                raise TopicNotFound(each)
+            if topic.topic_id not in known:
+                unread.update({partition.name: topic.topic_id for partition in topic.partitions})
+        return unread
 
     def _check_cooperative(self, name: str, member_id: str, generation: int) -> None:
         """Raise unless the member is a current member of a cooperative group.
@@ -366,11 +383,14 @@ class GroupOffsets:
         partition = topic.partition_at(new.partition)
         if partition is None:
             return PartitionNotFound(new.topic, new.partition)
-        log = partition.log
-        if not any_offset and not 0 <= new.offset <= log.next_offset:
+        if type(partition) is not Partition:
+            # Only its own shard knows the end, and a commit must not wait for that shard.
+            if not any_offset and not 0 <= new.offset <= LONG_MAX:
+                return InvalidRequest("offset", f"{new.offset} is no offset of a record")
+        elif not any_offset and not 0 <= new.offset <= partition.log.next_offset:
             # A consumer that resumed at this offset would be reset to another offset, and would
             # skip or repeat records.
-            return OffsetOutOfRange(new.offset, partition.start_offset, log.next_offset)
+            return OffsetOutOfRange(new.offset, partition.start_offset, partition.log.next_offset)
         if len(new.metadata.encode()) > STORED.metadata_size_max:
             problem = f"has at most {STORED.metadata_size_max} bytes for each partition"
             return InvalidRequest("metadata", problem)

@@ -326,7 +326,7 @@ class Archiver:
         waiting = {}
         now = self._clock.monotonic()
         tiered = [each for each in state.topics() if each.settings.tiering is not None]
-        partitions = [partition for topic in tiered for partition in topic.partitions]
+        partitions = [partition for topic in tiered for partition in topic.own_partitions]
         held = (_held_problem(each) for each in partitions if each.clean is not None)
         self._held_problem = next(held, "")
         async for partition in paced(partitions, PARTITIONS_PER_STEP):

@@ -247,7 +247,7 @@ class Compactor:
         partitions = [
             partition
             for topic in state.topics()
-            for partition in topic.partitions
+            for partition in topic.own_partitions
             if topic.settings.compaction is not None or Role.CLEANING in partition.hidden
         ]
         known = {partition.partition_id for partition in partitions}

@@ -35,6 +35,7 @@ from distlog.errors import (
     ShuttingDown,
     TopicNotFound,
 )
+from distlog.records.kafka.reading import has_records
 from distlog.records.partitions import TopicPartition
 from distlog.state.machine import DEFAULT_TOPIC
 from distlog.state.settings import (
@@ -45,6 +46,9 @@ from distlog.state.settings import (
 from distlog.state.topics import Partition
 from distlog.state.transactions.aborted import Aborted, committed_batches
 from distlog.storage.log import StoredBatch
+
+# The search for a waiting record reads this many bytes of a partition.
+WAITING_READ_SIZE = 4 << 10
 
 
 class TopicReads:
@@ -231,7 +235,7 @@ class TopicReads:
         """
         found = self._attachment.state.partition_by_name(partition)
         if consistency is Consistency.LINEARIZABLE:
-            seems_missing = found is None or offset >= self._end(found, uncommitted)
+            seems_missing = type(found) is not Partition or offset >= self._end(found, uncommitted)
             if seems_missing:
                 await self._attachment.replica.reads.wait()
         while True:
@@ -278,6 +282,21 @@ class TopicReads:
             batches = committed_batches(batches, aborted, end)
         return batches
 
+    async def waiting_since_ms(self, name: TopicPartition, offset: int) -> int | None:
+        """Return when the next committed record from `offset` on was appended, if one is near.
+
+        Raises the errors of `read`.
+        """
+        if offset < self.extent(name).remote_end:
+            # Records in the object store are not worth a download: they have waited for long.
+            return 0
+        local = Consistency.LOCAL
+        for batch in await self.read(name, offset, size_max=WAITING_READ_SIZE, consistency=local):
+            with batch.guard():
+                if has_records(batch, offset):
+                    return batch.timestamp_ms
+        return None
+
     async def aborted(self, partition: Partition, first: int, end: int) -> Aborted:
         """Return the aborted ranges between two offsets below the stable offset.
 
@@ -305,7 +324,7 @@ class TopicReads:
         wait.
         """
         found = self._attachment.state.partition_by_name(partition)
-        if found is None:
+        if type(found) is not Partition:
             await self._attachment.replica.reads.wait()
             found = self._attachment.partition(partition)
         try:

@@ -73,7 +73,7 @@ class ClusterLevel:
             if isinstance(command, TrimTopic) and self._is_full():
                 # Below this level a trim frees no byte of an active segment.
                 better = SEALING_LEVEL
-            if self.reached < better and not self._lacking(better):
+            if self.reached < better and not self.lacking(better):
                 return better
         need = kind.need(command)
         return need.level if need.level > FIRST_LEVEL and need.level > self.reached else 0
@@ -86,7 +86,11 @@ class ClusterLevel:
 
     def lacking(self, level: int) -> str:
         """Return the members that block `level`, each with the reason in parentheses, or ""."""
-        return ", ".join(self._lacking(level))
+        table = self._state_machine.shards
+        # Shard 0 gives orders of its own level, which all further shards must understand.
+        old = [each for each in table.lists if table.by_number[each].level < level]
+        shards = [f"shard {each} (older version)" for each in old]
+        return ", ".join((*self._lacking(level), *shards))
 
     async def await_reports(self, nodes: str) -> bool:
         """Wait for the members in `nodes` to report their levels, and tell whether they have.
@@ -101,7 +105,7 @@ class ClusterLevel:
         if nodes != self.lacking(FIRST_LEVEL):
             return False
         loop = asyncio.get_running_loop()
-        left_s = _time_left_s()
+        left_s = time_left_s()
         wait_s = REPORT_WAIT_S if left_s is None else min(left_s, REPORT_WAIT_S)
         end_s = loop.time() + wait_s
         while nodes and loop.time() < end_s:
@@ -123,7 +127,7 @@ class ClusterLevel:
         self._proposed = FIRST_LEVEL
 
 
-def _time_left_s() -> float | None:
+def time_left_s() -> float | None:
     """Return how long the running request may still wait; None if its client has named no limit."""
     time_left = TIME_LEFT.get()
     left_s = None if time_left is None else time_left()

@@ -249,10 +249,15 @@ def _decode(message: Delegate) -> DelegatedRequest:
         return GetMatchIndexes()
     if not message.command:
         return CreateDefaultTopic(message.topic) if message.topic else OpenKafkaProducer()
-    commands = decode_entry(message.command).commands
+    return RunCommand(delegated_command(message.command), message.applied_index)
+
+
+def delegated_command(entry: bytes) -> Command:
+    """Return the command that another node has forwarded.  Raises as `_decode` does."""
+    commands = decode_entry(entry).commands
     if len(commands) != 1 or not kind_of(commands[0]).delegated_level:
         raise InvalidRequest("command", "a follower forwards only administration")
-    return RunCommand(commands[0], message.applied_index)
+    return commands[0]
 
 
 def _error_of(message: Delegated) -> DistlogError:

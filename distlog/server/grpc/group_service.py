@@ -11,8 +11,8 @@ from distlog.api.log.v1 import log_pb2
 from distlog.api.status import message_of
 from distlog.cluster.coordinators.group_coordinator import GroupView
 from distlog.cluster.coordinators.group_offsets import NewOffset
-from distlog.cluster.coordinators.group_progress import PartitionProgress
-from distlog.cluster.reads.status import Consistency
+from distlog.cluster.coordinators.group_progress import ForeignProgress, PartitionProgress
+from distlog.cluster.reads.status import PartitionDescription
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import (
     DistlogError,
@@ -23,17 +23,25 @@ from distlog.errors import (
     OffsetOutOfRange,
     Overloaded,
     PartitionNotFound,
+    ShardUnavailable,
 )
 from distlog.records.partitions import TopicPartition
 from distlog.server.common.deadlines import read_deadline, write_deadline
 from distlog.server.common.gate import DEFAULT_TOPIC, QUESTIONS_PER_STEP, Access
 from distlog.server.common.limits import ServerLimits
+from distlog.server.grpc.group_lags import ForeignEnds
 from distlog.server.grpc.group_stalls import stalled_ms
 from distlog.server.grpc.requests import check_count, check_topic
 from distlog.state.groups.classic import MemberRefused
 from distlog.state.groups.cooperative import HeartbeatRequest
 from distlog.state.groups.limits import SESSIONS
-from distlog.state.groups.stored import NAME_SIZE_MAX, OUTSIDE, StoredMember, is_group_name
+from distlog.state.groups.stored import (
+    NAME_SIZE_MAX,
+    OUTSIDE,
+    CommittedOffset,
+    StoredMember,
+    is_group_name,
+)
 
 # Groups that are described in one step of the event loop.
 GROUPS_PER_STEP = 50
@@ -155,12 +163,8 @@ class GroupService:
                 )
         async with read_deadline(self._limits.read_timeout_s):
             found = await groups.offsets.stable(request.group, partitions or None)
-        offsets = {}
-        for partition, committed in found.items():
-            extent = self._log.reads.extent(partition)
-            offsets[partition] = committed.resume_offset(
-                extent.start_offset, extent.stable_offset, extent.high_watermark
-            )
+        extents = await self._log.shards.owners.try_describe(found)
+        offsets = {name: _resume_offset(each, extents[name]) for name, each in found.items()}
         hidden = await _hidden_topics(access, (partition.topic for partition in found))
         # A Kafka client may have committed an offset outside the partition, which `resume_offset`
         # replaces.  Commit the replacement.  Otherwise a program that finds nothing to read would
@@ -210,16 +214,15 @@ class GroupService:
             if target == "offset" and len(chosen) > 1:
                 problem = "each has offsets of its own: name one"
                 raise InvalidRequest("partitions", problem)
+            targets = await reset_targets(self._log, chosen, request)
             resets = [
                 log_pb2.OffsetReset(
                     topic=each.topic,
                     partition=each.partition,
-                    old_offset=each.offset,
-                    new_offset=await reset_target(
-                        self._log, TopicPartition(each.topic, each.partition), request
-                    ),
+                    old_offset=old_offset,
+                    new_offset=targets[each],
                 )
-                for each in chosen
+                for each, old_offset in chosen.items()
             ]
             if not request.dry_run:
                 new = [NewOffset(each.topic, each.partition, each.new_offset) for each in resets]
@@ -233,14 +236,14 @@ class GroupService:
 
     async def _to_reset(
         self, request: log_pb2.ResetOffsetsRequest, access: Access | None
-    ) -> Sequence[PartitionProgress]:
+    ) -> dict[TopicPartition, int | None]:
         """Return the partitions that a reset concerns, each with its current offset.
 
         Raises GroupNotFound, GroupNotEmpty, NotAuthorized, TopicNotFound, PartitionNotFound.
         """
         groups = self._log.groups
         name = request.group
-        known: dict[TopicPartition, PartitionProgress] = {}
+        known: dict[TopicPartition, PartitionProgress | ForeignProgress] = {}
         try:
             view = groups.describe(name)
         except GroupNotFound:
@@ -256,16 +259,11 @@ class GroupService:
         topics = [request.topic] if request.topic else sorted({each.topic for each in known})
         if access is not None and await _hidden_topics(access, topics):
             access.check_all_topics()
-        chosen = []
-        for each in named_partitions(self._log, topics, request):
-            extent = self._log.reads.extent(each)
-            found = known.get(each)
-            offset = None if found is None else found.offset
-            chosen.append(
-                PartitionProgress(
-                    each.topic, each.partition, offset, extent.start_offset, extent.high_watermark
-                )
-            )
+        chosen = dict.fromkeys(named_partitions(self._log, topics, request))
+        ends = ForeignEnds(self._log.shards.owners)
+        progress, _ = await ends.complete([known[each] for each in chosen if each in known])
+        for each in progress:
+            chosen[TopicPartition(each.topic, each.partition)] = each.offset
         return chosen
 
     # --- Groups ---
@@ -278,27 +276,33 @@ class GroupService:
         groups = self._log.groups
         async with read_deadline(self._limits.read_timeout_s):
             await self._log.reads.confirm()
+        ends = ForeignEnds(self._log.shards.owners, is_partial=request.partial)
         for number, name in enumerate(groups.names(), 1):
             # Groups that are deleted meanwhile are left out.
             with contextlib.suppress(GroupNotFound):
                 if access is None or access.allows_group(name):
                     view = groups.describe(name)
-                    summary = await self._summary(view, access)
+                    progress, lacking = await ends.complete(await self._progress(view, access))
+                    summary = self._summary(view, progress)
+                    summary.unavailable_shards.extend(lacking)
                     if request.finds_stalls and summary.member_count and summary.lag:
-                        summary.stalled_ms = await stalled_ms(self._log, view, summary.topics)
+                        summary.stalled_ms = await stalled_ms(self._log, view, progress)
                     response.groups.append(summary)
             if number % (GROUPS_PER_STEP if access is None else QUESTIONS_PER_STEP) == 0:
                 await asyncio.sleep(0)
         return response
 
-    async def _progress(self, view: GroupView, access: Access | None) -> list[PartitionProgress]:
+    async def _progress(
+        self, view: GroupView, access: Access | None
+    ) -> list[PartitionProgress | ForeignProgress]:
         """Return the progress of a group in the topics that the caller may describe."""
         progress = self._log.groups.progress(view)
         hidden = await _hidden_topics(access, (each.topic for each in progress))
         return [each for each in progress if each.topic not in hidden]
 
-    async def _summary(self, view: GroupView, access: Access | None) -> log_pb2.GroupSummary:
-        progress = await self._progress(view, access)
+    def _summary(
+        self, view: GroupView, progress: Sequence[PartitionProgress]
+    ) -> log_pb2.GroupSummary:
         lags: dict[str, int] = {}
         for each in progress:
             lags[each.topic] = lags.get(each.topic, 0) + each.lag
@@ -328,6 +332,8 @@ class GroupService:
             [partition for partition in assignment if partition.topic not in hidden]
             for assignment in assignments
         )
+        ends = ForeignEnds(self._log.shards.owners, is_partial=request.partial)
+        progress, lacking = await ends.complete(await self._progress(view, access))
         return log_pb2.DescribeGroupResponse(
             group=view.name,
             state=view.state,
@@ -344,8 +350,9 @@ class GroupService:
                     lag=each.lag,
                     metadata=each.metadata,
                 )
-                for each in await self._progress(view, access)
+                for each in progress
             ],
+            unavailable_shards=lacking,
         )
 
     async def delete_group(
@@ -389,20 +396,41 @@ def named_partitions(
             yield TopicPartition(topic, number)
 
 
-async def reset_target(
-    log: ReplicatedLog, partition: TopicPartition, request: log_pb2.ResetOffsetsRequest
+def _resume_offset(
+    committed: CommittedOffset, extent: PartitionDescription | ShardUnavailable
 ) -> int:
-    """Return the new offset for one partition.  Raises OffsetOutOfRange and InvalidRequest."""
-    extent = log.reads.extent(partition)
+    if isinstance(extent, PartitionDescription):
+        return committed.resume_offset(
+            extent.start_offset, extent.stable_offset, extent.high_watermark
+        )
+    if committed.offset < 0:
+        raise extent
+    # A shard that is down must not keep a member from its other partitions.
+    return committed.offset
+
+
+async def reset_targets(
+    log: ReplicatedLog, partitions: Iterable[TopicPartition], request: log_pb2.ResetOffsetsRequest
+) -> dict[TopicPartition, int]:
+    """Return the new offsets.  Raises OffsetOutOfRange, InvalidRequest and ShardUnavailable."""
+    names = list(partitions)
+    extents = await log.shards.owners.describe(names)
+    return {each: await _reset_target(log, each, extents[each], request) for each in names}
+
+
+async def _reset_target(
+    log: ReplicatedLog,
+    partition: TopicPartition,
+    extent: PartitionDescription,
+    request: log_pb2.ResetOffsetsRequest,
+) -> int:
     match request.WhichOneof("target"):
         case "earliest":
             return extent.start_offset
         case "latest":
             return extent.stable_offset
         case "timestamp_ms":
-            found = await log.reads.offset_for_time(
-                partition, request.timestamp_ms, consistency=Consistency.LOCAL
-            )
+            found = await log.shards.owners.offset_for_time(partition, request.timestamp_ms)
             return max(found.offset, extent.start_offset)
         case None:
             raise InvalidRequest("target", "say where the group is to go on")

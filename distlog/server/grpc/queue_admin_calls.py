@@ -18,7 +18,7 @@ from distlog.server.common.deadlines import confirm_leadership, write_deadline
 from distlog.server.common.gate import Access
 from distlog.server.common.limits import ServerLimits
 from distlog.server.common.queue_rights import check_dead_letters, check_hidden, check_new_topic
-from distlog.server.grpc.group_service import named_partitions, reset_target
+from distlog.server.grpc.group_service import named_partitions, reset_targets
 from distlog.server.grpc.requests import check_count, check_topic
 from distlog.state.queues.settings import CONFIGS, COPIES_RECORDS, DEAD_LETTER_TOPIC
 
@@ -123,7 +123,7 @@ class QueueAdminCalls:
             raise InvalidRequest("partitions", "each has offsets of its own: name one")
         old = {each.partition: each.start_offset for each in view.partitions}
         async with write_deadline(self._limits.write_timeout_s):
-            new = {each: await reset_target(self._log, each, request) for each in chosen}
+            new = await reset_targets(self._log, chosen, request)
             if not request.dry_run:
                 check = partial(check_new_topic, access)
                 stored = await self._log.queue_admin.reset(request.group, new, check)

@@ -102,7 +102,7 @@ def check_commit(state: State, command: CommitOffsets) -> DistlogError | None:
 
 def apply_commit(state: State, command: CommitOffsets) -> Done:
     # An offset's topic may have been deleted since the commit was proposed.
-    known = [each for each in command.offsets if each.topic_id in state.topic_table.partitions]
+    known = [each for each in command.offsets if each.topic_id in state.topic_table.by_id]
     if command.only_forward:
         known = [each for each in known if not _rewinds(state, command.group, each)]
     state.groups.commit(command.group, known, state.now_ms)

@@ -26,6 +26,7 @@ from distlog.state.shards.table import SHARDS, OrderList, chained, decode_stored
 from distlog.state.tables import State
 from distlog.state.transaction_copies import close_copy, open_copy
 
+FLAG_ADDS = 1
 # The order's number, and its level; then the order.
 OBEY_HEAD = struct.Struct("<QI")
 
@@ -38,11 +39,13 @@ class RegisterShards(Command):
     """
 
     shards: tuple[ShardInfo, ...]
+    # False for a change of members, which must not bring back a shard that was removed meanwhile.
+    may_add: bool = True
 
 
 REGISTER = Codec[RegisterShards](
-    lambda command: (0, msgspec.msgpack.encode(command.shards)),
-    lambda _flags, body: RegisterShards(decode_stored(body, tuple[ShardInfo, ...])),
+    lambda command: (FLAG_ADDS if command.may_add else 0, msgspec.msgpack.encode(command.shards)),
+    lambda flags, body: RegisterShards(decode_stored(body, tuple[ShardInfo, ...]), bool(flags)),
 )
 
 
@@ -62,7 +65,8 @@ def check_register(state: State, command: RegisterShards) -> DistlogError | None
 def apply_register(state: State, command: RegisterShards) -> Done:
     table = state.shards
     for info in command.shards:
-        if table.by_number.get(info.number) == info:
+        stored = table.by_number.get(info.number)
+        if stored == info or (stored is None and not command.may_add):
             continue
         table.announce(PutShard(info), SHARDS)
         is_new = info.number != 0 and info.number not in table.lists

@@ -170,8 +170,10 @@ class ShardTable:
         self.progressed.notify()
 
     def send(self, shard: int, order: Order, key: str) -> None:
-        """Give one shard a binding order, even if its list is full."""
-        orders = self.lists[shard]
+        """Give one shard a binding order, even if its list is full.  A removed one gets none."""
+        orders = self.lists.get(shard)
+        if orders is None:
+            return
         orders.add(encode_order(0, order))
         orders.awaited[key] = orders.issued
         self.progressed.notify()

@@ -1360,10 +1360,12 @@ class FetchOffsetsResponse(_message.Message):
     def __init__(self, offsets: _Optional[_Iterable[_Union[GroupOffset, _Mapping]]] = ...) -> None: ...
 
 class ListGroupsRequest(_message.Message):
-    __slots__ = ("finds_stalls",)
+    __slots__ = ("finds_stalls", "partial")
     FINDS_STALLS_FIELD_NUMBER: _ClassVar[int]
+    PARTIAL_FIELD_NUMBER: _ClassVar[int]
     finds_stalls: bool
-    def __init__(self, finds_stalls: _Optional[bool] = ...) -> None: ...
+    partial: bool
+    def __init__(self, finds_stalls: _Optional[bool] = ..., partial: _Optional[bool] = ...) -> None: ...
 
 class ListGroupsResponse(_message.Message):
     __slots__ = ("groups",)
@@ -1372,7 +1374,7 @@ class ListGroupsResponse(_message.Message):
     def __init__(self, groups: _Optional[_Iterable[_Union[GroupSummary, _Mapping]]] = ...) -> None: ...
 
 class GroupSummary(_message.Message):
-    __slots__ = ("group", "state", "protocol", "member_count", "lag", "topics", "topic_lags", "offset_sum", "stalled_ms")
+    __slots__ = ("group", "state", "protocol", "member_count", "lag", "topics", "topic_lags", "offset_sum", "stalled_ms", "unavailable_shards")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
@@ -1382,6 +1384,7 @@ class GroupSummary(_message.Message):
     TOPIC_LAGS_FIELD_NUMBER: _ClassVar[int]
     OFFSET_SUM_FIELD_NUMBER: _ClassVar[int]
     STALLED_MS_FIELD_NUMBER: _ClassVar[int]
+    UNAVAILABLE_SHARDS_FIELD_NUMBER: _ClassVar[int]
     group: str
     state: str
     protocol: str
@@ -1391,29 +1394,34 @@ class GroupSummary(_message.Message):
     topic_lags: _containers.RepeatedScalarFieldContainer[int]
     offset_sum: int
     stalled_ms: int
-    def __init__(self, group: _Optional[str] = ..., state: _Optional[str] = ..., protocol: _Optional[str] = ..., member_count: _Optional[int] = ..., lag: _Optional[int] = ..., topics: _Optional[_Iterable[str]] = ..., topic_lags: _Optional[_Iterable[int]] = ..., offset_sum: _Optional[int] = ..., stalled_ms: _Optional[int] = ...) -> None: ...
+    unavailable_shards: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, group: _Optional[str] = ..., state: _Optional[str] = ..., protocol: _Optional[str] = ..., member_count: _Optional[int] = ..., lag: _Optional[int] = ..., topics: _Optional[_Iterable[str]] = ..., topic_lags: _Optional[_Iterable[int]] = ..., offset_sum: _Optional[int] = ..., stalled_ms: _Optional[int] = ..., unavailable_shards: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class DescribeGroupRequest(_message.Message):
-    __slots__ = ("group",)
+    __slots__ = ("group", "partial")
     GROUP_FIELD_NUMBER: _ClassVar[int]
+    PARTIAL_FIELD_NUMBER: _ClassVar[int]
     group: str
-    def __init__(self, group: _Optional[str] = ...) -> None: ...
+    partial: bool
+    def __init__(self, group: _Optional[str] = ..., partial: _Optional[bool] = ...) -> None: ...
 
 class DescribeGroupResponse(_message.Message):
-    __slots__ = ("group", "state", "protocol", "generation", "members", "partitions")
+    __slots__ = ("group", "state", "protocol", "generation", "members", "partitions", "unavailable_shards")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
     GENERATION_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    UNAVAILABLE_SHARDS_FIELD_NUMBER: _ClassVar[int]
     group: str
     state: str
     protocol: str
     generation: int
     members: _containers.RepeatedCompositeFieldContainer[GroupMember]
     partitions: _containers.RepeatedCompositeFieldContainer[GroupPartition]
-    def __init__(self, group: _Optional[str] = ..., state: _Optional[str] = ..., protocol: _Optional[str] = ..., generation: _Optional[int] = ..., members: _Optional[_Iterable[_Union[GroupMember, _Mapping]]] = ..., partitions: _Optional[_Iterable[_Union[GroupPartition, _Mapping]]] = ...) -> None: ...
+    unavailable_shards: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, group: _Optional[str] = ..., state: _Optional[str] = ..., protocol: _Optional[str] = ..., generation: _Optional[int] = ..., members: _Optional[_Iterable[_Union[GroupMember, _Mapping]]] = ..., partitions: _Optional[_Iterable[_Union[GroupPartition, _Mapping]]] = ..., unavailable_shards: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class GroupMember(_message.Message):
     __slots__ = ("member_id", "client_id", "host", "partitions")

@@ -1,0 +1,131 @@
+"""Chooses the shards of new partitions, on the leader of shard 0.
+
+A *placement* is the text "all", or the numbers of shards with commas between them.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+
+from distlog.errors import InvalidRequest, ShardUnavailable
+from distlog.state.commands import AddPartitions, CreateTopic
+from distlog.state.configs import PLACEMENT
+from distlog.state.ids import SHARD_COUNT_MAX, shard_of
+from distlog.state.kinds.topics import PARTITION_COUNT_MAX, check_shards
+from distlog.state.tables import State
+from distlog.state.topics import Topic
+
+ALL = "all"
+RETRY_DELAY_S = 1.0
+
+
+def parse_placement(text: str) -> tuple[int, ...] | None:
+    """Return the sorted shards of a placement, or None for all.  Raises InvalidRequest."""
+    if text.strip().lower() == ALL:
+        return None
+    words = {word.strip() for word in text.split(",")}
+    if not words <= set(map(str, range(SHARD_COUNT_MAX))):
+        problem = f"must be {ALL}, or numbers from 0 to {SHARD_COUNT_MAX - 1}, such as 2 or 1,2"
+        raise InvalidRequest("shards", problem)
+    return tuple(sorted(map(int, words)))
+
+
+class Placement:
+    """Completes the commands that create partitions.
+
+    Its methods raise InvalidRequest for a missing shard, and ShardUnavailable for a silent one.
+    """
+
+    def __init__(
+        self, state: Callable[[], State], is_silent: Callable[[int], bool], default: str
+    ) -> None:
+        self._state = state
+        self._is_silent = is_silent
+        self._default = default
+
+    def of_topic(self, command: CreateTopic) -> CreateTopic:
+        """Place a new topic by its config, or else by --default-shards."""
+        if self._state().topic_by_name(command.name) is not None:
+            return command
+        if command.shards:
+            return replace(command, shards=_unless_first(command.shards))
+        if text := command.settings.configs.get(PLACEMENT):
+            shards = self._available(self._named(text))
+        else:
+            shards = self._by_default()
+        return replace(command, shards=self._in_turn(shards, command.partition_count))
+
+    def of_partitions(
+        self, command: AddPartitions, text: str = "", *, force: bool = False
+    ) -> AddPartitions:
+        """Place new partitions by `text`, by the topic's config, or else on the topic's shards.
+
+        Args:
+            force: A topic that is on one shard may gain another.
+        """
+        topic = self._state().topic_by_id(command.topic_id)
+        if topic is None or command.shards or command.partition_count <= topic.partition_count:
+            return command
+        text = text or topic.settings.configs.get(PLACEMENT) or ""
+        shards = self._available(self._named(text) if text else topic.shards)
+        chosen = self._in_turn(shards, command.partition_count - topic.partition_count, topic)
+        spreads = len(topic.shards) == 1 and set(chosen or (0,)) != set(topic.shards)
+        if spreads and not force:
+            problem = (
+                f"the topic is on shard {topic.shards[0]} alone. On several shards, Python clients "
+                "before 0.5.0 cannot use it, and Python's transactions cannot write to it: pass "
+                "force to accept that"
+            )
+            raise InvalidRequest("shards", problem)
+        return replace(command, shards=chosen)
+
+    def _named(self, text: str) -> Sequence[int]:
+        return parse_placement(text) or sorted({0, *self._state().shards.by_number})
+
+    def _by_default(self) -> Sequence[int]:
+        """Return the default shards that can take partitions now.  Raises if there is none."""
+        named = self._named(self._default or "0")
+        usable = [
+            shard
+            for shard in named
+            if not self._is_silent(shard) and check_shards(self._state(), (shard,)) is None
+        ]
+        return usable or self._available(named)
+
+    def _available(self, shards: Sequence[int]) -> Sequence[int]:
+        if refused := check_shards(self._state(), tuple(shards)):
+            raise refused
+        for shard in filter(self._is_silent, shards):
+            problem = "it takes no orders, so it can get no new partition"
+            raise ShardUnavailable(problem, RETRY_DELAY_S, shard=shard)
+        return shards
+
+    def _in_turn(
+        self, shards: Sequence[int], count: int, topic: Topic | None = None
+    ) -> tuple[int, ...]:
+        """Return the shard of each new partition, or a shorter cycle.
+
+        Each goes to the shard with the fewest partitions of the topic, and then of all topics.
+        """
+        if len(shards) == 1:
+            return _unless_first(shards)
+        table = self._state().topic_table
+        totals = Counter(map(shard_of, table.foreign))
+        totals[0] = len(table.partitions)
+        ranked = sorted(shards, key=totals.__getitem__)
+        if topic is None:
+            return _unless_first(ranked[:count])
+        counts = Counter(each.shard for each in topic.partitions)
+        chosen = []
+        for _ in range(min(count, PARTITION_COUNT_MAX)):
+            shard = min(ranked, key=counts.__getitem__)
+            counts[shard] += 1
+            chosen.append(shard)
+        return _unless_first(chosen)
+
+
+def _unless_first(shards: Sequence[int]) -> tuple[int, ...]:
+    """Return no shards for shard 0 alone, so that the command needs no new cluster level."""
+    return tuple(shards) if any(shards) else ()

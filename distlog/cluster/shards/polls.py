@@ -1,0 +1,77 @@
+"""The one call by which a further shard registers, reports, acknowledges and fetches orders."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+
+import msgspec
+
+from distlog.cluster.replica.replica import Replica
+from distlog.cluster.shards.links import Links, Method
+from distlog.state.levels import HIGHEST_LEVEL
+from distlog.state.shards.orders import Count, ShardInfo
+
+# Shard 0 holds a poll for this long if it has no order.
+POLL_WAIT_S = 2.0
+
+
+class Poll(msgspec.Struct, frozen=True):
+    info: ShardInfo
+    # The caller's term, by which shard 0 recognizes the reports of deposed leaders.
+    term: Count
+    # The last applied order, and the checksum up to it.
+    obeyed: Count
+    checksum: Count
+    # The bytes of the shard's partitions.
+    size: Count
+    has_data: bool
+    # Flag -> digest, of the settings that must be the same on all shards.
+    settings: dict[str, str]
+    # Why the shard applies no orders, or "".
+    problem: str
+
+
+class Orders(msgspec.Struct, frozen=True):
+    # Of the group that answers.
+    cluster_id: str
+    level: Count
+    # The orders after `Poll.obeyed`; None if the list does not continue the shard's orders.
+    orders: list[bytes] | None
+
+
+ORDERS = Method("Orders", Poll, Orders)
+
+
+def own_info(number: int, replica: Replica, links: Links) -> ShardInfo:
+    """Describe the group that this node leads."""
+    level = HIGHEST_LEVEL
+    while level > replica.state_machine.level and replica.membership.lacking(level):
+        level -= 1
+    stored = replica.state_machine.shards.by_number.get(number)
+    # A new leader may not know the address of an absent member.
+    known = dict(stored.nodes) if stored else {}
+    nodes = tuple(
+        (each.node_id, each.peer_address or known.get(each.node_id, ""))
+        for each in links.view(number).nodes
+    )
+    return ShardInfo(number, replica.configuration.cluster_id, nodes, level)
+
+
+class Progress:
+    """Lets calls wait until orders are added, acknowledged or applied."""
+
+    def __init__(self) -> None:
+        self._event = asyncio.Event()
+
+    def notify(self) -> None:
+        self._event.set()
+        self._event.clear()
+
+    async def until(self, condition: Callable[[], object], timeout_s: float) -> None:
+        """Return once the condition holds, or the time is over."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                while not condition():
+                    await self._event.wait()

@@ -1,0 +1,236 @@
+"""The shards as the rest of a node sees them: `ReplicatedLog.shards`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from distlog.base.listeners import Listeners
+from distlog.base.runtime import Clock
+from distlog.cluster.reads.topic_reads import TopicReads
+from distlog.cluster.replica.attachment import Attachment
+from distlog.cluster.replica.cluster_level import time_left_s
+from distlog.cluster.replica.log_settings import ReplicatedLogSettings
+from distlog.cluster.shards.issuer import Issuer
+from distlog.cluster.shards.links import Links, Method, Origin
+from distlog.cluster.shards.obedience import Obedience
+from distlog.cluster.shards.owners import Owners
+from distlog.cluster.shards.placement import Placement
+from distlog.cluster.shards.polls import ORDERS, Orders, Poll, Progress
+from distlog.cluster.writes import Writes
+from distlog.errors import InvalidRequest, NotLeader, OutcomeUnknown, ShardUnavailable
+from distlog.state.commands import Command, CreateTopic, kind_of
+from distlog.state.shards.table import NEXT_IMAGE, topic_key
+
+# How long a request waits for shards to apply its orders.  The ports' timeouts are longer.
+ORDER_WAIT_S = 5.0
+CATCH_UP_S = 3.0
+# The time for a call to shard 0, beside the time that it waits there.
+ROUND_TRIP_S = 1.0
+RETRY_DELAY_S = 0.2
+
+# Returns the number of the last order for the caller's shard.
+LAST_ORDER = Method("LastOrder", type(None), int)
+# Takes a key, and the seconds to wait for its orders.
+AWAIT_ORDERS = Method("AwaitOrders", tuple[str, float], type(None))
+
+
+class Shards:
+    """One node's part in a cluster of shards.  Without shards, it does nothing."""
+
+    def __init__(
+        self,
+        *,
+        attachment: Attachment,
+        writes: Writes,
+        reads: TopicReads,
+        links: Links,
+        clock: Clock,
+        settings: ReplicatedLogSettings,
+        shared_settings: Callable[[], dict[str, str]],
+    ) -> None:
+        self._attachment = attachment
+        self._writes = writes
+        self._reads = reads
+        self.links = links
+        self.number = settings.shard
+        self.is_sharded = self.number != 0
+        # Why this node must take no clients, or "".
+        self.closed_because = _lacks_catalogue(self.number) if self.number else ""
+        # Notified when one of the last two attributes may have changed.
+        self.changed: Listeners[[]] = Listeners()
+        self.progress = Progress()
+        self.issuer = Issuer(attachment, writes, links, clock, self.progress, shared_settings)
+        self.is_silent = self.issuer.is_silent
+        self.reports = self.issuer.reports
+        self.awaited = self.issuer.awaited
+        self._obedience = Obedience(self.number, attachment, writes, links, clock, shared_settings)
+        self.owners = Owners(attachment, reads, links)
+        self.placement = Placement(
+            lambda: attachment.state, self.is_silent, settings.default_shards
+        )
+        links.serve(ORDERS, self._answer_poll, is_open=True)
+        links.serve(LAST_ORDER, self._answer_last_order)
+        links.serve(AWAIT_ORDERS, self._answer_await)
+
+    # --- Life ------------------------------------------------------------------------------------
+
+    def attach(self) -> None:
+        """Follow the state of a new replica."""
+        table = self._attachment.state.shards
+        table.changed.append(self._update)
+        table.progressed.append(self.progress.notify)
+        self._update()
+
+    def _update(self) -> None:
+        was_sharded = self.is_sharded
+        self.is_sharded = bool(self.number or self._attachment.state.shards.by_number)
+        self._writes.shards = self if self.is_sharded else None
+        self.closed_because = self._why_closed()
+        if self.is_sharded or was_sharded:
+            self.progress.notify()
+            self.changed.notify()
+
+    def _why_closed(self) -> str:
+        if self.number == 0:
+            return ""
+        info = self._attachment.state.shards.by_number.get(self.number)
+        if info is None:
+            return _lacks_catalogue(self.number)
+        if info.cluster_id != self._attachment.replica.configuration.cluster_id:
+            return (
+                f"shard 0 has not accepted these nodes as shard {self.number}: run "
+                f"`distlog shard replace {self.number}`"
+            )
+        return ""
+
+    def tick(self) -> None:
+        """Call it while this node leads one of several shards."""
+        if self.number:
+            self._obedience.tick()
+        else:
+            self.issuer.tick()
+
+    def stop(self) -> None:
+        """End the work of a leader."""
+        self._obedience.stop()
+        self.issuer.stop()
+        self.progress.notify()
+
+    # --- For requests ----------------------------------------------------------------------------
+
+    @property
+    def cluster_id(self) -> str:
+        """The id that clients see, which is that of shard 0.  Raises NoLeader without a state."""
+        replica = self._attachment.replica
+        first = replica.state_machine.shards.by_number.get(0) if self.number else None
+        return replica.configuration.cluster_id if first is None else first.cluster_id
+
+    @property
+    def problem(self) -> str:
+        """Why this node, as the leader of a further shard, applies no orders; otherwise ""."""
+        return self._obedience.problem
+
+    def require_first(self) -> None:
+        """On a further shard, raise NotLeader with the leader of shard 0, or ShardUnavailable."""
+        if self.number == 0:
+            return
+        leader = self.links.view(0).leader
+        if leader is not None and leader.client_address:
+            raise NotLeader(leader_id=leader.node_id, leader_address=leader.client_address)
+        raise _first_unavailable(self.links.problem(0) or "it has no leader")
+
+    async def catch_up(self) -> None:
+        """Wait until this node has each change that shard 0 had acknowledged before the call.
+
+        Raises NoLeader.  On shard 0, the caller must set a timeout.
+        """
+        if self.number == 0:
+            await self._reads.confirm()
+            return
+        try:
+            number = await self.links.call(0, LAST_ORDER, None, CATCH_UP_S)
+        except OutcomeUnknown as error:
+            raise _first_unavailable(error.cause) from None
+        await self.until_applied(number)
+
+    async def until_applied(self, number: int) -> None:
+        """On a further shard, wait until this node has applied an order.  Raises NoLeader."""
+
+        def is_applied() -> bool:
+            return self._attachment.state.shards.obeyed >= number
+
+        await self.progress.until(is_applied, CATCH_UP_S)
+        if not is_applied():
+            problem = self.problem or "it lacks orders of shard 0"
+            raise ShardUnavailable(problem, RETRY_DELAY_S, shard=self.number)
+
+    async def obeyed(self, key: str) -> None:
+        """On any node, wait until the shards have applied the binding orders with this key.
+
+        Raises OutcomeUnknown, which names the shards.
+        """
+        if not self.is_sharded:
+            return
+        left_s = time_left_s()
+        wait_s = ORDER_WAIT_S if left_s is None else min(max(left_s, RETRY_DELAY_S), ORDER_WAIT_S)
+        if self.number == 0 and self._attachment.is_leader:
+            await self.issuer.obeyed(key, wait_s)
+            return
+        try:
+            await self.links.call(0, AWAIT_ORDERS, (key, wait_s), wait_s + ROUND_TRIP_S)
+        except ShardUnavailable as error:
+            raise OutcomeUnknown(f"shard 0 has not confirmed it: {error.problem}") from None
+
+    # --- For `Writes` ----------------------------------------------------------------------------
+
+    def admit(self, command: Command) -> None:
+        """Raise unless this shard may propose a command now."""
+        kind = kind_of(command)
+        if kind.is_central or kind.order_key is not None:
+            self.require_first()
+        if isinstance(command, CreateTopic):
+            self._require_free(command.name)
+
+    def _require_free(self, name: str) -> None:
+        """Keep the name of a deleted topic while a shard could acknowledge writes to that topic."""
+        if self._attachment.state.topic_by_name(name) is not None:
+            return
+        for shard in self.awaited(topic_key(name)):
+            problem = f"it has not deleted the earlier topic {name!r} yet"
+            raise ShardUnavailable(problem, RETRY_DELAY_S, shard=shard)
+
+    async def settle(self, key: str, version: int) -> None:
+        """Wait for the orders of a command, which found the catalogue at `version`."""
+        await self.obeyed(key)
+        if self._attachment.is_leader and self._attachment.state.shards.version != version:
+            await self.issuer.spread()
+
+    # --- Calls from other nodes ------------------------------------------------------------------
+
+    async def _answer_poll(self, origin: Origin, poll: Poll) -> Orders:
+        if self.number:
+            problem = f"this is shard {self.number}: --first-shard must name the nodes of shard 0"
+            raise InvalidRequest("shard", problem)
+        return await self.issuer.answer(origin, poll)
+
+    async def _answer_last_order(self, origin: Origin, _request: None) -> int:
+        await self._reads.confirm()
+        orders = self._attachment.state.shards.lists.get(origin.shard)
+        return NEXT_IMAGE if orders is None or orders.needs_image else orders.issued
+
+    async def _answer_await(self, _origin: Origin, request: tuple[str, float]) -> None:
+        key, wait_s = request
+        await self._reads.confirm()
+        self._attachment.require_leadership()
+        await self.issuer.obeyed(key, wait_s)
+
+
+def _lacks_catalogue(number: int) -> str:
+    return (
+        f"shard {number} has not received the topics and the rules from shard 0 yet: check "
+        "--first-shard, and the log of this shard's leader"
+    )
+
+
+def _first_unavailable(problem: str) -> ShardUnavailable:
+    return ShardUnavailable(problem, RETRY_DELAY_S, shard=0)
