@@ -261,9 +261,7 @@ class Writes:
         try:
             result = await self._execute(keyed)
         except DistlogError as error:
-            # A client that retries takes "exists", "not found" and "has that many" for success.
-            is_count = isinstance(error, InvalidRequest) and error.field == "partition_count"
-            if key and (is_count or isinstance(error, STALE_IF_DEPOSED)):
+            if key and may_mean_done(error):
                 await shards.settle(key, version)
             raise
         if key:
@@ -332,3 +330,10 @@ class Writes:
         except DistlogError as error:
             return error
         return refusal if raft.is_ready_leader and raft.term == term else self._attachment.refusal()
+
+
+def may_mean_done(error: DistlogError) -> bool:
+    """Tell whether a client that retries may take a refusal, such as "exists", for success."""
+    if isinstance(error, InvalidRequest):
+        return error.field == "partition_count"
+    return isinstance(error, STALE_IF_DEPOSED)

@@ -37,11 +37,13 @@ from distlog.state.commands import (
     ExpireGroups,
     FinishCleaning,
     FoldRecords,
+    ForgetOrders,
     OpenProducer,
     ProducerStamp,
     RaiseLevel,
     RedriveDeadLetters,
     RegisterSchema,
+    RegisterShards,
     RemoveUser,
     SetOffsetLifetime,
     SettleRecords,
@@ -60,6 +62,7 @@ from distlog.state.commands import (
 from distlog.state.configs import COMPACTION_CONFIGS, NO_CONFIGS, ConfigChanges
 from distlog.state.groups.stored import CommittedOffset, StoredGroup, StoredMember
 from distlog.state.groups.timing import GroupTiming
+from distlog.state.ids import placed
 from distlog.state.queues.rows import Row
 from distlog.state.quotas import QuotaEntity
 from distlog.state.schemas import LEVELS, MODES, Reference
@@ -70,8 +73,17 @@ from distlog.state.settings import (
     ExplicitConfigs,
     SettingsChange,
     TopicSettings,
+    encode_settings_row,
 )
-from distlog.state.shards.orders import TopicStart
+from distlog.state.shards.orders import (
+    DropTopic,
+    PutQuota,
+    PutShard,
+    PutTopic,
+    PutUser,
+    ShardInfo,
+    TopicStart,
+)
 from distlog.state.transaction_commands import (
     BeginTransaction,
     EndTransaction,
@@ -157,6 +169,7 @@ def commands() -> st.SearchStrategy[Command]:
         atomic_commands(),
         user_commands(),
         transaction_commands(),
+        shard_commands(),
         cleaning_commands(),
         queue_commands(),
         quota_commands(),
@@ -226,6 +239,32 @@ def cleaning_commands() -> st.SearchStrategy[Command]:
             small,
             st.builds(ArchivedSegment, listing, time, time, st.just(0), st.text(max_size=8)),
         ),
+    )
+
+
+PLACED_ID = placed(5, 1)
+CHANGES = (
+    PutShard(ShardInfo(1, "group", (("s1n1", "host:1"),), 6)),
+    PutTopic(
+        "t", (PLACED_ID,), (4096, 16), (0, 0), encode_settings_row(PLACED_ID, NO_SETTINGS), False
+    ),
+    DropTopic(PLACED_ID),
+    PutUser("jane", b""),
+    PutQuota("jane", "", (1.0, 0.0, 0.0)),
+)
+
+
+def shard_commands() -> st.SearchStrategy[Command]:
+    """Commands of shard 0."""
+    small = st.integers(0, 2)
+    info = st.builds(ShardInfo, small, st.sampled_from("ab"), st.just(()), st.just(6))
+    shards = st.lists(small, min_size=1, max_size=3).map(tuple)
+    limits = st.just(SegmentLimits(4096, 16))
+    return st.one_of(
+        st.builds(RegisterShards, st.tuples(info, info), st.booleans()),
+        st.builds(ForgetOrders, small, small, U32),
+        st.builds(CreateTopic, st.sampled_from("ab"), limits, partition_count=small, shards=shards),
+        st.builds(AddPartitions, small, st.integers(0, 4), shards),
     )
 
 

@@ -44,11 +44,14 @@ from distlog.state.commands import (
     ExpireGroups,
     FinishCleaning,
     FoldRecords,
+    ForgetOrders,
+    Obey,
     OpenProducer,
     ProducerStamp,
     RaiseLevel,
     RedriveDeadLetters,
     RegisterSchema,
+    RegisterShards,
     RemoveUser,
     SetOffsetLifetime,
     SettleRecords,
@@ -74,7 +77,7 @@ from distlog.state.queues.rows import Row
 from distlog.state.quotas import QuotaEntity
 from distlog.state.schemas import Reference
 from distlog.state.settings import NO_SETTINGS, SettingsChange
-from distlog.state.shards.orders import TopicStart
+from distlog.state.shards.orders import Image, TopicStart, encode_order
 from distlog.state.tables import SECTIONS
 from distlog.state.transaction_commands import (
     BeginTransaction,
@@ -91,7 +94,7 @@ from distlog.storage.journal.format import Operation, OperationKind
 from distlog.storage.listing import SegmentListing
 from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SegmentLimits
-from tests.support.entries import append, comparable
+from tests.support.entries import CHANGES, append, comparable
 from tests.support.kafka_batches import kafka_batch
 from tests.support.registry import stored
 from tests.support.released import RELEASES
@@ -201,6 +204,12 @@ SAMPLES: list[tuple[int, int, Command]] = [
     (7, 6, ChangePolicy((Permission("alice", "t", "describe-configs"),), ())),
     (7, 6, ChangePolicy((Permission("alice", "cluster:*", "idempotent-write"),), ())),
     (51, 6, ConfigureGroup("g", GroupTiming(6000, KEEP))),
+    (2, 6, replace(TOPIC, shards=(1, 0))),
+    (9, 6, AddPartitions(1, 2, (1,))),
+    (15, 6, replace(TOPIC, settings=LIMITED, shards=(2,))),
+    (52, 6, RegisterShards((CHANGES[0].info,))),
+    (53, 6, ForgetOrders(1, 2, 3)),
+    (54, 6, Obey(1, encode_order(2, Image(1, CHANGES)))),
     (50, 6, TrimFinished((1, 2))),
     (56, 6, StartOnShards("q", ((1, TopicStart(2, 3, True)),), ((1, 4),), is_reset=True)),
     (57, 6, TrimFinishedUpTo(((1, 2),))),

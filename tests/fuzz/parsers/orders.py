@@ -1,0 +1,47 @@
+"""The parsers of orders, of the checkpoint's sections of shards, and of placements."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from distlog.cluster.shards.placement import parse_placement
+from distlog.errors import InvalidRequest
+from distlog.state.shards.orders import Image, Part, decode_order, encode_order
+from distlog.state.shards.table import RIGHTS, OrderList, ShardTable
+from tests.fuzz.parsers.parser import Parser, changed_bytes, text_field
+from tests.support.entries import CHANGES
+
+
+def order_parsers() -> list[Parser[Any]]:
+    orders = [*CHANGES, Image(1, CHANGES), Part(b"data", is_last=True)]
+    table = ShardTable()
+    table.put(CHANGES[0].info)
+    table.lists[1] = OrderList()
+    table.send(1, CHANGES[0], RIGHTS)
+    heads, lists = table.capture()
+    return [
+        Parser(
+            "order for a shard",
+            [encode_order(7, each) for each in orders],
+            decode_order,
+            (ValueError,),
+            changed_bytes,
+        ),
+        Parser(
+            "checkpoint section of shards",
+            heads,
+            lambda row: ShardTable().restore([row], []),
+            (ValueError,),
+            changed_bytes,
+        ),
+        Parser(
+            "checkpoint section of orders",
+            lists,
+            lambda row: ShardTable().restore([], [row]),
+            (ValueError,),
+            changed_bytes,
+        ),
+        Parser(
+            "placement", ["all", "2", "0, 15"], parse_placement, (InvalidRequest,), text_field(",")
+        ),
+    ]

@@ -1,0 +1,64 @@
+"""The copies of the catalogue follow shard 0 under faults, and do not without the rules."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from distlog.errors import WrongShard
+from distlog.state import machine
+from distlog.state.kinds.appends import check_append
+from tests.simulation.shards.catalogue_schedule import run_schedule
+
+# An ablation must show within this many schedules.
+ATTEMPT_COUNT = 20
+
+
+@pytest.mark.seeds(40, 1)
+def test_seeded_schedule(seed):
+    assert run_schedule(seed)["changes checked"]
+
+
+@pytest.mark.full_only
+def test_schedules_reach_the_hard_cases():
+    wanted = {"orders left out", "parts", "answers to retries", "records checked", "late calls"}
+    counts = Counter()
+    for number in range(ATTEMPT_COUNT):
+        counts += run_schedule(number)
+        if wanted <= counts.keys():
+            return
+    pytest.fail(f"never happened: {wanted - counts.keys()}")
+
+
+def run_schedules():
+    for number in range(ATTEMPT_COUNT):
+        run_schedule(number)
+
+
+@pytest.mark.full_only
+@pytest.mark.parametrize(
+    ("rule", "replacement", "violation"),
+    [
+        ("state.kinds.shards.is_next", lambda *_: True, "a copy equals"),
+        ("cluster.shards.issuer.Issuer.obeyed", lambda *_: asyncio.sleep(0), "after a success"),
+        ("cluster.writes.may_mean_done", lambda _: False, "after a success"),
+    ],
+    ids=["number", "wait", "wait of a retry"],
+)
+def test_schedule_fails_without_rule(monkeypatch, rule, replacement, violation):
+    monkeypatch.setattr(f"distlog.{rule}", replacement)
+    with pytest.raises(AssertionError, match=violation):
+        run_schedules()
+
+
+@pytest.mark.full_only
+def test_foreign_append_stops_a_node_without_the_guard(monkeypatch):
+    def unguarded(*arguments):
+        verdict = check_append(*arguments)
+        return None if isinstance(verdict, WrongShard) else verdict
+
+    monkeypatch.setattr(machine, "check_append", unguarded)
+    with pytest.raises(AssertionError, match="KeyError"):
+        run_schedules()

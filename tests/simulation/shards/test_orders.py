@@ -1,0 +1,186 @@
+"""Placement, orders and the leaders' background jobs, each in one situation."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from distlog.cluster.maintenance.archiver import Horizon
+from distlog.cluster.replica.log_settings import ReplicatedLogSettings
+from distlog.cluster.shards.issuer import SILENCE_S
+from distlog.errors import InvalidRequest, NotLeader, OutcomeUnknown, ShardUnavailable
+from distlog.state.configs import NO_CONFIGS, PLACEMENT
+from distlog.state.ids import LOCAL_ID, index_of
+from distlog.state.settings import NO_SETTINGS, SettingsChange
+from distlog.state.shards import table
+from tests.simulation import tiered
+from tests.simulation.short_journals import LIMITS
+from tests.support.faulty_store import TIERED, FaultyStore
+from tests.support.running import run_by
+from tests.support.simulated_client import client_of
+from tests.support.simulated_shards import sharded
+from tests.support.stories import block, led
+from tests.support.users import user_with
+
+COMPACT = ("cleanup.policy", "compact")
+
+
+async def create(log, name, placement=None, count=1, *configs):
+    settings = NO_SETTINGS._replace(configs=NO_CONFIGS.changed([(PLACEMENT, placement), *configs]))
+    await log.admin.create_topic(name, LIMITS, partition_count=count, settings=settings)
+    return shards_of(log, name)
+
+
+def shards_of(log, name):
+    return [each.shard for each in log.reads.topic(name).partitions]
+
+
+@run_by(sharded, 3, node_count=1)
+async def test_placement_begins_at_the_emptiest_shard(shards):
+    log = await led(shards[0])
+    assert await create(log, "a", "all", 4) == [1, 2, 0, 1]
+    assert await create(log, "b", "all") == [2]
+    assert await create(log, "c") == [0]
+    with pytest.raises(InvalidRequest, match="there is no shard 3"):
+        await create(log, "d", "1,3")
+    with pytest.raises(InvalidRequest, match="pass force"):
+        await log.admin.add_partitions("c", 3, "all")
+    await log.admin.add_partitions("c", 3, "all", force=True)
+    assert sorted(shards_of(log, "c")) == [0, 1, 2]
+
+
+@run_by(sharded, 3, node_count=1, replicated_log=ReplicatedLogSettings(default_shards="all"))
+async def test_silent_shard_gets_no_partitions(shards):
+    log = await led(shards[0])
+    shards[1].kill_all()
+    await asyncio.sleep(SILENCE_S + 1)
+    assert await create(log, "a", None, 3) == [2, 0, 2]
+    with pytest.raises(ShardUnavailable, match="shard 1"):
+        await create(log, "b", "1")
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_further_shard_changes_no_catalogue(shards):
+    log = await led(shards[1])
+    with pytest.raises(NotLeader) as refused:
+        await log.users.set(user_with("jane", "secret"))
+    assert refused.value.leader_id == "n1"
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_deleted_name_stays_taken_until_its_shard_knows(shards):
+    log = await led(shards[0])
+    await create(log, "a", "1")
+    shards.cut(0, 1)
+    for _ in range(2):
+        with pytest.raises(OutcomeUnknown, match="shard 1"):
+            await log.admin.delete_topic("a")
+    with pytest.raises(ShardUnavailable, match="earlier topic"):
+        await create(log, "a")
+    shards.heal()
+    await shards.wait_until(lambda: not log.shards.reports()[1].orders_behind, "the deletion")
+    assert await create(log, "a") == [0]
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_full_list_keeps_deletions_and_revocations(shards, *, monkeypatch):
+    monkeypatch.setattr(table, "ORDER_COUNT_MAX", 8)
+    log = await led(shards[0])
+    await log.users.set(user_with("jane", "secret"))
+    await create(log, "old", "1")
+    shards[1].kill_all()
+    for number in range(20):
+        await create(log, f"t{number}")
+    with pytest.raises(OutcomeUnknown, match="shard 1, where the old users and rules still hold"):
+        await log.users.remove("jane")
+    with pytest.raises(OutcomeUnknown):
+        await log.admin.delete_topic("old")
+    report = log.shards.reports()[1]
+    assert report.is_list_full
+    assert report.lacks_rights
+    assert report.orders_behind <= 9
+
+    await shards.restart_all()
+    await shards.wait_until(lambda: not log.shards.reports()[1].lacks_rights, "the image")
+    other = await led(shards[1])
+    assert other.users.find("jane") is None
+    assert other.reads.partition_counts() == log.reads.partition_counts()
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_full_disk_blocks_no_order(shards):
+    log = await led(shards[0])
+    other = await led(shards[1])
+    await create(log, "events", "1")
+    shards[1].leader().fill_disk(0)
+    await other.writes.propose_append(tiered.EVENTS, block(tiered.VALUE))
+    await shards.wait_until(lambda: other.status().is_storage_full, "a full disk")
+    await log.users.set(user_with("jane", "secret"))
+    assert await create(log, "new", "1") == shards_of(other, "new")
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_lag_and_resets_ask_the_owner(shards):
+    await create(await led(shards[0]), "events", "1")
+    await tiered.put(await led(shards[1]), 10, 20, 30)
+    async with client_of(shards[0]) as client:
+        await client.reset_group("g", "earliest", topic="events")
+        assert (await client.describe_group("g")).lag == 3
+        await client.reset_group("g", "latest")
+        assert (await client.describe_group("g")).lag == 0
+        shards[1].kill_all()
+        with pytest.raises(ShardUnavailable, match="shard 1"):
+            await client.describe_group("g")
+
+
+@run_by(sharded, 2, replicated_log=tiered.SETTINGS)
+async def test_further_shard_compacts(shards):
+    await create(await led(shards[0]), "events", "1", 1, COMPACT, ("segment.ms", "1"))
+    await tiered.put(await led(shards[1]), *range(10))
+    await asyncio.sleep(tiered.SETTLE_S)
+    shards[1].kill_all()
+    await shards.restart_all()
+    assert await tiered.times(await led(shards[1])) == {9: 9}
+    (log_id,) = shards[1].leader().replica.state_machine.topic_table.hidden
+    assert log_id & LOCAL_ID
+
+
+def sweep_on_a_busy_shard():
+    store = FaultyStore()
+
+    async def story(shards):
+        first = await led(shards[0])
+        busy = await led(shards[1])
+        await create(first, "events", "1")
+        # The shard's raft index runs far ahead of shard 0's.
+        for _ in range(200):
+            await busy.writes.propose_append(tiered.EVENTS, block(b"x"))
+        await first.admin.delete_topic("events")
+        await asyncio.sleep(tiered.SETTLE_S)
+        await first.admin.create_topic("events", LIMITS, settings=TIERED, shards=(1,))
+        await tiered.put(busy, *range(20))
+        await asyncio.sleep(tiered.SETTLE_S)
+        (partition,) = shards[1].leader().replica.state_machine.partitions()
+        assert len(tiered.keys(store)) == len(partition.archive.segments), "objects are lost"
+        with pytest.raises(InvalidRequest, match="was tiered"):
+            await first.admin.change_settings("events", SettingsChange(configs=(COMPACT,)))
+        await first.admin.delete_topic("events")
+        await shards.wait_until(lambda: not tiered.keys(store), "an empty store")
+
+    stores = {"n1": store, "s1n1": store}
+    sharded(story, node_count=1, replicated_log=tiered.SETTINGS, stores=stores)
+
+
+def test_sweep_deletes_only_deleted_topics():
+    sweep_on_a_busy_shard()
+
+
+def test_sweep_by_raft_index_loses_objects(monkeypatch):
+    def is_garbage(horizon, partition_id, _next_offset):
+        is_unknown = partition_id not in horizon.start_offsets
+        return is_unknown and index_of(partition_id) <= horizon.raft_index
+
+    monkeypatch.setattr(Horizon, "is_garbage", is_garbage)
+    with pytest.raises(AssertionError, match="objects are lost"):
+        sweep_on_a_busy_shard()
