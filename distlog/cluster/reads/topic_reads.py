@@ -147,6 +147,15 @@ class TopicReads:
         """
         return self._attachment.topic(topic).partition_count
 
+    def placement(self, topic: str) -> tuple[int, ...]:
+        """Return the shard of each partition of a topic.  Raises TopicNotFound."""
+        return tuple(each.shard for each in self._attachment.topic(topic).partitions)
+
+    def shard_of(self, partition: TopicPartition) -> int:
+        """Return the shard that stores a partition; 0 if there is no such partition."""
+        found = self._attachment.state.partition_by_name(partition)
+        return 0 if found is None else found.shard
+
     def topic_id(self, name: str) -> int:
         """Return the id of a topic, as this node has applied it.  Raises TopicNotFound."""
         return self._attachment.topic(name).topic_id

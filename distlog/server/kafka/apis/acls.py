@@ -46,10 +46,11 @@ from distlog.server.kafka.steps.acl_view import (
     AclRefused,
     AclView,
 )
-from distlog.server.kafka.steps.administration import require_level, retry
+from distlog.server.kafka.steps.administration import await_shards, require_level, retry
 from distlog.server.kafka.steps.permission import NO_ERROR, KafkaRefusal, cluster_refusal_of
 from distlog.server.kafka.wire.error_codes import Code, controller_code_of
 from distlog.state.kinds.access import INERT_RULES
+from distlog.state.shards.table import RIGHTS
 
 NO_DENIAL = "there are no deny rules here: what no rule allows is denied, so remove what allows it"
 NO_HOSTS = f"rules are for every host: leave the host out, or say {EVERY_HOST}"
@@ -140,7 +141,9 @@ async def _create(
     if rules:
         caller = request.caller.subject, request.caller.groups
         add = partial(_changes(context).change_by_leader, tuple(rules), (), *caller)
-        await retry(context, request, access, add)
+        await retry(context, request, access, add, order_key=RIGHTS)
+    else:
+        await await_shards(context, request, RIGHTS)
     return refusals
 
 
@@ -207,7 +210,9 @@ async def _delete(
     if rules:
         caller = request.caller.subject, request.caller.groups
         remove = partial(_changes(context).change_by_leader, (), rules, *caller)
-        await retry(context, request, access, remove)
+        await retry(context, request, access, remove, order_key=RIGHTS)
+    else:
+        await await_shards(context, request, RIGHTS)
     return [[_match_of(request, acl, kept.get(acl)) for acl in acls] for acls in matches]
 
 

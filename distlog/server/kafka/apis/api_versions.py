@@ -27,7 +27,7 @@ from distlog.server.kafka.messages.offset_commit import OFFSET_COMMIT
 from distlog.server.kafka.messages.offset_fetch import OFFSET_FETCH
 from distlog.server.kafka.messages.produce import PRODUCE
 from distlog.server.kafka.messages.txn_offset_commit import TXN_OFFSET_COMMIT
-from distlog.server.kafka.steps.brokers import NO_BROKER_ID, broker_ids
+from distlog.server.kafka.steps.brokers import NO_BROKER_ID, own_ids
 from distlog.server.kafka.steps.topic_ids import (
     FETCH_BY_ID,
     OFFSETS_BY_ID,
@@ -104,9 +104,8 @@ def _check_destination(context: KafkaContext, body: ApiVersionsRequest) -> Code:
     if body.cluster_id is None:
         return Code.NONE
     try:
-        ids = broker_ids(each.node_id for each in context.log.nodes().members)
-        own_id = ids.get(context.node_id)
-        is_here = context.log.cluster_id == body.cluster_id and own_id == body.node_id
+        own_id = own_ids(context).get(context.node_id)
+        is_here = context.log.shards.cluster_id == body.cluster_id and own_id == body.node_id
     except NoLeader:
         # This node has no state, and refuses the next requests anyway.
         is_here = True

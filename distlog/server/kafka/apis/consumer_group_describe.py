@@ -11,7 +11,6 @@ from itertools import groupby
 from distlog.errors import DistlogError, GroupNotFound
 from distlog.records.partitions import TopicPartition
 from distlog.security.operations import Operation
-from distlog.server.common.deadlines import confirm_leadership
 from distlog.server.kafka.handling.context import KafkaContext
 from distlog.server.kafka.handling.pacing import paced
 from distlog.server.kafka.handling.request import Api, Request
@@ -25,6 +24,9 @@ from distlog.server.kafka.messages.consumer_group_describe import (
     TopicPartitions,
 )
 from distlog.server.kafka.steps.authorized_operations import OMITTED, group_operations
+from distlog.server.kafka.steps.leadership import (
+    confirm_coordinator,
+)
 from distlog.server.kafka.steps.permission import check_group
 from distlog.server.kafka.steps.topic_ids import uuid_of
 from distlog.server.kafka.wire.error_codes import Code, group_code_of
@@ -41,7 +43,7 @@ async def consumer_group_describe(
 ) -> ConsumerGroupDescribeResponse:
     refusal = None
     try:
-        await confirm_leadership(context.log, context.limits.read_timeout_s)
+        await confirm_coordinator(context)
     except DistlogError as error:
         refusal = error
     groups = []

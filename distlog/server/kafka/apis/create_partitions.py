@@ -19,6 +19,7 @@ from distlog.server.kafka.messages.create_partitions import (
 from distlog.server.kafka.steps.topic_changes import NAMED_TWICE, change_topic, check_replicas
 from distlog.server.kafka.wire.error_codes import Code, TopicRefused
 from distlog.state.commands import AddPartitions
+from distlog.state.configs import PLACEMENT
 
 
 async def create_partitions(
@@ -33,14 +34,16 @@ async def create_partitions(
         if topic.count <= present:
             problem = f"the topic has {present} partitions, and can only get more"
             raise TopicRefused(Code.INVALID_PARTITIONS, problem)
+        shards: tuple[int, ...] = ()
         if topic.assignments is not None:
             if len(topic.assignments) != topic.count - present:
                 problem = f"each of the {topic.count - present} new partitions needs an assignment"
                 raise TopicRefused(Code.INVALID_REPLICA_ASSIGNMENT, problem)
-            check_replicas(context, [each.broker_ids for each in topic.assignments])
+            shards = check_replicas(context, [each.broker_ids for each in topic.assignments])
+            _check_spreading(context, topic.name, shards)
         if not body.validate_only:
             await context.log.admin.by_leader(
-                AddPartitions(context.log.reads.topic_id(topic.name), topic.count)
+                AddPartitions(context.log.reads.topic_id(topic.name), topic.count, shards)
             )
 
     def has_grown(topic: CreatePartitionsTopic) -> bool:
@@ -55,6 +58,19 @@ async def create_partitions(
             CreatePartitionsTopicResult(name=topic.name, error_code=code, error_message=problem)
         )
     return CreatePartitionsResponse(results=results)
+
+
+def _check_spreading(context: KafkaContext, topic: str, shards: tuple[int, ...]) -> None:
+    """Refuse to spread a topic of one shard by accident, because some programs then lose it."""
+    reads = context.log.reads
+    present = set(reads.placement(topic))
+    is_wanted = len(present) > 1 or reads.settings(topic).configs.get(PLACEMENT)
+    if not is_wanted and not present.issuperset(shards):
+        problem = (
+            "Python's transactions and clients before 0.5.0 cannot use a topic on several shards: "
+            f"to spread it anyway, set its {PLACEMENT} first"
+        )
+        raise TopicRefused(Code.INVALID_REPLICA_ASSIGNMENT, problem)
 
 
 APIS = (Api(CREATE_PARTITIONS, 0, 3, Operation.CHANGE_TOPIC, create_partitions),)

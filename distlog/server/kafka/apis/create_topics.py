@@ -19,7 +19,7 @@ from distlog.server.kafka.messages.create_topics import (
     CreateTopicsRequest,
     CreateTopicsResponse,
 )
-from distlog.server.kafka.steps.brokers import known_brokers
+from distlog.server.kafka.steps.brokers import NO_BROKERS, Brokers, all_brokers
 from distlog.server.kafka.steps.configs import (
     ConfigChange,
     ConfigEntry,
@@ -74,7 +74,7 @@ async def create_topics(
             nonlocal configuration
             if counts[topic.name] > 1:
                 raise TopicRefused(Code.INVALID_REQUEST, NAMED_TWICE)
-            _check_assignments(context, topic)
+            shards = _check_assignments(context, topic)
             _check_numbers(context, topic, count)
             defaults = cluster.defaults.configuration
             changes = [ConfigChange(c.name, ConfigOperation.SET, c.value) for c in topic.configs]
@@ -85,13 +85,13 @@ async def create_topics(
                 _check_absent(context, topic.name)
                 return
             try:
-                await _create(context, topic.name, count, configuration)
+                await _create(context, topic.name, count, configuration, shards)
             except UpgradeNeeded:
                 if configuration == plain:
                     raise
                 # The leader knows of a member that keeps the cluster from storing the factor.
                 configuration = plain
-                await _create(context, topic.name, count, configuration)
+                await _create(context, topic.name, count, configuration, shards)
 
         def is_created() -> bool:
             log = context.log
@@ -110,7 +110,7 @@ async def create_topics(
             name=topic.name,
             topic_id=find_uuid(context.log, topic.name),
             num_partitions=count,
-            replication_factor=known_brokers(context).replica_count(factor),
+            replication_factor=_largest_shard(context).replica_count(factor),
             configs=configs,
         )
 
@@ -143,14 +143,19 @@ def _with_factor(
 
 
 async def _create(
-    context: KafkaContext, name: str, partition_count: int, configuration: TopicConfiguration
+    context: KafkaContext,
+    name: str,
+    partition_count: int,
+    configuration: TopicConfiguration,
+    shards: tuple[int, ...],
 ) -> None:
     limits, retention, settings = configuration
-    command = CreateTopic(name, limits, retention, partition_count, settings)
+    command = CreateTopic(name, limits, retention, partition_count, settings, shards)
     await context.log.admin.by_leader(command)
 
 
-def _check_assignments(context: KafkaContext, topic: CreatableTopic) -> None:
+def _check_assignments(context: KafkaContext, topic: CreatableTopic) -> tuple[int, ...]:
+    """Return the shards that the assignments choose.  Raises TopicRefused."""
     if topic.assignments and (topic.num_partitions, topic.replication_factor) != (DEFAULT, DEFAULT):
         problem = "with assignments, the numbers of partitions and of replicas must be -1"
         raise TopicRefused(Code.INVALID_REQUEST, problem)
@@ -158,17 +163,24 @@ def _check_assignments(context: KafkaContext, topic: CreatableTopic) -> None:
     if numbers != list(range(len(numbers))):
         problem = "assign each partition once, from 0 on"
         raise TopicRefused(Code.INVALID_REPLICA_ASSIGNMENT, problem)
-    check_replicas(context, [each.broker_ids for each in topic.assignments])
+    ordered = sorted(topic.assignments, key=lambda each: each.partition_index)
+    return check_replicas(context, [each.broker_ids for each in ordered])
 
 
 def _check_numbers(context: KafkaContext, topic: CreatableTopic, partition_count: int) -> None:
     """Raise TopicRefused for an impossible number of partitions or replicas."""
     if partition_count < 1:
         raise TopicRefused(Code.INVALID_PARTITIONS, "a topic has at least one partition")
-    member_count = len(context.log.nodes().members)
+    member_count = len(_largest_shard(context).ids)
     if topic.replication_factor != DEFAULT and not 1 <= topic.replication_factor <= member_count:
         problem = f"the cluster has {member_count} members, and each has a copy of every topic"
+        if context.log.shards.is_sharded:
+            problem = f"a partition is on one shard, and the largest has {member_count} members"
         raise TopicRefused(Code.INVALID_REPLICATION_FACTOR, problem)
+
+
+def _largest_shard(context: KafkaContext) -> Brokers:
+    return max(all_brokers(context).values(), key=lambda each: len(each.ids), default=NO_BROKERS)
 
 
 def _check_absent(context: KafkaContext, topic: str) -> None:

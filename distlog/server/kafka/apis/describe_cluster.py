@@ -15,7 +15,7 @@ from distlog.server.kafka.messages.describe_cluster import (
     DescribeClusterResponse,
 )
 from distlog.server.kafka.steps.authorized_operations import OMITTED, cluster_operations
-from distlog.server.kafka.steps.brokers import cluster_id_of, known_brokers
+from distlog.server.kafka.steps.brokers import all_brokers, cluster_id_of
 from distlog.server.kafka.wire.error_codes import Code
 
 # The types of endpoints.
@@ -33,7 +33,7 @@ async def describe_cluster(
         return DescribeClusterResponse(
             error_code=request.note(code), error_message=ONLY_BROKERS, cluster_id=""
         )
-    brokers = known_brokers(context, request.caller.listener)
+    shards = all_brokers(context, request.caller.listener)
     described = [
         DescribeClusterBroker(
             broker_id=each.broker_id,
@@ -42,6 +42,7 @@ async def describe_cluster(
             rack=each.rack,
             is_fenced=each.broker_id not in brokers.connected_ids,
         )
+        for brokers in shards.values()
         for each in brokers.reachable
     ]
     operations = OMITTED
@@ -49,7 +50,7 @@ async def describe_cluster(
         operations = cluster_operations(context, request)
     return DescribeClusterResponse(
         cluster_id=cluster_id_of(context),
-        controller_id=brokers.controller_id,
+        controller_id=shards[0].controller_id,
         brokers=described,
         cluster_authorized_operations=operations,
     )

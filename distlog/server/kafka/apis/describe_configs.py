@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import cache, partial
 
+from distlog.cluster.shards.first_shard import GroupSettings
 from distlog.errors import DistlogError
 from distlog.security.operations import Operation
-from distlog.server.common.deadlines import confirm
 from distlog.server.common.topic_configs import ClusterFacts
 from distlog.server.kafka.handling.context import KafkaContext
 from distlog.server.kafka.handling.pacing import merged, paced
@@ -20,7 +20,7 @@ from distlog.server.kafka.messages.describe_configs import (
     DescribeConfigsResult,
     DescribeConfigsSynonym,
 )
-from distlog.server.kafka.steps.brokers import broker_ids
+from distlog.server.kafka.steps.brokers import own_ids
 from distlog.server.kafka.steps.configs import (
     DEFAULT_SOURCE,
     ONLY_TOPICS,
@@ -31,6 +31,9 @@ from distlog.server.kafka.steps.configs import (
     topic_entries,
 )
 from distlog.server.kafka.steps.group_configs import group_entries
+from distlog.server.kafka.steps.leadership import (
+    confirm_catalogue,
+)
 from distlog.server.kafka.steps.permission import (
     NO_ERROR,
     KafkaRefusal,
@@ -40,6 +43,7 @@ from distlog.server.kafka.steps.permission import (
 from distlog.server.kafka.steps.share_groups import share_refusal_of
 from distlog.server.kafka.wire.error_codes import Code, metadata_code_of
 from distlog.state.groups.stored import is_group_name
+from distlog.state.groups.timing import DEFAULTS
 
 
 async def describe_configs(
@@ -47,8 +51,11 @@ async def describe_configs(
 ) -> DescribeConfigsResponse:
     cluster = cluster_of(context)
     unconfirmed = None
+    groups = GroupSettings(lifetime_ms=0, timings={})
     try:
-        await confirm(context.log, context.limits.read_timeout_s)
+        await confirm_catalogue(context)
+        if any(each.resource_type != ResourceType.TOPIC for each in body.resources):
+            groups = await context.log.first_shard.group_settings()
     except DistlogError as error:
         unconfirmed = KafkaRefusal(metadata_code_of(error), str(error))
     access = request.access()
@@ -67,9 +74,9 @@ async def describe_configs(
             found = refusal_of(name, access) or _of_topic(context, name, cluster)
         elif kind == ResourceType.BROKER:
             refusal = cluster_refusal_of(request.access(Operation.DESCRIBE_CLUSTER))
-            found = refusal or _of_node(context, request, name, cluster)
+            found = refusal or _of_node(context, request, name, cluster, groups)
         elif kind == ResourceType.GROUP:
-            found = _of_group(context, request, name)
+            found = _of_group(context, request, name, groups)
         else:
             found = KafkaRefusal(Code.INVALID_REQUEST, ONLY_TOPICS)
         entries: Sequence[ConfigEntry] = ()
@@ -103,20 +110,20 @@ def _of_topic(
 
 
 def _of_group(
-    context: KafkaContext, request: Request, name: str
+    context: KafkaContext, request: Request, name: str, groups: GroupSettings
 ) -> KafkaRefusal | Sequence[ConfigEntry]:
     try:
         if (access := request.access(Operation.DESCRIBE_GROUP)) is not None:
             access.check_group(name)
         if not is_group_name(name):
             return KafkaRefusal(Code.INVALID_REQUEST, "this is not the name of a group")
-        return group_entries(context, name)
+        return group_entries(context, name, groups.timings.get(name, DEFAULTS))
     except DistlogError as error:
         return share_refusal_of(error)
 
 
 def _of_node(
-    context: KafkaContext, request: Request, name: str, cluster: ClusterFacts
+    context: KafkaContext, request: Request, name: str, cluster: ClusterFacts, groups: GroupSettings
 ) -> KafkaRefusal | Sequence[ConfigEntry]:
     """Return the settings of this node.
 
@@ -126,7 +133,7 @@ def _of_node(
         return ()
     members = {each.node_id: each for each in context.log.nodes().members}
     own = members[context.node_id]
-    own_id = broker_ids(members)[context.node_id]
+    own_id = own_ids(context)[context.node_id]
     if name != str(own_id):
         return KafkaRefusal(Code.INVALID_REQUEST, f"this is node {own_id}: ask node {name} itself")
     # All listeners have the same security settings, and accept clients with and without a login.
@@ -136,7 +143,7 @@ def _of_node(
     return node_entries(
         cluster,
         creates_topics=context.creates_topics,
-        offset_lifetime_ms=context.log.groups.lifetime.get(),
+        offset_lifetime_ms=groups.lifetime_ms,
         rack=own.rack,
         listeners=[f"{protocol}://{each}" for each in own.kafka_address.split(",") if each],
     )

@@ -62,6 +62,9 @@ async def _topics(
     await confirm_if_possible(context.log, context.limits.read_timeout_s)
     for page in context.log.reads.topic_pages(PARTITIONS_PER_STEP):
         for topic in page:
+            if not topic.described:
+                # Other shards store all its partitions.
+                continue
             if body.topics is None:
                 found.append(_topic(topic, None))
             elif topic.name in wanted:
@@ -74,10 +77,13 @@ def _topic(topic: TopicDescription, wanted: Collection[int] | None) -> DescribeL
     """Return the sizes on this node's disk of the `wanted` partitions, or of all if None."""
     partitions = [
         DescribeLogDirsPartition(
-            partition_index=number, partition_size=size, offset_lag=0, is_future_key=False
+            partition_index=each.partition,
+            partition_size=each.size - each.remote_size,
+            offset_lag=0,
+            is_future_key=False,
         )
-        for number, size in enumerate(each.size - each.remote_size for each in topic.partitions)
-        if wanted is None or number in wanted
+        for each in topic.described
+        if wanted is None or each.partition in wanted
     ]
     return DescribeLogDirsTopic(name=topic.name, partitions=partitions)
 

@@ -1,14 +1,13 @@
 """DescribeQuorum: Raft's leader, voters and learners, for `kafka-metadata-quorum`.
 
 The offsets in the response are Raft indexes of the journal.
+Every node describes shard 0, which does the work of Kafka's controllers.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 from distlog.base.addresses import host_and_port
-from distlog.cluster.reads.status import MemberStatus, NodeReport
+from distlog.cluster.shards.first_shard import Quorum, QuorumMember
 from distlog.errors import DistlogError
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import catch_up, read_deadline
@@ -49,27 +48,24 @@ async def describe_quorum(
         named = [(t.topic_name, [p.partition_index for p in t.partitions]) for t in body.topics]
         if named != [(TOPIC, [0])]:
             return _unknown_partitions(request, body)
-        # Read the commit index first.  Otherwise a member could seem to lag only because its match
-        # index was read earlier.
-        status = log.status(with_topics=False)
         async with read_deadline(timeout_s):
-            matched = await log.admin.match_indexes()
+            quorum = await log.first_shard.quorum()
     except DistlogError as error:
         return DescribeQuorumResponse(
             error_code=request.note(code_of(error)), error_message=str(error)
         )
-    return _quorum(status, matched, log.clock.wall_ms())
+    return _described(quorum, log.clock.wall_ms())
 
 
-def _quorum(status: NodeReport, matched: Mapping[str, int], now_ms: int) -> DescribeQuorumResponse:
-    ids = broker_ids(each.node_id for each in status.members)
+def _described(quorum: Quorum, now_ms: int) -> DescribeQuorumResponse:
+    ids = broker_ids(each.node_id for each in quorum.members)
 
-    def state(member: MemberStatus) -> ReplicaState:
+    def state(member: QuorumMember) -> ReplicaState:
         # Nodes keep no times of contact.
         # They only know whether a member is connected and has all committed entries now.
-        index = matched.get(member.node_id)
+        index = member.match_index
         is_present = member.connected and index is not None
-        has_all = is_present and (index or 0) >= status.commit_index
+        has_all = is_present and (index or 0) >= quorum.commit_index
         return ReplicaState(
             replica_id=ids[member.node_id],
             log_end_offset=UNKNOWN if index is None else index + 1,
@@ -79,14 +75,14 @@ def _quorum(status: NodeReport, matched: Mapping[str, int], now_ms: int) -> Desc
 
     partition = PartitionData(
         partition_index=0,
-        leader_id=ids.get(status.leader_id, NO_BROKER_ID),
-        leader_epoch=min(status.term, BROKER_ID_MAX),
-        high_watermark=status.commit_index + 1,
-        current_voters=[state(each) for each in status.members if each.is_voter],
-        observers=[state(each) for each in status.members if not each.is_voter],
+        leader_id=ids.get(quorum.leader_id, NO_BROKER_ID),
+        leader_epoch=min(quorum.term, BROKER_ID_MAX),
+        high_watermark=quorum.commit_index + 1,
+        current_voters=[state(each) for each in quorum.members if each.is_voter],
+        observers=[state(each) for each in quorum.members if not each.is_voter],
     )
     nodes = []
-    for member in status.members:
+    for member in quorum.members:
         address = host_and_port(member.peer_address)
         ports = [Listener(name=LISTENER, host=address[0], port=address[1])] if address else []
         nodes.append(Node(node_id=ids[member.node_id], listeners=ports))

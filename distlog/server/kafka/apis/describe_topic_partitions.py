@@ -5,7 +5,6 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from distlog.security.operations import Operation
-from distlog.server.common.deadlines import confirm_if_possible
 from distlog.server.kafka.handling.context import KafkaContext
 from distlog.server.kafka.handling.request import Api, Request
 from distlog.server.kafka.messages.describe_topic_partitions import (
@@ -18,8 +17,11 @@ from distlog.server.kafka.messages.describe_topic_partitions import (
     RequestCursor,
 )
 from distlog.server.kafka.steps.authorized_operations import OMITTED, topic_operations
-from distlog.server.kafka.steps.brokers import Brokers, known_brokers
+from distlog.server.kafka.steps.brokers import Brokers, all_brokers
 from distlog.server.kafka.steps.known_topics import all_topics, named_topics
+from distlog.server.kafka.steps.leadership import (
+    refresh_catalogue,
+)
 
 # The most partitions in one response, whatever the client asks for.
 PARTITION_COUNT_MAX = 2000
@@ -29,7 +31,7 @@ async def describe_topic_partitions(
     context: KafkaContext, request: Request, body: DescribeTopicPartitionsRequest
 ) -> DescribeTopicPartitionsResponse:
     start = body.cursor or RequestCursor("", 0)
-    await confirm_if_possible(context.log, context.limits.read_timeout_s)
+    await refresh_catalogue(context)
     if body.topics:
         names = sorted({each.name for each in body.topics})
         topics = await named_topics(context, request, names, may_create=False)
@@ -38,7 +40,7 @@ async def describe_topic_partitions(
     topics = [each for each in topics if (each.name or "") >= start.topic_name]
     for topic in topics:
         request.note(topic.code)
-    brokers = known_brokers(context, request.caller.listener)
+    shards = all_brokers(context, request.caller.listener)
     count_left = max(1, min(body.response_partition_limit, PARTITION_COUNT_MAX))
     page = []
     cursor = None
@@ -48,8 +50,12 @@ async def describe_topic_partitions(
             break
         first = max(start.partition_index, 0) if topic.name == start.topic_name else 0
         end = min(topic.partition_count, first + count_left)
-        partition = _partition(brokers, topic.replication_factor)
-        shown = [replace(partition, partition_index=number) for number in range(first, end)]
+        placement = topic.placement[first:end]
+        rows = {each: _partition(shards[each], topic.replication_factor) for each in set(placement)}
+        shown = [
+            replace(rows[shard], partition_index=number)
+            for number, shard in enumerate(placement, first)
+        ]
         page.append(
             DescribeTopicPartitionsResponseTopic(
                 error_code=topic.code, name=topic.name, topic_id=topic.uuid, partitions=shown
@@ -71,7 +77,7 @@ async def describe_topic_partitions(
 def _partition(
     brokers: Brokers, replication_factor: int
 ) -> DescribeTopicPartitionsResponsePartition:
-    """Return partition 0 of a topic.  The other partitions differ only in their number."""
+    """Return a partition of a topic.  Its other partitions on that shard differ only in number."""
     replicas = brokers.replicas(replication_factor)
     return DescribeTopicPartitionsResponsePartition(
         error_code=brokers.partition_code,

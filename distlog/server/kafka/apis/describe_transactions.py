@@ -8,7 +8,6 @@ from operator import attrgetter
 
 from distlog.errors import DistlogError, NotAuthorized, NotLeader
 from distlog.security.operations import Operation
-from distlog.server.common.deadlines import confirm_leadership
 from distlog.server.kafka.handling.context import KafkaContext
 from distlog.server.kafka.handling.pacing import paced
 from distlog.server.kafka.handling.patterns import Search
@@ -26,6 +25,9 @@ from distlog.server.kafka.messages.list_transactions import (
     ListTransactionsResponse,
 )
 from distlog.server.kafka.messages.list_transactions import TransactionState as Listed
+from distlog.server.kafka.steps.leadership import (
+    confirm_coordinator,
+)
 from distlog.server.kafka.wire.error_codes import Code, TopicRefused, group_code_of
 from distlog.state.transaction_commands import GROUP, Participant
 from distlog.state.transactions.table import Transaction, TransactionState
@@ -49,7 +51,7 @@ async def list_transactions(
     """
     unknown = [each for each in dict.fromkeys(body.state_filters) if each not in KNOWN_STATES]
     try:
-        await confirm_leadership(context.log, context.limits.read_timeout_s)
+        await confirm_coordinator(context)
         listed = await _matching(context, request, body)
     except NotLeader:
         listed = []
@@ -93,7 +95,7 @@ async def describe_transactions(
 ) -> DescribeTransactionsResponse:
     code = 0
     try:
-        await confirm_leadership(context.log, context.limits.read_timeout_s)
+        await confirm_coordinator(context)
     except DistlogError as error:
         code = group_code_of(error)
     states = [

@@ -1,6 +1,6 @@
 """ElectLeaders: tells tools that no partition needs an election.
 
-The leader of the cluster is the first replica of every partition, which Kafka calls the preferred
+The leader of a shard is the first replica of its partitions, which Kafka calls the preferred
 leader.  Raft elects a missing leader by itself, and never one that lacks records.
 """
 
@@ -17,7 +17,7 @@ from distlog.server.kafka.messages.elect_leaders import (
     PartitionResult,
     ReplicaElectionResult,
 )
-from distlog.server.kafka.steps.brokers import known_brokers
+from distlog.server.kafka.steps.brokers import all_brokers
 from distlog.server.kafka.steps.known_topics import all_topics, named_topics
 from distlog.server.kafka.wire.error_codes import Code
 
@@ -30,19 +30,20 @@ async def elect_leaders(
         topics = await all_topics(context, request)
     else:
         topics = await named_topics(context, request, wanted, may_create=False)
-    leader_code = known_brokers(context, request.caller.listener).partition_code
+    shards = all_brokers(context, request.caller.listener)
     results = []
     async for topic in paced(topics):
         name = topic.name or ""
+        leader_codes = [shards[each].partition_code for each in topic.placement]
         if body.topic_partitions is None:
             # For all topics, Kafka leaves out the partitions that need no election.
-            numbers = list(range(topic.partition_count if leader_code else 0))
+            numbers = [number for number, code in enumerate(leader_codes) if code]
         else:
             numbers = list(wanted[name] or ())
         partitions = []
         async for number in paced(numbers):
             if 0 <= number < topic.partition_count:
-                code = leader_code or Code.ELECTION_NOT_NEEDED
+                code = leader_codes[number] or Code.ELECTION_NOT_NEEDED
             else:
                 code = topic.code or Code.UNKNOWN_TOPIC_OR_PARTITION
             partitions.append(PartitionResult(partition_id=number, error_code=request.note(code)))

@@ -1,4 +1,4 @@
-"""FindCoordinator: the leader of the cluster coordinates every group and every transaction.
+"""FindCoordinator: the leader of shard 0 coordinates every group and every transaction.
 
 gRPC's GetServers names the leader too, so this request needs no permission.
 """
@@ -16,7 +16,7 @@ from distlog.server.kafka.messages.find_coordinator import (
     FindCoordinatorRequest,
     FindCoordinatorResponse,
 )
-from distlog.server.kafka.steps.brokers import NO_BROKER_ID, Broker, known_brokers
+from distlog.server.kafka.steps.brokers import NO_BROKER_ID, Broker, all_brokers
 from distlog.server.kafka.wire.error_codes import Code
 
 # The types of keys.
@@ -49,7 +49,7 @@ def _coordinator(
     """Return an error code, its text, and the coordinator."""
     if key_type not in (GROUP, TRANSACTION):
         return Code.INVALID_REQUEST, NO_SUCH_KIND, NO_BROKER
-    brokers = known_brokers(context, request.caller.listener)
+    brokers = all_brokers(context, request.caller.listener)[0]
     for broker in brokers.reachable:
         if broker.broker_id == brokers.leader_id:
             return Code.NONE, None, broker

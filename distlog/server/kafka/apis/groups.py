@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from distlog.errors import DistlogError, GroupNotFound, NotLeader
 from distlog.security.operations import Operation
-from distlog.server.common.deadlines import confirm_leadership, write_deadline
+from distlog.server.common.deadlines import write_deadline
 from distlog.server.common.gate import DONE
 from distlog.server.kafka.handling.context import KafkaContext
 from distlog.server.kafka.handling.pacing import paced, together
@@ -34,6 +34,9 @@ from distlog.server.kafka.messages.list_groups import (
     ListGroupsResponse,
 )
 from distlog.server.kafka.steps.authorized_operations import group_operations
+from distlog.server.kafka.steps.leadership import (
+    confirm_coordinator,
+)
 from distlog.server.kafka.steps.permission import check_group
 from distlog.server.kafka.steps.share_groups import SHARE, state_of
 from distlog.server.kafka.wire.error_codes import Code, group_code_of
@@ -50,11 +53,11 @@ async def list_groups(
 ) -> ListGroupsResponse:
     """Return the groups that the client may describe.
 
-    Tools ask every node and combine the responses; only the leader has groups.
+    Tools ask every node and combine the responses; only the leader of shard 0 has groups.
     """
     access = request.access()
     try:
-        await confirm_leadership(context.log, context.limits.read_timeout_s)
+        await confirm_coordinator(context)
         groups = _all_groups(context)
         if access is not None:
             groups = [each async for each in paced(groups) if access.allows_group(each.group_id)]
@@ -98,7 +101,7 @@ async def describe_groups(
 ) -> DescribeGroupsResponse:
     code = 0
     try:
-        await confirm_leadership(context.log, context.limits.read_timeout_s)
+        await confirm_coordinator(context)
     except DistlogError as error:
         code = group_code_of(error)
     groups = [
@@ -175,6 +178,7 @@ async def _delete(context: KafkaContext, request: Request, name: str) -> Deletab
     try:
         access = check_group(request, name)
         async with write_deadline(context.limits.write_timeout_s):
+            context.log.shards.require_first()
             is_queue = context.log.queue_admin.configs(name) is not None
             if is_queue:
                 await context.log.queue_admin.delete(name)

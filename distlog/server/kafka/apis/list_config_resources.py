@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from distlog.errors import DistlogError
+from distlog.errors import DistlogError, ShardUnavailable
 from distlog.security.operations import Operation
-from distlog.server.common.deadlines import confirm_if_possible
 from distlog.server.kafka.handling.context import KafkaContext
 from distlog.server.kafka.handling.request import Api, Request
 from distlog.server.kafka.messages.list_config_resources import (
@@ -13,9 +12,12 @@ from distlog.server.kafka.messages.list_config_resources import (
     ListConfigResourcesRequest,
     ListConfigResourcesResponse,
 )
-from distlog.server.kafka.steps.brokers import known_brokers
+from distlog.server.kafka.steps.brokers import all_brokers
 from distlog.server.kafka.steps.configs import ResourceType
 from distlog.server.kafka.steps.known_topics import all_topics
+from distlog.server.kafka.steps.leadership import (
+    refresh_catalogue,
+)
 from distlog.server.kafka.wire.error_codes import Code
 
 # Topics, brokers, their loggers, client metrics and groups.
@@ -30,15 +32,18 @@ async def list_config_resources(
     if not KNOWN_TYPES.issuperset(kinds):
         return ListConfigResourcesResponse(error_code=request.note(Code.UNSUPPORTED_VERSION))
     found: list[tuple[str, int]] = []
-    await confirm_if_possible(context.log, context.limits.read_timeout_s)
+    await refresh_catalogue(context)
     if not kinds or ResourceType.TOPIC in kinds:
         topics = await all_topics(context, request)
         found += [(each.name or "", ResourceType.TOPIC) for each in topics]
     if not kinds or ResourceType.BROKER in kinds:
-        brokers = known_brokers(context).reachable
+        brokers = [each for shard in all_brokers(context).values() for each in shard.reachable]
         found += [(str(each.broker_id), ResourceType.BROKER) for each in brokers]
     if not kinds or ResourceType.GROUP in kinds:
-        found += [(each, ResourceType.GROUP) for each in await _groups(context, request)]
+        try:
+            found += [(each, ResourceType.GROUP) for each in await _groups(context, request)]
+        except ShardUnavailable:
+            return ListConfigResourcesResponse(error_code=request.note(Code.REQUEST_TIMED_OUT))
     resources = [ConfigResource(resource_name=name, resource_type=kind) for name, kind in found]
     return ListConfigResourcesResponse(config_resources=resources)
 
@@ -46,8 +51,11 @@ async def list_config_resources(
 async def _groups(context: KafkaContext, request: Request) -> list[str]:
     access = request.access(Operation.LIST_GROUPS)
     try:
-        names = sorted({*context.log.queue_admin.names(), *context.log.groups.timings.by_name})
+        settings = await context.log.first_shard.group_settings()
+        names = sorted({*context.log.queue_admin.names(), *settings.timings})
         return names if access is None else sorted(await access.allowed(access.allows_group, names))
+    except ShardUnavailable:
+        raise
     except DistlogError:
         return []
 

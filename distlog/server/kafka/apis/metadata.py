@@ -24,7 +24,12 @@ from distlog.server.kafka.steps.authorized_operations import (
     cluster_operations,
     topic_operations,
 )
-from distlog.server.kafka.steps.brokers import Brokers, cluster_id_of, known_brokers
+from distlog.server.kafka.steps.brokers import (
+    Broker,
+    ShardBrokers,
+    all_brokers,
+    cluster_id_of,
+)
 from distlog.server.kafka.steps.known_topics import all_topics, identified_topics, named_topics
 from distlog.server.kafka.wire.codec import INT32, encode, encode_array
 from distlog.server.kafka.wire.schema import ZERO_UUID, Array
@@ -62,7 +67,7 @@ async def metadata(
     described = topics if body.include_topic_authorized_operations else ()
     names_shown = [each.name for each in described if each.name and not each.code]
     operations = await topic_operations(context, request, names_shown)
-    brokers = known_brokers(context, request.caller.listener)
+    brokers = all_brokers(context, request.caller.listener)
     cluster_id = cluster_id_of(context)
     # Thousands of topics share a few lists of partitions.
     partitions_of = cache(partial(_partitions, request, brokers))
@@ -70,7 +75,9 @@ async def metadata(
     # from this list before the producer has found the next coordinator.  So the list includes
     # recently lost brokers, unless the request names no topics.  Such requests come from admin
     # clients, which would wait for a lost broker.
-    listed = brokers.reachable + (brokers.lost if body.topics else ())
+    listed: list[Broker] = []
+    for shard in brokers.values():
+        listed += shard.reachable + (shard.lost if body.topics else ())
     operations_on_cluster = OMITTED
     if body.include_cluster_authorized_operations:
         operations_on_cluster = cluster_operations(context, request)
@@ -82,14 +89,14 @@ async def metadata(
             for each in listed
         ],
         cluster_id=cluster_id,
-        controller_id=brokers.controller_id,
+        controller_id=brokers[0].controller_id,
         cluster_authorized_operations=operations_on_cluster,
         topics=[
             MetadataResponseTopic(
                 error_code=request.note(each.code),
                 name=each.name,
                 topic_id=each.uuid,
-                partitions=partitions_of(each.partition_count, each.replication_factor),
+                partitions=partitions_of(each.placement, each.replication_factor),
                 topic_authorized_operations=operations.get(each.name or "", OMITTED),
             )
             for each in topics
@@ -110,25 +117,29 @@ async def _meet_peers(context: KafkaContext) -> None:
 
 
 def _partitions(
-    request: Request, brokers: Brokers, count: int, replication_factor: int
+    request: Request, shards: ShardBrokers, placement: tuple[int, ...], replication_factor: int
 ) -> Array[MetadataResponsePartition]:
     """Return the encoded array of a topic's partitions."""
-    replicas = brokers.replicas(replication_factor)
-    first = MetadataResponsePartition(
-        error_code=brokers.partition_code,
-        partition_index=0,
-        leader_id=brokers.leader_id,
-        leader_epoch=brokers.leader_epoch,
-        replica_nodes=replicas.ids,
-        isr_nodes=replicas.in_sync_ids,
-        offline_replicas=replicas.offline_ids,
-    )
-    # The other partitions differ only in their number.  A topic may have 10,000 partitions, and
-    # copying the row is five times as fast as the codec.
-    row = encode(first, request.version, request.is_flexible)
-    head = row[:PARTITION_INDEX_POSITION]
-    tail = row[PARTITION_INDEX_POSITION + INT32.size :]
-    rows = [head + INT32.pack(number) + tail for number in range(count)]
+    # The partitions of one shard differ only in their number.  A topic may have 10,000 partitions,
+    # and copying a row is five times as fast as the codec.
+    heads = {}
+    tails = {}
+    for shard in set(placement):
+        brokers = shards[shard]
+        replicas = brokers.replicas(replication_factor)
+        first = MetadataResponsePartition(
+            error_code=brokers.partition_code,
+            partition_index=0,
+            leader_id=brokers.leader_id,
+            leader_epoch=brokers.leader_epoch,
+            replica_nodes=replicas.ids,
+            isr_nodes=replicas.in_sync_ids,
+            offline_replicas=replicas.offline_ids,
+        )
+        row = encode(first, request.version, request.is_flexible)
+        heads[shard] = row[:PARTITION_INDEX_POSITION]
+        tails[shard] = row[PARTITION_INDEX_POSITION + INT32.size :]
+    rows = [heads[each] + INT32.pack(number) + tails[each] for number, each in enumerate(placement)]
     return encode_array(rows, request.is_flexible)
 
 

@@ -28,7 +28,7 @@ from distlog.server.kafka.messages.offset_fetch import (
     OffsetFetchResponseTopic,
     OffsetFetchResponseTopics,
 )
-from distlog.server.kafka.steps.brokers import known_brokers
+from distlog.server.kafka.steps.brokers import all_brokers
 from distlog.server.kafka.steps.permission import check_group
 from distlog.server.kafka.steps.topic_ids import OFFSETS_BY_ID, find_uuid, resolve
 from distlog.server.kafka.wire.error_codes import Code, group_code_of
@@ -110,8 +110,10 @@ async def _committed(
     #   until this cluster has reached that epoch.
     # - An epoch from before a restore may be a copy too.  OffsetForLeaderEpoch would then rewind
     #   the consumer.
-    epoch = known_brokers(context).leader_epoch
+    shards = all_brokers(context)
+    is_sharded = context.log.shards.is_sharded
     for partition, offset in found.items():
+        epoch = shards[context.log.reads.shard_of(partition) if is_sharded else 0].leader_epoch
         if offset.leader_epoch > epoch or is_of_earlier_history(offset.leader_epoch, epoch):
             found[partition] = offset._replace(leader_epoch=-1)
     found = {partition: each for partition, each in found.items() if partition not in unstable}

@@ -19,6 +19,7 @@ from distlog.server.kafka.steps.permission import NO_ERROR, cluster_refusal_of
 from distlog.server.kafka.wire.error_codes import Code, TopicRefused, controller_code_of
 from distlog.state.commands import ChangeQuota
 from distlog.state.quotas import EACH, KEYS, QuotaEntity
+from distlog.state.shards.table import QUOTAS
 
 # In the order of the fields of `QuotaEntity`.
 TYPES = ("user", "client-id")
@@ -129,7 +130,7 @@ async def _alter(
 
         context.log.quotas.check(command)
         if not body.validate_only:
-            await retry(context, request, access, change)
+            await retry(context, request, access, change, order_key=QUOTAS)
     except InvalidRequest as error:
         return Code.INVALID_REQUEST, str(error)
     except DistlogError as error:

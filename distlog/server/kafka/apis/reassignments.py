@@ -1,8 +1,8 @@
 """AlterPartitionReassignments and ListPartitionReassignments.
 
-Every member stores every partition, so nothing moves.  A reassignment changes only the number of
-replicas that its topic lists, and is complete at once.  Terraform's provider deletes and recreates
-a topic to change that number unless a node announces both requests.
+Every member of a partition's shard stores it, so nothing moves.  A reassignment changes only the
+number of replicas that its topic lists, and is complete at once.  Terraform's provider deletes and
+recreates a topic to change that number unless a node announces both requests.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from distlog.server.kafka.messages.list_partition_reassignments import (
     ListPartitionReassignmentsRequest,
     ListPartitionReassignmentsResponse,
 )
-from distlog.server.kafka.steps.brokers import Brokers, known_brokers
+from distlog.server.kafka.steps.brokers import ShardBrokers, all_brokers
 from distlog.server.kafka.steps.configs import factor_change
 from distlog.server.kafka.steps.permission import KafkaRefusal
 from distlog.server.kafka.steps.topic_changes import change_topic, problem_of_replicas
@@ -77,14 +77,14 @@ async def _reassign(
 
     async def change() -> None:
         refusals.clear()
-        partition_count = context.log.reads.partition_count(topic)
+        placement = context.log.reads.placement(topic)
         stored = context.log.reads.settings(topic).configs.replication_factor
-        brokers = known_brokers(context)
-        listed_count = brokers.replica_count(stored)
+        shards = all_brokers(context)
+        listed_count = shards[placement[0]].replica_count(stored)
         factors = set()
         async for position, partition in paced(enumerate(partitions)):
             factor = len(partition.replicas or ())
-            if refusal := _refusal_of(partition, partition_count, brokers):
+            if refusal := _refusal_of(partition, placement, shards):
                 refusals[position] = refusal
             elif factor != listed_count and not may_change:
                 refusals[position] = MUST_STAY
@@ -118,14 +118,18 @@ async def _reassign(
 
 
 def _refusal_of(
-    partition: ReassignablePartition, partition_count: int, brokers: Brokers
+    partition: ReassignablePartition, placement: Sequence[int], shards: ShardBrokers
 ) -> KafkaRefusal | None:
-    if not 0 <= partition.partition_index < partition_count:
+    if not 0 <= partition.partition_index < len(placement):
         return NO_PARTITION
     # Null cancels a reassignment.
     if partition.replicas is None:
         return NOT_RUNNING
+    shard = placement[partition.partition_index]
+    brokers = shards[shard]
     if problem := problem_of_replicas(partition.replicas, brokers.ids):
+        if len(shards) > 1:
+            problem = f"partitions never leave their shard, and on shard {shard} {problem}"
         return KafkaRefusal(Code.INVALID_REPLICA_ASSIGNMENT, problem)
     # If the topic would list another number of replicas, a tool would wait for the change in vain.
     is_shown = brokers.replica_count(len(partition.replicas)) == len(partition.replicas)

@@ -34,6 +34,7 @@ from distlog.server.kafka.steps.administration import retry
 from distlog.server.kafka.steps.permission import NO_ERROR, cluster_refusal_of
 from distlog.server.kafka.wire.error_codes import Code, controller_code_of
 from distlog.state.commands import RemoveUser, SetUser
+from distlog.state.shards.table import RIGHTS
 
 
 async def describe_users(
@@ -137,7 +138,7 @@ async def _alter(
         return has_new and not any(each.mechanism in removed for each in stored)
 
     try:
-        await retry(context, request, access, alter, is_altered)
+        await retry(context, request, access, alter, is_altered, order_key=RIGHTS)
     except UserNotFound as error:
         return Code.RESOURCE_NOT_FOUND, str(error)
     except InvalidRequest as error:

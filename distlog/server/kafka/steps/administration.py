@@ -9,6 +9,8 @@ The node does both for the client:
 
 The leader does not know the client.
 So the node catches up before every attempt, and checks the present rules and users.
+
+With shards, the leader is that of shard 0, and the answer waits for the other shards concerned.
 """
 
 from __future__ import annotations
@@ -17,11 +19,21 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 from distlog.cluster.replica.cluster_level import TIME_LEFT
-from distlog.errors import DistlogError, NoLeader, OutcomeUnknown, UpgradeNeeded
-from distlog.server.common.deadlines import catch_up, confirm_if_possible, write_deadline
+from distlog.errors import (
+    DistlogError,
+    NoLeader,
+    OutcomeUnknown,
+    TopicExists,
+    TopicNotFound,
+    UpgradeNeeded,
+    UserNotFound,
+)
+from distlog.server.common.deadlines import catch_up, write_deadline
 from distlog.server.common.gate import Access
 from distlog.server.kafka.handling.context import KafkaContext
 from distlog.server.kafka.handling.request import Request
+from distlog.server.kafka.steps.leadership import confirm_catalogue, refresh_catalogue
+from distlog.server.kafka.wire.error_codes import TopicRefused
 from distlog.server.kafka.wire.schema import Message
 from distlog.state.levels import Need
 
@@ -47,6 +59,8 @@ async def retry(
     access: Access | None,
     attempt: Callable[[], Awaitable[None]],
     is_done: Callable[[], bool] = lambda: False,
+    *,
+    order_key: str,
 ) -> None:
     """Run `attempt` until a leader has answered it, or the time is over.
 
@@ -56,7 +70,40 @@ async def retry(
         attempt: Must be safe to repeat.
         is_done: Tells from this node's state whether an attempt with an unknown outcome has
             succeeded.
+        order_key: The key of the orders that the change gives to further shards.
     """
+    try:
+        await _repeat(context, request, access, attempt, is_done)
+    except (TopicRefused, TopicExists, TopicNotFound, UserNotFound):
+        await await_shards(context, request, order_key)
+        raise
+    await await_shards(context, request, order_key)
+
+
+async def await_shards(context: KafkaContext, request: Request, order_key: str) -> None:
+    """Wait until the further shards have applied the orders with a key.  Raises OutcomeUnknown.
+
+    A request that changes nothing waits too.  It may repeat a request that has timed out, and its
+    client takes "exists", "not found" and "unchanged" for success.
+    """
+    while context.log.shards.is_sharded:
+        try:
+            return await context.log.shards.obeyed(order_key)
+        except DistlogError as error:
+            if await _pause(context, request):
+                continue
+            if isinstance(error, OutcomeUnknown):
+                raise
+            raise OutcomeUnknown(cause=str(error)) from None
+
+
+async def _repeat(
+    context: KafkaContext,
+    request: Request,
+    access: Access | None,
+    attempt: Callable[[], Awaitable[None]],
+    is_done: Callable[[], bool],
+) -> None:
     unknown: OutcomeUnknown | None = None
     loop = asyncio.get_running_loop()
     while True:
@@ -82,9 +129,9 @@ async def retry(
         except DistlogError as error:
             # After an unknown outcome, any other error would tell the client that nothing changed.
             raise unknown or error from None
-    if not context.log.is_leader:
+    if not context.log.is_leader or context.log.shards.number:
         # The client's next request to this node must see the change.
-        await confirm_if_possible(context.log, context.limits.read_timeout_s)
+        await refresh_catalogue(context)
 
 
 async def require_level(context: KafkaContext, need: Need) -> None:
@@ -99,6 +146,8 @@ async def require_level(context: KafkaContext, need: Need) -> None:
 async def _catch_up(context: KafkaContext, request: Request) -> None:
     while True:
         try:
+            if context.log.shards.number:
+                await confirm_catalogue(context)
             return await catch_up(context.log, context.limits.read_timeout_s)
         except NoLeader:
             if not await _pause(context, request):

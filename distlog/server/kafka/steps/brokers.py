@@ -1,16 +1,17 @@
 """The members of the cluster as Kafka clients see them.
 
 Each node is a *broker* with a number, a host and a port.
-The leader of the cluster leads every partition.
-Every member stores every partition, but a topic lists only as many *replicas* as its replication
+The leader of a shard leads all partitions of that shard, and its term is their leader epoch.
+Every member stores these partitions, but a topic lists only as many *replicas* as its replication
 factor says, because tools compare the number of replicas with the factor.
+A cluster without shards is shard 0.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from distlog.base.addresses import host_and_port
@@ -23,6 +24,7 @@ from distlog.server.kafka.wire.error_codes import Code
 NUMBER_AT_END = re.compile(r"[0-9]+\Z")
 BROKER_ID_MAX = (1 << 31) - 1
 NO_BROKER_ID = -1
+IDS_PER_SHARD = 1000
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +48,7 @@ class Replicas(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Brokers:
-    """All members by their numbers."""
+    """All members of one shard by their numbers."""
 
     # Members with a known address for Kafka clients.
     reachable: tuple[Broker, ...]
@@ -90,16 +92,29 @@ class Brokers:
         return Code.LEADER_NOT_AVAILABLE if self.leader_id == NO_BROKER_ID else Code.NONE
 
 
-def brokers_of(nodes: ClusterNodes, node_id: str, listener: int = 0) -> Brokers:
-    """Return the members of a cluster as brokers.
+NO_BROKERS = Brokers((), (), (), NO_BROKER_ID, 0)
+
+
+class ShardBrokers(dict[int, Brokers]):
+    """The brokers of each shard.  A shard that this node does not know has none."""
+
+    def __missing__(self, shard: int) -> Brokers:
+        return NO_BROKERS
+
+
+def brokers_of(
+    nodes: ClusterNodes, node_id: str, listener: int = 0, ids: Mapping[str, int] | None = None
+) -> Brokers:
+    """Return the members of a shard as brokers.
 
     Args:
         node_id: The id of this node.  Another node with the same address is left out: it listens
             on the loopback of its own machine, so the client cannot reach it.
         listener: The index of the client's listener.  The client gets every node's address with
             that index.
+        ids: The broker id of each member, in a cluster with shards.
     """
-    ids = broker_ids(node.node_id for node in nodes.members)
+    ids = ids or broker_ids(node.node_id for node in nodes.members)
     addresses = {}
     for node in nodes.members:
         listed = (node.kafka_address or node.lost_kafka_address).split(",")
@@ -151,16 +166,65 @@ def broker_ids(node_ids: Iterable[str]) -> dict[str, int]:
     return dict(zip(names, numbers, strict=True))
 
 
-def known_brokers(context: KafkaContext, listener: int = 0) -> Brokers:
-    """Return the members as this node knows them; none while it has no state.
+def ids_by_shard(shards: Mapping[int, ClusterNodes]) -> dict[int, dict[str, int]]:
+    """Return the broker ids of all shards, such as 2001 for the node s2n1 of shard 2.
 
-    Pass `request.caller.listener` if the response contains addresses or the leader.
+    If two nodes would get the same id, the one of the higher shard takes the next free id.
+    So a new shard never changes the ids of shard 0.
     """
+    taken: set[int] = set()
+    found: dict[int, dict[str, int]] = {}
+    for shard in sorted(shards):
+        found[shard] = {}
+        for name, own in broker_ids(each.node_id for each in shards[shard].members).items():
+            number = (IDS_PER_SHARD * shard + own) & BROKER_ID_MAX
+            while number in taken:
+                number = (number + 1) & BROKER_ID_MAX
+            taken.add(number)
+            found[shard][name] = number
+    return found
+
+
+def own_ids(context: KafkaContext) -> dict[str, int]:
+    """Return the broker ids of this node's shard.  Raises NoLeader while the node has no state."""
+    log = context.log
+    if log.shards.number:
+        return ids_by_shard(log.nodes_by_shard())[log.shards.number]
+    return broker_ids(each.node_id for each in log.nodes().members)
+
+
+def all_brokers(context: KafkaContext, listener: int = 0) -> ShardBrokers:
+    """Return the members of all shards as this node knows them; none while it has no state.
+
+    Pass `request.caller.listener` if the response contains addresses or a leader.
+    Shard 0 names the controller.
+    """
+    log = context.log
     try:
-        return brokers_of(context.log.nodes(), context.node_id, listener)
+        if not log.shards.is_sharded:
+            return ShardBrokers({0: brokers_of(log.nodes(), context.node_id, listener)})
+        shards = log.nodes_by_shard()
     except DistlogError:
-        return Brokers((), (), (), NO_BROKER_ID, 0)
+        return ShardBrokers()
+    own = log.shards.number
+    found = ShardBrokers()
+    for shard, ids in ids_by_shard(shards).items():
+        # Nodes of different shards may have the same name.
+        node_id = context.node_id if shard == own else ""
+        found[shard] = brokers_of(shards[shard], node_id, listener, ids)
+    if found[0].controller_id == NO_BROKER_ID:
+        found[0] = replace(found[0], controller_id=found[own].controller_id)
+    return found
+
+
+def known_brokers(context: KafkaContext, listener: int = 0) -> Brokers:
+    """As `all_brokers`, but return only this node's shard."""
+    return all_brokers(context, listener)[context.log.shards.number]
 
 
 def cluster_id_of(context: KafkaContext) -> str:
-    return context.log.status(with_topics=False).cluster_id
+    """Return the id that clients see, which is that of shard 0; "" while this node has no state."""
+    try:
+        return context.log.shards.cluster_id
+    except DistlogError:
+        return ""

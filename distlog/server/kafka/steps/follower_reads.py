@@ -23,7 +23,7 @@ from distlog.records.partitions import TopicPartition
 from distlog.server.common.deadlines import confirm
 from distlog.server.kafka.handling.context import KafkaContext
 from distlog.server.kafka.handling.request import Request
-from distlog.server.kafka.steps.brokers import NO_BROKER_ID, broker_ids, known_brokers
+from distlog.server.kafka.steps.brokers import NO_BROKER_ID, known_brokers, own_ids
 
 # The first version of Fetch with a rack and a preferred replica.
 PREFERRED_REPLICA_VERSION = 11
@@ -67,7 +67,7 @@ def preferred_replica(
         return NO_BROKER_ID
     # Java ignores a replica that Metadata does not list as an online replica of the partition.
     # librdkafka needs the replica among the brokers.
-    ids = broker_ids(each.node_id for each in context.log.nodes().members)
+    ids = own_ids(context)
     reachable = {each.broker_id for each in known_brokers(context, caller.listener).reachable}
     usable = {name: offers[name] for name in offers if name == own or ids.get(name) in reachable}
     chosen = choose(candidates(usable, own, rack), caller.address)

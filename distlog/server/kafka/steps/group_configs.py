@@ -28,7 +28,7 @@ from distlog.server.kafka.steps.share_groups import share_refusal_of
 from distlog.server.kafka.wire.error_codes import Code, TopicRefused, controller_code_of
 from distlog.state.commands import ConfigureGroup, ConfigureQueue
 from distlog.state.groups.limits import SESSIONS
-from distlog.state.groups.timing import KEEP, GroupTiming
+from distlog.state.groups.timing import KEEP, GroupTiming, TimingTable
 from distlog.state.kinds.groups import TIMINGS
 from distlog.state.kinds.queues import QUEUES
 from distlog.state.queues.settings import CONFIGS, DEAD_LETTER_TOPIC
@@ -54,11 +54,10 @@ def _default_timing(context: KafkaContext) -> GroupTiming:
     return GroupTiming(session_ms, round(1000 * SESSIONS.heartbeat_s))
 
 
-def group_entries(context: KafkaContext, name: str) -> list[ConfigEntry]:
+def group_entries(context: KafkaContext, name: str, own: GroupTiming) -> list[ConfigEntry]:
     """Return the settings of a group.  As in Kafka, a name without a group has the defaults."""
     given = dict(context.log.queue_admin.configs(name) or {})
     defaults = {key: config.default for key, config in CONFIGS.items()}
-    own = context.log.groups.timings.of(name)
     for key, value, usual in zip(TIMING_CONFIGS, own, _default_timing(context), strict=True):
         defaults[key] = str(usual)
         if value:
@@ -108,7 +107,7 @@ async def change_group(
         configs = dict.fromkeys(CONFIGS | TIMING_CONFIGS, "") if replaces else {}
         configs |= _texts(changes)
         store = partial(_store, context, access, name, configs, validate_only)
-        await retry(context, request, access, store)
+        await retry(context, request, access, store, order_key=queue_key(name))
     except TopicRefused as error:
         code = error.code
         problem = str(error)
@@ -183,7 +182,8 @@ async def _timing_command(
     context: KafkaContext, name: str, configs: Mapping[str, str]
 ) -> ConfigureGroup | None:
     change = GroupTiming(*(_milliseconds(key, configs.get(key)) for key in TIMING_CONFIGS))
-    timings = context.log.groups.timings
+    timings = TimingTable()
+    timings.by_name = (await context.log.first_shard.group_settings()).timings
     present = timings.of(name)
     if present.changed(change) == present:
         # AlterConfigs resets the timing of a share group too.  Such a no-op must not need the

@@ -11,11 +11,12 @@ from collections.abc import Iterable, Sequence
 
 from distlog.errors import DistlogError, NoLeader, TopicExists
 from distlog.security.operations import Operation
-from distlog.server.common.deadlines import confirm, write_deadline
+from distlog.server.common.deadlines import write_deadline
 from distlog.server.common.gate import DONE, QUESTIONS_PER_STEP
 from distlog.server.kafka.handling.context import KafkaContext
 from distlog.server.kafka.handling.pacing import paced
 from distlog.server.kafka.handling.request import Request
+from distlog.server.kafka.steps.leadership import confirm_catalogue
 from distlog.server.kafka.steps.permission import refusal_of
 from distlog.server.kafka.steps.topic_ids import name_of, uuid_of
 from distlog.server.kafka.wire.error_codes import Code, metadata_code_of
@@ -33,13 +34,15 @@ INTERNAL_TOPICS = frozenset(
 class KnownTopic:
     """One topic of a response."""
 
-    __slots__ = ("code", "name", "partition_count", "replication_factor", "uuid")
+    __slots__ = ("code", "name", "partition_count", "placement", "replication_factor", "uuid")
 
     def __init__(self, name: str | None, uuid: bytes = ZERO_UUID) -> None:
         # None: the client has asked by a UUID, and gets an error.
         self.name = name
         self.uuid = uuid
         self.partition_count = 0
+        # The shard of each partition.
+        self.placement: tuple[int, ...] = ()
         self.code = 0
         # 0: the topic has no stored replication factor.
         self.replication_factor = 0
@@ -70,7 +73,7 @@ async def identified_topics(
     topics = [KnownTopic(None, uuid) for uuid in uuids]
     try:
         if any(name_of(context.log, each.uuid) is None for each in topics):
-            await request.caller.catch_up(confirm(context.log, context.limits.read_timeout_s))
+            await request.caller.catch_up(confirm_catalogue(context))
         access = request.access()
         async for topic in paced(topics):
             name = name_of(context.log, topic.uuid)
@@ -110,6 +113,10 @@ def _refresh(context: KafkaContext, topic: KnownTopic) -> None:
     assert topic.name is not None, "a topic is looked up by its name"
     try:
         topic.partition_count = context.log.reads.partition_count(topic.name)
+        if context.log.shards.is_sharded:
+            topic.placement = context.log.reads.placement(topic.name)
+        else:
+            topic.placement = (0,) * topic.partition_count
         topic.code = 0
         topic.uuid = uuid_of(context.log, topic.name)
         topic.replication_factor = context.log.reads.settings(topic.name).configs.replication_factor
@@ -125,7 +132,7 @@ async def _find_or_create(
     Confirm first that the cluster does not have these topics.
     """
     try:
-        await request.caller.catch_up(confirm(context.log, context.limits.read_timeout_s))
+        await request.caller.catch_up(confirm_catalogue(context))
         # Catching up may have changed the policy, too.
         access = request.access()
         async for topic in paced(missing):
@@ -161,7 +168,7 @@ async def _create(context: KafkaContext, request: Request, topic: KnownTopic) ->
         async with write_deadline(context.limits.write_timeout_s):
             await context.log.admin.create_topic_by_leader(topic.name)
         # The leader has the topic, and this node will have it soon.
-        await confirm(context.log, context.limits.read_timeout_s)
+        await confirm_catalogue(context)
     except TopicExists:
         # Another client was faster.
         pass

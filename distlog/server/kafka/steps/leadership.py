@@ -1,9 +1,16 @@
-"""Errors that a node may send only after it has confirmed that it still leads."""
+"""Answers that a node may send only after it has confirmed that it leads, or is up to date."""
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from distlog.errors import DistlogError, GroupMemberUnknown
-from distlog.server.common.deadlines import confirm, confirmed_refusal
+from distlog.server.common.deadlines import (
+    confirm,
+    confirm_leadership,
+    confirmed_refusal,
+    read_deadline,
+)
 from distlog.server.kafka.handling.context import KafkaContext
 from distlog.server.kafka.wire.error_codes import Code, code_of, group_code_of
 from distlog.state.groups.classic import GroupProblem
@@ -27,6 +34,28 @@ async def leader_code(context: KafkaContext) -> int:
     except DistlogError as error:
         return code_of(error)
     return Code.NONE
+
+
+async def confirm_coordinator(context: KafkaContext) -> None:
+    """Return if this node leads shard 0, and is up to date.  Raises NotLeader and NoLeader."""
+    if context.log.shards.number:
+        context.log.shards.require_first()
+    await confirm_leadership(context.log, context.limits.read_timeout_s)
+
+
+async def confirm_catalogue(context: KafkaContext) -> None:
+    """Return when this node has the current topics, rules, users and quotas.  Raises NoLeader."""
+    if context.log.shards.number:
+        async with read_deadline(context.limits.read_timeout_s):
+            await context.log.shards.catch_up()
+    else:
+        await confirm(context.log, context.limits.read_timeout_s)
+
+
+async def refresh_catalogue(context: KafkaContext) -> None:
+    """As `confirm_catalogue`, but go on with this node's own copy if no leader answers."""
+    with suppress(DistlogError):
+        await confirm_catalogue(context)
 
 
 async def member_code(context: KafkaContext, group: str, problem: GroupProblem) -> int:

@@ -10,11 +10,12 @@ from distlog.server.common.gate import DONE
 from distlog.server.kafka.handling.context import KafkaContext
 from distlog.server.kafka.handling.request import Request
 from distlog.server.kafka.steps.administration import retry
-from distlog.server.kafka.steps.brokers import known_brokers
+from distlog.server.kafka.steps.brokers import all_brokers
 from distlog.server.kafka.steps.permission import CodeOf, refusal_of
 from distlog.server.kafka.steps.topic_ids import find_uuid
 from distlog.server.kafka.wire.error_codes import Code, TopicRefused, controller_code_of
 from distlog.server.kafka.wire.schema import ZERO_UUID
+from distlog.state.shards.table import topic_key
 
 TOO_MANY = "the topics before it have taken all the time: name fewer in one request"
 NAMED_TWICE = "the request names this topic twice"
@@ -52,7 +53,7 @@ async def change_topic(
     try:
         if asyncio.get_running_loop().time() > request.began_at_s + timeout_s:
             raise TopicRefused(Code.REQUEST_TIMED_OUT, TOO_MANY)
-        await retry(context, request, access, attempt, is_done)
+        await retry(context, request, access, attempt, is_done, order_key=topic_key(topic))
     except TopicRefused as error:
         code = error.code
         problem = str(error)
@@ -66,18 +67,27 @@ async def change_topic(
     return request.note(code), problem
 
 
-def check_replicas(context: KafkaContext, assignments: Sequence[Sequence[int]]) -> None:
+def check_replicas(context: KafkaContext, assignments: Sequence[Sequence[int]]) -> tuple[int, ...]:
     """Raise TopicRefused unless Kafka would accept these brokers for some partitions.
 
-    The brokers are only checked: every member stores a copy in any case.
+    The brokers choose only a partition's shard, all of whose members store a copy.
+    Return these shards, or nothing in a cluster without shards.
     """
-    member_ids = known_brokers(context).ids if assignments else ()
+    shards = all_brokers(context)
+    shard_of = {each: shard for shard, members in shards.items() for each in members.ids}
     for brokers in assignments:
-        if problem := problem_of_replicas(brokers, member_ids):
+        if problem := problem_of_replicas(brokers, list(shard_of)):
             raise TopicRefused(Code.INVALID_REPLICA_ASSIGNMENT, problem)
         if len(brokers) != len(assignments[0]):
             problem = "all partitions need the same number of brokers"
             raise TopicRefused(Code.INVALID_REPLICA_ASSIGNMENT, problem)
+        if len({shard_of[each] for each in brokers}) > 1:
+            own = sorted(shards[shard_of[brokers[0]]].ids)
+            problem = f"the brokers of a partition must belong to one shard, as {own} do"
+            raise TopicRefused(Code.INVALID_REPLICA_ASSIGNMENT, problem)
+    if not context.log.shards.is_sharded:
+        return ()
+    return tuple(shard_of[brokers[0]] for brokers in assignments)
 
 
 def problem_of_replicas(brokers: Sequence[int], member_ids: Sequence[int]) -> str:

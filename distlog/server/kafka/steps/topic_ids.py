@@ -43,7 +43,7 @@ def uuid_of_number(log: ReplicatedLog, number: int) -> bytes:
 
     The topic may have been deleted.
     """
-    return _prefix(log.cluster_id) + number.to_bytes(NUMBER_SIZE)
+    return _prefix(log.shards.cluster_id) + number.to_bytes(NUMBER_SIZE)
 
 
 def name_of(log: ReplicatedLog, uuid: bytes) -> str | None:
@@ -51,7 +51,7 @@ def name_of(log: ReplicatedLog, uuid: bytes) -> str | None:
 
     Raises NoLeader while the node has no state.
     """
-    if uuid[:PREFIX_SIZE] != _prefix(log.cluster_id):
+    if uuid[:PREFIX_SIZE] != _prefix(log.shards.cluster_id):
         return None
     return log.reads.topic_name(number_of(uuid))
 
@@ -73,8 +73,9 @@ def resolve(log: ReplicatedLog, topic: str | bytes, access: Access | None) -> tu
     except DistlogError:
         name = None
     if name is None:
-        # A follower may not have applied the creation yet.
-        return "", Code.UNKNOWN_TOPIC_ID if log.is_leader else Code.NOT_LEADER_OR_FOLLOWER
+        # A follower or a further shard may not have applied the creation yet.
+        is_certain = log.is_leader and not log.shards.number
+        return "", Code.UNKNOWN_TOPIC_ID if is_certain else Code.NOT_LEADER_OR_FOLLOWER
     return name, topic_code(name, access)
 
 
