@@ -73,6 +73,10 @@ def java_worker() -> list[str]:
     return _java("java-4", "-Dkafka.version=4.4.0", program="Worker")
 
 
+def java_pipeline() -> list[str]:
+    return _java("java-4", "-Dkafka.version=4.4.0", program="Pipeline")
+
+
 def java_with_tokens() -> list[str]:
     return _java("java-4", "-Dkafka.version=4.4.0", program="Renewing")
 
