@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from typing import Any
 
 from distlog.api.log.v1 import log_pb2
@@ -25,6 +25,8 @@ class TransactionSummary:
         age_ms: How long the transaction has been open; 0 if it is not open.
         partition_count: The number of partitions that an open transaction has written to.
         held_count: The number of offsets in them that readers cannot reach yet.
+        awaited_shards: The shards that have not applied the transaction's end yet.  While it is
+            open: the shards that do not answer, whose partitions are not counted.
     """
 
     transactional_id: str
@@ -35,6 +37,7 @@ class TransactionSummary:
     age_ms: int
     partition_count: int
     held_count: int
+    awaited_shards: tuple[int, ...] = field(default=(), kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +84,7 @@ class TransactionAdmin:
             deadline,
         )
         return [
-            TransactionSummary(**values_of(TransactionSummary, each))
+            TransactionSummary(**_summary_values(each))
             for each in response.transactions
         ]
 
@@ -95,7 +98,7 @@ class TransactionAdmin:
             TransactionPartition(**values_of(TransactionPartition, each))
             for each in response.partitions
         )
-        summary = values_of(TransactionSummary, response.transaction)
+        summary = _summary_values(response.transaction)
         return TransactionDescription(
             **summary, partitions=tuple(partitions), groups=tuple(response.groups)
         )
@@ -106,6 +109,11 @@ class TransactionAdmin:
             lambda node, timeout_s: node.cluster.AbortTransaction(request, timeout=timeout_s),
             deadline,
         )
+
+
+def _summary_values(message: log_pb2.TransactionSummary) -> dict[str, Any]:
+    values = values_of(TransactionSummary, message)
+    return values | {"awaited_shards": tuple(message.awaited_shards)}
 
 
 def values_of(kind: type, message: object) -> dict[str, Any]:

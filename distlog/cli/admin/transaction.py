@@ -9,7 +9,7 @@ import argparse
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import asdict, astuple
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from distlog.base.display import printable
 from distlog.cli.admin.cluster import uptime_text
@@ -20,7 +20,7 @@ from distlog.cli.common.terminal import table
 from distlog.node.config import age_text
 
 if TYPE_CHECKING:
-    from distlog.client import Client
+    from distlog.client import Client, TransactionSummary
 
 EXAMPLES = (
     "distlog transaction list --topic orders",
@@ -54,7 +54,7 @@ def run(namespace: argparse.Namespace) -> int:
 
 async def list_transactions(client: Client, namespace: argparse.Namespace) -> ActionResult:
     found = await client.list_transactions(namespace.topic or "")
-    fields = {"transactions": [asdict(each) for each in found]}
+    fields = {"transactions": [_fields(each) for each in found]}
     rows = [
         (
             printable(each.transactional_id),
@@ -65,7 +65,10 @@ async def list_transactions(client: Client, namespace: argparse.Namespace) -> Ac
         )
         for each in found
     ]
-    return fields, table(LIST_COLUMNS, rows) if rows else "there are no open transactions"
+    if not rows:
+        return fields, "there are no open transactions"
+    notes = [_waiting(each) for each in found if each.awaited_shards]
+    return fields, "\n\n".join([table(LIST_COLUMNS, rows), *notes])
 
 
 async def describe_transaction(client: Client, namespace: argparse.Namespace) -> ActionResult:
@@ -82,7 +85,24 @@ async def describe_transaction(client: Client, namespace: argparse.Namespace) ->
         parts.append(table(PARTITION_COLUMNS, rows))
     if found.groups:
         parts.append(f"commits offsets of: {', '.join(map(printable, found.groups))}")
-    return asdict(found), "\n\n".join(parts)
+    if found.awaited_shards:
+        parts.append(_waiting(found))
+    return _fields(found), "\n\n".join(parts)
+
+
+def _waiting(found: TransactionSummary) -> str:
+    shards = " and ".join(f"shard {each}" for each in found.awaited_shards)
+    return (
+        f"{printable(found.transactional_id)} is {found.state}, and waits for {shards}, whose "
+        "partitions are not shown: see `distlog shard list`"
+    )
+
+
+def _fields(found: TransactionSummary) -> dict[str, Any]:
+    fields = asdict(found)
+    if not found.awaited_shards:
+        del fields["awaited_shards"]
+    return fields
 
 
 async def abort_transaction(client: Client, namespace: argparse.Namespace) -> ActionResult:

@@ -88,7 +88,8 @@ async def await_shards(context: KafkaContext, request: Request, order_key: str) 
     """
     while context.log.shards.is_sharded:
         try:
-            return await context.log.shards.obeyed(order_key)
+            await context.log.shards.obeyed(order_key)
+            return
         except DistlogError as error:
             if await _pause(context, request):
                 continue
