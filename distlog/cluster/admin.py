@@ -78,7 +78,7 @@ CREATE_DEFAULT_TOPIC = Method("CreateDefaultTopic", str, int)
 class ClusterAdmin:
     """The administrative operations of one node.
 
-    They need the leader, except for `leave`, `match_indexes`, `check_partitions`, and the methods
+    They need the leader, except for `leave`, `check_partitions`, and the methods
     whose names end in `by_leader`.
     """
 
@@ -284,13 +284,6 @@ class ClusterAdmin:
 
     async def _create_forwarded(self, _origin: Origin, name: str) -> int:
         return await self.execute(CreateDefaultTopic(name))
-
-    async def match_indexes(self) -> dict[str, int]:
-        """Return the last raft index that each member has acknowledged to the leader.
-
-        The result is empty if the leader's release is too old.
-        """
-        return await self._attachment.replica.delegation.match_indexes()
 
     async def _by_leader(self, request: DelegatedWrite) -> int:
         if self._attachment.is_leader:

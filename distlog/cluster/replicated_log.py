@@ -63,8 +63,10 @@ from distlog.cluster.replica.staleness import Staleness
 from distlog.cluster.schemas.decoder import SchemaDecoder
 from distlog.cluster.schemas.job_queue import JobQueue
 from distlog.cluster.schemas.registry import SchemaRegistry
+from distlog.cluster.shards.first_shard import FirstShard
 from distlog.cluster.shards.links import Links
 from distlog.cluster.shards.shards import Shards
+from distlog.cluster.shards.transactions import ShardTransactions
 from distlog.cluster.writes import Writes
 from distlog.errors import (
     ShuttingDown,
@@ -150,6 +152,12 @@ class ReplicatedLog:
         self.users = ReplicatedUsers(writes.execute, reads.confirm)
         self.quotas = ReplicatedQuotas()
         self.groups, self.transactions = self._make_coordinators()
+        self.shard_transactions = ShardTransactions(
+            attachment, writes, self.shards, self.transactions
+        )
+        self.first_shard = FirstShard(
+            attachment, self.shards, self.groups, lambda: self.status(with_topics=False)
+        )
         self.queues: QueueCoordinator = QueueCoordinator(
             attachment, reads, writes, self.clock, read_worker, capacity
         )
@@ -199,7 +207,7 @@ class ReplicatedLog:
             random=lambda: attachment.replica.random,
             propose=writes.propose,
             execute=writes.execute,
-            leading_term=attachment.leading_term,
+            leading_term=self._first_term if self.shards.number else attachment.leading_term,
             lacking=self.lacking,
             delegate=lambda command: attachment.replica.delegation.ask(RunCommand(command)),
         )
@@ -309,7 +317,9 @@ class ReplicatedLog:
                 self.shards.tick()
             if self.shards.number == 0:
                 self.groups.tick()
-            self.transactions.tick()
+                self.transactions.tick()
+            else:
+                self.transactions.spill()
             self.queues.tick()
 
     def leadership_changed(self) -> None:
@@ -398,6 +408,26 @@ class ReplicatedLog:
                 for each in members
             ),
         )
+
+    def nodes_by_shard(self) -> dict[int, ClusterNodes]:
+        """As `nodes`, for all shards."""
+        found = {self.shards.number: self.nodes()}
+        for shard in self._attachment.state.shards.by_number.keys() - found.keys():
+            view = self.links.view(shard)
+            members = tuple(
+                KnownNode(
+                    node_id=each.node_id,
+                    is_leader=each.node_id == view.leader_id,
+                    connected=each.connected,
+                    kafka_address=each.kafka_address if each.connected else "",
+                    lost_kafka_address=each.kafka_address or each.lost_kafka_address,
+                    rack=each.rack,
+                    spreads_reads=each.spreads_reads,
+                )
+                for each in view.nodes
+            )
+            found[shard] = ClusterNodes(view.leader_id, view.term, members)
+        return found
 
     def status(self, *, with_topics: bool = True) -> NodeReport:
         """Describe this node and its view of the other members, from local state only.

@@ -174,6 +174,12 @@ class Writes:
         if producer is not None and producer.is_kafka:
             self._refused_batches.accepted(producer, partition)
 
+    def note_refusal(
+        self, stamp: ProducerStamp, partition: TopicPartition, error: DistlogError
+    ) -> None:
+        """Note that a Kafka batch was refused before its proposal (`RefusedBatches`)."""
+        self._refused_batches.answer(stamp, partition, error)
+
     def _check_restart(self, stamp: ProducerStamp, partition: TopicPartition) -> None:
         """Refuse a batch that only seems to continue the sequence of a deleted topic.
 

@@ -10,6 +10,8 @@ a request belongs to.  The late copy would commit half of the next transaction, 
 leader refuses a request on a connection that is older than the last connection of its transactional
 id, or older than the leader's term.  A transaction that has its own epoch (transaction.version=2)
 does not depend on this rule.
+
+Only shard 0 coordinates.  The leader of a further shard merely spills its own aborted ranges.
 """
 
 from __future__ import annotations
@@ -40,6 +42,7 @@ from distlog.state.transaction_commands import (
     StageOffsets,
     TransactionalProducer,
 )
+from distlog.state.transaction_copies import transaction_key
 from distlog.state.transactions.table import Transaction, TransactionState, TransactionTable
 
 logger = logging.getLogger("distlog.consensus.transaction_coordinator")
@@ -84,7 +87,7 @@ class TransactionCoordinator:
         state: Callable[[], StateMachine],
         random: Callable[[], Random],
         propose: Callable[[Command], asyncio.Future[Any]],
-        execute: Callable[[Callable[[], Command]], Awaitable[Any]],
+        execute: Callable[..., Awaitable[Any]],
         leading_term: Callable[[], int],
         lacking: Callable[[int], str],
         delegate: Callable[[Command], Awaitable[int]],
@@ -198,6 +201,9 @@ class TransactionCoordinator:
         """Tell whether `row` is an open transaction of `producer` that already covers `added`."""
         if row.producer != producer or row.state != TransactionState.OPEN:
             return False
+        if self.table.participants.shards_of(row.producer_id):
+            # The first attempt may have timed out while it waited for these shards.
+            return False
         return not row.has_list or self.table.participants.of(row.producer_id) >= set(added)
 
     async def stage(
@@ -283,7 +289,7 @@ class TransactionCoordinator:
         return max(0, self._clock.wall_ms() - row.began_ms) if is_open else 0
 
     def held_by(self, row: Transaction) -> list[HeldBack]:
-        """Return the partitions of an open transaction, sorted by topic and number."""
+        """Return the open transaction's partitions on this shard, sorted."""
         state = self._state()
         written = self.table.partitions.written_by(row.producer_id)
         return sorted(
@@ -311,7 +317,8 @@ class TransactionCoordinator:
                 raise TransactionStateInvalid(transactional_id, "no transaction is open")
             return EndTransaction(row.producer, is_commit=False, forced_number=row.number)
 
-        await self._execute(command)
+        self.lead()
+        await self._execute(command, transaction_key(transactional_id))
         logger.warning("an operator aborted a transaction transactional_id=%r", transactional_id)
 
     # --- Leading ---------------------------------------------------------------------------------
@@ -354,10 +361,20 @@ class TransactionCoordinator:
                 overdue.append(row)
         for row in overdue[:ABORTS_AT_ONCE_COUNT]:
             self._propose_own(self._timeout_of(row), partial(self._timed_out, row))
-        for spill in list(islice(table.partitions.due_spills(), SPILLS_AT_ONCE_COUNT)):
-            self._propose_own(spill)
+        self._propose_spills()
         if next(table.expired(self._clock.wall_ms()), None):
             self._propose_own(ExpireTransactionalIds())
+
+    def spill(self) -> None:
+        """On a further shard, call this instead of `tick`."""
+        now_s = self._clock.monotonic()
+        if now_s >= self._check_at_s and not self._proposed:
+            self._check_at_s = now_s + CHECK_INTERVAL_S
+            self._propose_spills()
+
+    def _propose_spills(self) -> None:
+        for spill in list(islice(self.table.partitions.due_spills(), SPILLS_AT_ONCE_COUNT)):
+            self._propose_own(spill)
 
     def _timeout_of(self, row: Transaction) -> EndTransaction:
         """Return the abort of an overdue transaction.

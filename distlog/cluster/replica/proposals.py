@@ -57,6 +57,7 @@ from distlog.errors import (
     TransactionStateInvalid,
     UpgradeNeeded,
     UserNotFound,
+    WrongShard,
 )
 from distlog.records.partitions import TopicPartition
 from distlog.state.commands import (
@@ -732,6 +733,7 @@ PASSING = (
     ShuttingDown,
     StorageFull,
     TopicNotFound,
+    WrongShard,
 )
 # The maximum number of remembered refusals, one per producer and log.  The oldest is evicted first.
 REFUSED_COUNT_MAX = 10_000

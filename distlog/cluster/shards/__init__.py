@@ -7,6 +7,7 @@
     shards.py      what the rest of a node knows about the shards: `ReplicatedLog.shards`
     placement.py   chooses the shards of new partitions
     owners.py      asks other shards about their partitions
+    transactions.py, first_shard.py   serve Kafka's transactions, and its tools
     links.py       carries all calls, on the peer port
 
 Invariants:

@@ -20,6 +20,8 @@ from distlog.cluster.writes import Writes
 from distlog.errors import InvalidRequest, NotLeader, OutcomeUnknown, ShardUnavailable
 from distlog.state.commands import Command, CreateTopic, kind_of
 from distlog.state.shards.table import NEXT_IMAGE, topic_key
+from distlog.state.transaction_commands import BeginTransaction
+from distlog.state.transaction_copies import by_further_shard
 
 # How long a request waits for shards to apply its orders.  The ports' timeouts are longer.
 ORDER_WAIT_S = 5.0
@@ -190,6 +192,11 @@ class Shards:
             self.require_first()
         if isinstance(command, CreateTopic):
             self._require_free(command.name)
+        if isinstance(command, BeginTransaction):
+            # The transaction could not even abort before the shard is back.
+            added = by_further_shard(self._attachment.state, command.added or ())
+            for shard in filter(self.is_silent, added):
+                raise ShardUnavailable("it takes no orders", RETRY_DELAY_S, shard=shard)
 
     def _require_free(self, name: str) -> None:
         """Keep the name of a deleted topic while a shard could acknowledge writes to that topic."""

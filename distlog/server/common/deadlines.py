@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 
 from distlog.cluster.replicated_log import ReplicatedLog
-from distlog.errors import DistlogError, NoLeader, NotLeader, OutcomeUnknown
+from distlog.errors import DistlogError, NoLeader, NotLeader, OutcomeUnknown, TopicNotFound
 
 RETRY_DELAY_S = 0.2
 # How long a call waits for a node's first catch-up.
@@ -101,6 +101,10 @@ class RefusalConfirmer:
 
     async def confirmed(self, refusal: DistlogError) -> DistlogError:
         """As `confirmed_refusal`."""
+        if self._log.shards.number and isinstance(refusal, TopicNotFound):
+            # The client then asks for metadata, for which the node consults shard 0.
+            problem = f"shard {self._log.shards.number} does not know the partition"
+            return NoLeader(problem=problem, retry_delay_s=RETRY_DELAY_S)
         kind = type(refusal)
         if kind not in self._replacements:
             found = await confirmed_refusal(self._log, refusal, self._timeout_s)

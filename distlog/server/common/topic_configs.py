@@ -20,6 +20,7 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from distlog.cluster.replicated_log import ReplicatedLog
+from distlog.cluster.shards.placement import parse_placement
 from distlog.errors import InvalidRequest
 from distlog.state.configs import (
     APPEND_TIME,
@@ -166,6 +167,14 @@ def _ratio(text: str) -> str:
     return str(float(text))
 
 
+def _placement(text: str) -> str:
+    try:
+        parse_placement(text)
+    except InvalidRequest as error:
+        raise ValueError(f"{error.problem}, not {_quoted(text)}") from None
+    return ",".join(list_items(text))
+
+
 def _matching(kind: ConfigKind, pattern: str, wanted: str) -> Syntax:
     def parse(text: str) -> str:
         if kind == ConfigKind.BOOLEAN:
@@ -277,7 +286,7 @@ DOCUMENTED = (
     # Tools can then copy the other topics to Kafka, which does not know these settings.
     Config(
         PLACEMENT,
-        _matching(ConfigKind.LIST, r"all|\d\d?(,\d\d?)*", "is all, or numbers of shards as in 1,2"),
+        Syntax(ConfigKind.LIST, _placement),
         None,
         "The shards for the new partitions of the topic.",
     ),

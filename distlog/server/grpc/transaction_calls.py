@@ -8,7 +8,8 @@ from typing import Any
 
 from distlog.api.log.v1 import log_pb2
 from distlog.cluster.replicated_log import ReplicatedLog
-from distlog.errors import TransactionNotFound
+from distlog.cluster.shards.transactions import Holdings
+from distlog.errors import TopicNotFound, TransactionNotFound
 from distlog.server.common.deadlines import confirm, write_deadline
 from distlog.server.common.gate import QUESTIONS_PER_STEP, Access
 from distlog.server.common.limits import ServerLimits
@@ -26,18 +27,33 @@ class TransactionCalls:
     async def list(
         self, request: log_pb2.ListTransactionsRequest, access: Access | None
     ) -> log_pb2.ListTransactionsResponse:
-        """Return the open transactions that the caller may describe, the oldest first."""
+        """Return the open transactions that the caller may describe, the oldest first.
+
+        Before them come the transactions whose end has not reached all their shards.
+        """
         check_topic(request.topic)
         await self._confirm()
         response = log_pb2.ListTransactionsResponse()
-        for count, row in enumerate(tuple(self._log.transactions.table.open_rows()), 1):
+        shards = self._log.shard_transactions
+        rows = (*shards.ending_rows(), *self._log.transactions.table.open_rows())
+        topic_shards = self._shards_of(request.topic, access)
+        for count, (row, foreign) in enumerate((await shards.holdings(rows)).items(), 1):
             if access is None or access.allows_transaction(row.transactional_id):
-                found = await self._described(row, (), access)
-                if request.topic in ("", *(each.topic for each in found.partitions)):
+                found = await self._described(row, foreign, (), access)
+                may_hold = topic_shards.intersection(foreign.awaited_shards)
+                if may_hold or request.topic in ("", *(each.topic for each in found.partitions)):
                     response.transactions.append(found.transaction)
             if count % QUESTIONS_PER_STEP == 0:
                 await asyncio.sleep(0)
         return response
+
+    def _shards_of(self, topic: str, access: Access | None) -> set[int]:
+        if not topic or (access is not None and not access.allows(topic)):
+            return set()
+        try:
+            return set(self._log.reads.placement(topic))
+        except TopicNotFound:
+            return set()
 
     async def describe(
         self, request: log_pb2.DescribeTransactionRequest, access: Access | None
@@ -49,7 +65,8 @@ class TransactionCalls:
         if row is None:
             raise TransactionNotFound(request.transactional_id)
         groups = self._log.transactions.table.staged.groups_of(row.transactional_id)
-        return await self._described(row, groups, access)
+        foreign = await self._log.shard_transactions.holdings([row])
+        return await self._described(row, foreign[row], groups, access)
 
     async def abort(
         self, request: log_pb2.AbortTransactionRequest, context: Any
@@ -65,11 +82,11 @@ class TransactionCalls:
         await confirm(self._log, self._limits.read_timeout_s)
 
     async def _described(
-        self, row: Transaction, groups: Sequence[str], access: Access | None
+        self, row: Transaction, foreign: Holdings, groups: Sequence[str], access: Access | None
     ) -> log_pb2.DescribeTransactionResponse:
         """Describe a transaction, without the topics and groups hidden from the caller."""
         transactions = self._log.transactions
-        held = transactions.held_by(row)
+        held = sorted(transactions.held_by(row) + foreign.held)
         if access is not None:
             topics = await access.allowed(access.allows, (each.topic for each in held))
             held = [each for each in held if each.topic in topics]
@@ -84,6 +101,7 @@ class TransactionCalls:
                 age_ms=transactions.age_ms(row),
                 partition_count=len(held),
                 held_count=sum(each.high_watermark - each.first_offset for each in held),
+                awaited_shards=foreign.awaited_shards,
             ),
             partitions=[log_pb2.TransactionPartition(**each._asdict()) for each in held],
             groups=groups,

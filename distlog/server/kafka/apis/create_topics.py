@@ -83,6 +83,8 @@ async def create_topics(
             configuration = _with_factor(context, topic, plain)
             if body.validate_only:
                 _check_absent(context, topic.name)
+                command = CreateTopic(topic.name, *plain[:2], count, plain.settings, shards)
+                context.log.shards.placement.of_topic(command)
                 return
             try:
                 await _create(context, topic.name, count, configuration, shards)

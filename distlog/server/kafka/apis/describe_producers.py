@@ -1,6 +1,6 @@
 """DescribeProducers: the Kafka producers of a partition, and where their open transactions begin.
 
-Any node answers.
+Any node of the partition's shard answers.
 """
 
 from __future__ import annotations

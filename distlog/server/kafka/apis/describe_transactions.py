@@ -29,7 +29,7 @@ from distlog.server.kafka.steps.leadership import (
     confirm_coordinator,
 )
 from distlog.server.kafka.wire.error_codes import Code, TopicRefused, group_code_of
-from distlog.state.transaction_commands import GROUP, Participant
+from distlog.state.transaction_commands import Participant
 from distlog.state.transactions.table import Transaction, TransactionState
 
 STATES = {
@@ -38,8 +38,14 @@ STATES = {
     TransactionState.COMMITTED: "CompleteCommit",
     TransactionState.ABORTED: "CompleteAbort",
 }
-# A transaction ends in one step here, so it is never in one of Kafka's other states.
-KNOWN_STATES = {*STATES.values(), "PrepareCommit", "PrepareAbort", "PrepareEpochFence", "Dead"}
+# The state of a transaction whose end has not reached all its shards.
+# If the id is empty, a new instance has aborted the transaction.
+ENDING_STATES = {
+    TransactionState.EMPTY: "PrepareEpochFence",
+    TransactionState.COMMITTED: "PrepareCommit",
+    TransactionState.ABORTED: "PrepareAbort",
+}
+KNOWN_STATES = {*STATES.values(), *ENDING_STATES.values(), "Dead"}
 
 
 async def list_transactions(
@@ -74,10 +80,10 @@ async def _matching(
         row.transactional_id: Listed(
             transactional_id=row.transactional_id,
             producer_id=row.producer_id,
-            transaction_state=STATES[row.state],
+            transaction_state=_state_of(context, row),
         )
         async for row in paced(context.log.transactions.table.rows())
-        if (not states or STATES[row.state] in states)
+        if (not states or _state_of(context, row) in states)
         and (not producer_ids or row.producer_id in producer_ids)
         and (body.duration_filter < 0 or now_ms - _began_ms(row) > body.duration_filter)
         and (access is None or access.allows_transaction(row.transactional_id))
@@ -114,9 +120,14 @@ async def _describe(context: KafkaContext, request: Request, name: str) -> Descr
         row = transactions.table.find(name)
         if row is None:
             return _absent(request, name, Code.TRANSACTIONAL_ID_NOT_FOUND)
-        added = transactions.table.participants.of(row.producer_id)
-        written = (Participant(each.topic, each.partition) for each in transactions.held_by(row))
-        partitions = sorted({*written, *(each for each in added if each.partition != GROUP)})
+        state = _state_of(context, row)
+        added = transactions.table.participants.partitions_of(row.producer_id)
+        own = transactions.held_by(row)
+        foreign = (await context.log.shard_transactions.holdings([row]))[row]
+        if row.state is TransactionState.OPEN and foreign.awaited_shards:
+            return _absent(request, name, Code.COORDINATOR_LOAD_IN_PROGRESS)
+        written = {Participant(each.topic, each.partition) for each in own + foreign.held}
+        partitions = sorted(added | written)
         topics = [
             TopicData(topic=topic, partitions=[each.partition for each in held])
             async for topic, held in paced(groupby(partitions, attrgetter("name")))
@@ -128,7 +139,7 @@ async def _describe(context: KafkaContext, request: Request, name: str) -> Descr
         return _absent(request, name, group_code_of(error))
     return Described(
         transactional_id=name,
-        transaction_state=STATES[row.state],
+        transaction_state=state,
         transaction_timeout_ms=row.timeout_ms,
         transaction_start_time_ms=_began_ms(row),
         producer_id=row.producer_id,
@@ -147,6 +158,11 @@ def _absent(request: Request, name: str, code: int) -> Described:
         producer_id=-1,
         producer_epoch=-1,
     )
+
+
+def _state_of(context: KafkaContext, row: Transaction) -> str:
+    is_ending = context.log.shard_transactions.awaited(row)
+    return ENDING_STATES[row.state] if is_ending else STATES[row.state]
 
 
 def _began_ms(row: Transaction) -> int:

@@ -105,7 +105,7 @@ async def metadata(
 
 
 async def _meet_peers(context: KafkaContext) -> None:
-    """Wait until a restarted node can list the other voters.
+    """Wait until a restarted node can list the other voters, and those of other shards.
 
     One of those voters may be a group's coordinator, and librdkafka hangs if it is missing.
     """
@@ -114,6 +114,8 @@ async def _meet_peers(context: KafkaContext) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(context.limits.read_timeout_s):
                 await met.wait()
+    if context.log.shards.is_sharded:
+        await context.log.links.meet()
 
 
 def _partitions(

@@ -20,13 +20,14 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from operator import attrgetter
 
 from distlog.cluster.replica.log_settings import DRAINING_QUEUES
+from distlog.cluster.shards.transactions import COPY_REFUSALS, copy_changed
 from distlog.errors import (
     DescriptorsExhausted,
     DistlogError,
@@ -155,6 +156,7 @@ class Produce:
         "acks",
         "context",
         "head",
+        "needs_copy",
         "request",
         "timeout_s",
         "topics",
@@ -192,6 +194,8 @@ class Produce:
         is_flexible = request.is_flexible
         read_count, read_size = FLEXIBLE if is_flexible else CLASSIC
         self.transactional_id: str | None = None
+        # The request belongs to a transaction, and this is a further shard.
+        self.needs_copy = False
         self.topics: list[ProducedTopic] = []
         try:
             position = request.body_position
@@ -284,6 +288,12 @@ class Produce:
             self._respond()
 
     def refuse(self, batch: ProducedBatch, error: DistlogError) -> None:
+        if self.needs_copy and isinstance(error, COPY_REFUSALS):
+            error = copy_changed()
+        self.report(batch, error)
+
+    def report(self, batch: ProducedBatch, error: DistlogError) -> None:
+        """As `refuse`, for an error that does not come from the copy of a transaction."""
         is_outside = self.transactional_id is not None and is_abortable(error, self.request)
         batch.refuse(Code.TRANSACTION_ABORTABLE if is_outside else code_of(error), str(error))
 
@@ -368,7 +378,7 @@ def begin(context: KafkaContext, request: Request, frame: memoryview, is_kept: b
     except TooManyElements:
         return _begin_in_steps(context, request, frame if is_kept else memoryview(bytes(frame)))
     batches = _admit(produce, produce.topics)
-    if is_large(*map(RECORDS, batches)):
+    if produce.needs_copy or is_large(*map(RECORDS, batches)):
         return _check_and_propose(produce, batches)
     checked = deque(zip(batches, map(produce.check, batches), strict=True))
     refused = [] if context.room_line.locked() else _propose(produce, checked)
@@ -382,6 +392,8 @@ def _read(
     context: KafkaContext, request: Request, frame: memoryview, is_kept: bool, is_short: bool
 ) -> Produce:
     produce = Produce(context, request, frame, is_kept=is_kept, is_short=is_short)
+    if produce.transactional_id is not None:
+        produce.needs_copy = context.log.shards.number != 0
     if request.meter is not None:
         request.meter.worked(PARTITION_S * sum(len(batches) for _, _, batches in produce.topics))
     timeout_s = min(produce.timeout_s, context.limits.write_timeout_s)
@@ -478,9 +490,33 @@ async def _check_and_propose(produce: Produce, batches: Sequence[ProducedBatch])
         else:
             found = [produce.check(each) for each in some]
         checked = deque(zip(some, found, strict=True))
+        if produce.needs_copy:
+            checked = await _with_copies(produce, checked)
         refused = [] if produce.context.room_line.locked() else _propose(produce, checked)
         await _finish(produce, checked, refused)
     produce.begun()
+
+
+async def _with_copies(produce: Produce, checked: Checked) -> Checked:
+    """Wait until this further shard has the batches' transaction.  Return those not refused."""
+    log = produce.context.log
+    may_join = is_version_2(produce.request)
+    by_producer = defaultdict(list)
+    for batch, found in checked:
+        if isinstance(found, CheckedBatch) and found.is_transactional:
+            name = produce.transactional_id or ""
+            producer = TransactionalProducer(name, found.producer_id, found.producer_epoch)
+            by_producer[producer].append((batch, found.base_sequence))
+    for producer, batches in by_producer.items():
+        targets = [batch.target for batch, _ in batches]
+        try:
+            await log.shard_transactions.admit(producer, targets, may_join=may_join)
+        except DistlogError as error:
+            for batch, sequence in batches:
+                stamp = ProducerStamp(producer.producer_id, producer.epoch, sequence, is_kafka=True)
+                log.writes.note_refusal(stamp, batch.target, error)
+                produce.report(batch, error)
+    return deque((batch, found) for batch, found in checked if batch.code is None)
 
 
 def _propose(produce: Produce, checked: Checked, *, waits: bool = True) -> Refusals:
@@ -528,10 +564,12 @@ def _propose_batch(produce: Produce, batch: ProducedBatch, found: CheckedBatch) 
     batch.is_idempotent = found.producer_id >= 0
     if found.is_transactional:
         # The permission check covered only this transactional id, so the producer must own it.
-        name = produce.transactional_id or ""
-        log.transactions.check_producer(
-            TransactionalProducer(name, found.producer_id, found.producer_epoch)
-        )
+        # On a further shard, `_with_copies` has checked that.
+        if not produce.needs_copy:
+            name = produce.transactional_id or ""
+            log.transactions.check_producer(
+                TransactionalProducer(name, found.producer_id, found.producer_epoch)
+            )
         may_join = is_version_2(produce.request) and log.transactions.has_version_2
     if batch.is_idempotent:
         stamp = ProducerStamp(

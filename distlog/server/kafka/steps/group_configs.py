@@ -31,6 +31,7 @@ from distlog.state.groups.limits import SESSIONS
 from distlog.state.groups.timing import KEEP, GroupTiming, TimingTable
 from distlog.state.kinds.groups import TIMINGS
 from distlog.state.kinds.queues import QUEUES
+from distlog.state.queue_catalogue import queue_key
 from distlog.state.queues.settings import CONFIGS, DEAD_LETTER_TOPIC
 
 # Kafka's number for a value that was set for the group.

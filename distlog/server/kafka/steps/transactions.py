@@ -12,6 +12,7 @@ from distlog.errors import (
     NotAuthorized,
     OutcomeUnknown,
     ProducerFenced,
+    ShardUnavailable,
     TransactionStateInvalid,
 )
 from distlog.server.common.deadlines import write_deadline
@@ -93,6 +94,9 @@ def transaction_code_of(error: DistlogError, request: Request) -> Code:
             # The transaction may be committed.
             # The client asks the next leader, and learns the outcome.
             return Code.NOT_COORDINATOR
+        case ShardUnavailable(shard=shard) if shard:
+            # This node is the right coordinator, so the client only has to wait.
+            return Code.COORDINATOR_LOAD_IN_PROGRESS
         case ProducerFenced() if request.version >= FENCED_FROM.get(request.api.name, NEVER):
             return Code.PRODUCER_FENCED
         case InvalidRequest(field=field):
