@@ -6,7 +6,7 @@ They describe and change topics, groups, queues, schemas, rules, users, quotas a
 from __future__ import annotations
 
 import copy
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
@@ -79,7 +79,9 @@ from distlog.client.transport.attempts import (
     read_error,
     write_error,
 )
+from distlog.client.transport.placement import at_partition, placement_of
 from distlog.client.transport.routing import ASK_TIMEOUT_S, Routing
+from distlog.client.transport.shards import Placement
 from distlog.client.users import user_request
 from distlog.client.values import (
     DEFAULT_TOPIC,
@@ -152,6 +154,7 @@ class AdminMethods:
 
         Raises:
             TopicNotFound: The topic does not exist.
+            ShardUnavailable: A shard of the topic is down.
         """
         check_texts(prefer=prefer or None)
         return await self._describe(self._routing, topic, prefer)
@@ -162,8 +165,13 @@ class AdminMethods:
             lambda node, timeout_s: node.cluster.DescribeTopic(request, timeout=timeout_s),
             self._deadline(),
             prefer,
+            at_any_shard=True,
         )
         return topic_range_of(response.topic)
+
+    async def _placement(self, topic: str) -> Placement:
+        """Ask for the id and the partitions of a topic.  Some of its shards may be down."""
+        return await placement_of(self._routing, topic_name(topic), self._deadline(), age_max_s=0)
 
     async def list_topics(self) -> list[TopicRange]:
         """Return the topics that the caller may describe, by name.
@@ -250,7 +258,7 @@ class AdminMethods:
             if not exist_ok:
                 raise
             try:
-                return (await self.describe_topic(topic)).topic_id
+                return (await self._placement(topic)).topic_id
             except TopicNotFound:
                 raise error from None
         check_created(request, response)
@@ -372,10 +380,14 @@ class AdminMethods:
             partition=whole_number("partition", partition),
         )
         await self._require_partition(topic, partition)
-        response: log_pb2.TrimTopicResponse = await self._routing.write(
-            lambda node, timeout_s: node.cluster.TrimTopic(request, timeout=timeout_s),
-            self._deadline(),
-        )
+        deadline = self._deadline()
+
+        def trim(shard: Routing) -> Awaitable[log_pb2.TrimTopicResponse]:
+            return shard.write(
+                lambda node, timeout_s: node.cluster.TrimTopic(request, timeout=timeout_s), deadline
+            )
+
+        response = await at_partition(self._routing, topic, partition, deadline, trim)
         return response.start_offset
 
     async def delete_topic(self, topic: str) -> None:
@@ -390,7 +402,7 @@ class AdminMethods:
         """
         deadline = self._deadline()
         # By id, so that a retry cannot delete a new topic of the same name.
-        topic_id = (await self.describe_topic(topic)).topic_id
+        topic_id = (await self._placement(topic)).topic_id
         request = log_pb2.DeleteTopicRequest(topic=topic_name(topic), topic_id=topic_id)
         await self._routing.change(
             lambda node, timeout_s: node.cluster.DeleteTopic(request, timeout=timeout_s),
@@ -1267,7 +1279,7 @@ class AdminMethods:
         known = self._partitions
         topic = topic or DEFAULT_TOPIC
         if partition >= known.count(topic):
-            known.learn(topic, len((await self.describe_topic(topic)).partitions))
+            known.learn(topic, len((await self._placement(topic)).shards))
             if partition >= known.count(topic):
                 raise PartitionNotFound(topic, partition)
 

@@ -69,13 +69,14 @@ from distlog.client.group_values import (
     settings_of,
 )
 from distlog.client.producing.atomic_writes import AtomicWrites
-from distlog.client.producing.identities import open_identity
+from distlog.client.producing.opening import open_for_topic
 from distlog.client.producing.producer import (
     RESPONSE_TIMEOUT_S,
     Producer,
     ProducerOpening,
     is_orderly,
 )
+from distlog.client.producing.sharded_records import ShardedRecords
 from distlog.client.producing.single_records import SingleRecords
 from distlog.client.producing.window import (
     BATCH_RECORD_COUNT,
@@ -99,6 +100,7 @@ from distlog.client.transport.attempts import (
     OnRetry,
 )
 from distlog.client.transport.login import TokenFunction, TokenPath, login_of
+from distlog.client.transport.placement import forget_placement, read_partition
 from distlog.client.transport.routing import InProcessTransport, Routing
 from distlog.client.transport.waiting import Waiting
 from distlog.client.values import (
@@ -111,6 +113,7 @@ from distlog.client.values import (
 from distlog.errors import (
     InvalidRequest,
     PartitionNotFound,
+    WrongShard,
 )
 from distlog.records.block import ATTRIBUTE_KAFKA
 
@@ -234,11 +237,12 @@ class Client(AdminMethods):
         )
         self._in_process = carrier
         self._tracer = tracer_of(tracer_provider)
-        self._single = SingleRecords(routing, self._tracer)
+        self._single = SingleRecords(routing, self._tracer, assumes_no_shards=True)
+        self._sharded = ShardedRecords(routing, self._tracer)
         call_timeout_s = TIMEOUT_S if timeout_s is None else duration_s("timeout_s", timeout_s)
         super().__init__(routing, self._single.partitions, call_timeout_s)
         self._outage_timeout_s = math.inf if timeout_s is None else call_timeout_s
-        self._atomic = AtomicWrites(self._routing, self.describe_topic, self._timeout_s)
+        self._atomic = AtomicWrites(self._routing, self._timeout_s)
         # Producers and consumers of this client that may still be open: their tasks and streams
         # must not outlive the connections.
         self._open: list[Producer | Consumer | Session | TableFollower] = []
@@ -308,6 +312,7 @@ class Client(AdminMethods):
         self._open.clear()
         if self._routing.is_of_this_loop:
             self._single.close()
+            self._sharded.close()
         await self._routing.close()
 
     # --- Writing ---
@@ -402,7 +407,14 @@ class Client(AdminMethods):
             await self._require_partition(topic, whole_number("partition", partition))
         if expected_offset is not None:
             whole_number("expected_offset", expected_offset)
-        return await self._single.produce(
+        if not self._routing.shards.by_number:
+            try:
+                return await self._single.produce(
+                    topic, record, partition, deadline, expected_offset, timestamp_ms
+                )
+            except WrongShard as error:
+                forget_placement(self._routing, topic, error)
+        return await self._sharded.produce(
             topic, record, partition, deadline, expected_offset, timestamp_ms
         )
 
@@ -442,7 +454,7 @@ class Client(AdminMethods):
             batch_size: The size of a full batch in bytes, at most 4 MiB.
             batch_record_count: The number of records in a full batch.
             memory_size: The unacknowledged bytes at which `produce` begins to wait.  It waits
-                earlier if the cluster is busy.
+                earlier if the cluster is busy.  The limit holds for each shard of the topic.
             compression: The codec, which is used only for batches that it makes smaller.  "zstd"
                 saves most.  No codec is used while a member runs version 0.1.
 
@@ -496,7 +508,7 @@ class Client(AdminMethods):
             batch_size: The size of a full batch in bytes, at most 4 MiB.
             batch_record_count: The number of records in a full batch.
             memory_size: The unacknowledged bytes at which `produce` begins to wait.  It waits
-                earlier if the cluster is busy.
+                earlier if the cluster is busy.  The limit holds for each shard of the topic.
             compression: The codec, which is used only for batches that it makes smaller.  "zstd"
                 saves most.  No codec is used while a member runs version 0.1.
 
@@ -511,10 +523,10 @@ class Client(AdminMethods):
         limits = batch_limits(batch_size, batch_record_count, memory_size)
         whole_number("producer_id", producer_id)
         pack = packer(compression)
-        identity = await open_identity(
-            self._routing, producer_id, self._deadline(), topic=topic_name(topic)
+        identity, shards = await open_for_topic(
+            self._routing, topic_name(topic), number, producer_id, self._deadline()
         )
-        if number is not None and number not in range(identity.partition_count):
+        if number is not None and number not in range(len(shards)):
             raise PartitionNotFound(topic or DEFAULT_TOPIC, partition or 0)
         if not identity.attributes_known & ATTRIBUTE_KAFKA:
             pack = packer(None)
@@ -529,7 +541,7 @@ class Client(AdminMethods):
             limits=limits,
             tracer=self._tracer,
             partition=partition,
-            partition_count=identity.partition_count,
+            shards=shards,
             pack=pack,
             rate_max=identity.rate_max,
         )
@@ -598,6 +610,9 @@ class Client(AdminMethods):
         An exception in the block discards the records.  The end of the block raises OutcomeUnknown
         if the cluster may have the whole transaction.  After any other error it has none of it.
         PartitionNotAssigned means that another member of the group processes the input.
+
+        In a cluster with shards, all topics that it writes to must be wholly on the same shard, and
+        on shard 0 if it commits offsets.  Otherwise the end of the block raises InvalidRequest.
 
         Args:
             consumer: A member of a group.  The transaction also commits the records that this
@@ -972,7 +987,10 @@ class Client(AdminMethods):
             consistency=consistency,
             min_offset=optional_number("min_offset", min_offset),
         )
-        response: log_pb2.ConsumeResponse = await self._routing.read(
+        response: log_pb2.ConsumeResponse = await read_partition(
+            self._routing,
+            topic,
+            partition,
             lambda node, timeout_s: node.log.Consume(request, timeout=timeout_s),
             self._deadline(),
             prefer,
@@ -1039,7 +1057,10 @@ class Client(AdminMethods):
             timestamp_ms=moment_ms("timestamp_ms", position),
             consistency=consistency,
         )
-        found: log_pb2.OffsetForTimeResponse = await self._routing.read(
+        found: log_pb2.OffsetForTimeResponse = await read_partition(
+            self._routing,
+            topic,
+            partition,
             lambda node, timeout_s: node.log.OffsetForTime(request, timeout=timeout_s),
             self._deadline(),
             prefer,

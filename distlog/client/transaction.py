@@ -222,11 +222,14 @@ class TransactionContents:
     async def _send(self) -> None:
         writes = self._writes
         self._writes = []
+        has_offsets = self._commit is not None and bool(self._commit.offsets)
         if self._session is not None:
-            send = partial(self._sender.send, writes)
+            send = partial(self._sender.send, writes, has_offsets=True)
             self._offsets = await self._session.commit_transaction(send, has_records=bool(writes))
-        elif writes or (self._commit is not None and self._commit.offsets):
-            self._offsets = await self._sender.send(writes, self._with_commit)
+        elif writes or has_offsets:
+            self._offsets = await self._sender.send(
+                writes, self._with_commit, has_offsets=has_offsets
+            )
         else:
             self._offsets = ()
 

@@ -29,6 +29,7 @@ from distlog.errors import (
 )
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
+from distlog.records.producer_ids import new_id_at
 from distlog.state.commands import (
     Append,
     Atomic,
@@ -223,19 +224,29 @@ class Writes:
         result: AtomicResult = await self.execute(command)
         return result
 
-    async def open_producer(self, producer_id: int = 0, *, kafka: bool = False) -> ProducerOpened:
+    async def open_producer(
+        self, producer_id: int = 0, *, kafka: bool = False, epoch: int | None = None
+    ) -> ProducerOpened:
         """Open a new producer, or begin a new epoch of a known producer.
 
         Raises the errors of `propose_append` and its future.
 
         Args:
             kafka: Open a Kafka producer, which is always a new producer.
+            epoch: Admit a producer of another shard in this epoch.
         """
         assert not (kafka and producer_id), "Kafka's clients raise the epoch by themselves"
 
         def command() -> OpenProducer:
-            new_id = new_producer_id(self._attachment.replica.random) if kafka else producer_id
-            return OpenProducer(new_id, is_kafka=kafka)
+            replica = self._attachment.replica
+            if kafka:
+                return OpenProducer(new_producer_id(replica.random), is_kafka=True)
+            shards = replica.state_machine.shards
+            if epoch is not None and not shards.by_number:
+                raise InvalidRequest("epoch", "needs a cluster with shards: leave it out")
+            if shards.by_number and not producer_id:
+                return OpenProducer(new_id_at(shards.number, replica.random), epoch=0)
+            return OpenProducer(producer_id, epoch=epoch)
 
         opened: ProducerOpened = await self.execute(command)
         return opened

@@ -112,7 +112,7 @@ KINDS: tuple[Kind[Any], ...] = (
          always(NOTHING_NEW), topics.check_delete, topics.apply_delete,
          better_level=topics.better_for_delete, delegated_level=4, frees_space=True,
          order_key=topics.order_key),
-    Kind(5, OpenProducer, appends.FLAG_KAFKA, appends.OPEN,
+    Kind(5, OpenProducer, appends.OPEN_FLAGS, appends.OPEN,
          appends.need_of_open, appends.check_open, appends.apply_open),
     Kind(6, ConfigureTopic, topics.CONFIGURE_FLAGS, topics.CONFIGURE,
          always(NOTHING_NEW), topics.check_configure, topics.apply_configure, frees_space=True,

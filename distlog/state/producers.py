@@ -181,6 +181,18 @@ class ProducerTable:
             return Overloaded(queue="epochs of one producer", limit=EPOCH_MAX)
         return None
 
+    def check_admit(self, producer_id: int, epoch: int) -> DistlogError | None:
+        """Return an error if `producer_id` cannot be admitted in this epoch, else None."""
+        if producer_id == 0:
+            return ProducerUnknown(producer_id)
+        known = self._epoch(producer_id)
+        return ProducerFenced(producer_id, known) if known > epoch else None
+
+    def _epoch(self, producer_id: int) -> int:
+        """Return the epoch of a producer, even of an expired one; -1 if it has no row."""
+        row = self._rows.get(producer_id)
+        return -1 if row is None else int(HEAD.unpack_from(row)[2])
+
     # --- Apply -----------------------------------------------------------------------------------
 
     def advance(self, timestamp_ms: int) -> None:
@@ -232,18 +244,21 @@ class ProducerTable:
 
         If `producer_id` is 0, open a new producer with the id `new_id`.
         """
-        epoch = 0
-        if producer_id == 0:
-            producer_id = new_id
-        else:
-            _, _, last_epoch, partition_count = HEAD.unpack_from(self._rows.pop(producer_id))
-            self._window_count -= partition_count
-            epoch = last_epoch + 1
+        epoch = self._epoch(producer_id) + 1
+        producer_id = producer_id or new_id
+        self.admit(producer_id, epoch)
+        return producer_id, epoch
+
+    def admit(self, producer_id: int, epoch: int) -> None:
+        """Begin the given epoch of a producer, which may be new.  A repeat keeps its sequences."""
+        if self._epoch(producer_id) == epoch:
+            return
+        if producer_id in self._rows:
+            self._drop(producer_id)
         self._rows[producer_id] = HEAD.pack(producer_id, self.now_ms, epoch, 0)
         self._drop_overdue()
         if len(self._rows) > self._limits.producer_count_max:
             self._drop_oldest()
-        return producer_id, epoch
 
     def fence_all(self) -> None:
         """Fence every producer, even in epochs that were given out after a restored backup."""

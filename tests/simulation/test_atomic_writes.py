@@ -10,7 +10,6 @@ import contextlib
 from collections import Counter
 from collections.abc import Callable
 from random import Random
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,6 +17,7 @@ import pytest
 from distlog.api.log.v1 import log_pb2
 from distlog.client import Client, GroupConsumer
 from distlog.client.producing.atomic_writes import AtomicWrites, Attempt, Write
+from distlog.client.transport.shards import Placement
 from distlog.client.values import NewRecord
 from distlog.errors import (
     DistlogError,
@@ -47,13 +47,12 @@ LOSS_CHANCE = 0.1
 
 
 def sender_of(cluster: SimulatedCluster, name: str, timeout_s: float) -> AtomicWrites:
-    async def describe(_topic: str) -> Any:
-        return SimpleNamespace(partitions=LOGS)
-
     addresses = [machine.address for machine in cluster.machines.values()]
     random = Random(cluster.random.getrandbits(64))
     routing = SimulatedRouting(cluster.network, name, addresses, random)
-    return AtomicWrites(routing, describe, timeout_s)
+    # The simulated servers do not describe topics.
+    routing.shards.placements["out"] = Placement(0, (0,) * len(LOGS))
+    return AtomicWrites(routing, timeout_s)
 
 
 def writes_of(value: bytes, expected_offset: int | None = None) -> list[Write]:

@@ -162,7 +162,7 @@ def commands() -> st.SearchStrategy[Command]:
         st.builds(TrimTopic, U64, U64),
         st.builds(TrimFinished, st.lists(st.integers(1, 3) | U64, max_size=3).map(tuple)),
         st.builds(DeleteTopic, U64),
-        st.builds(OpenProducer, U64, st.booleans()),
+        st.builds(OpenProducer, U64, st.booleans(), st.none() | st.integers(0, 2**32 - 1)),
         st.builds(ChangePolicy, rules(), rules(), st.booleans()),
         st.builds(RaiseLevel, st.integers(0, HIGHEST_LEVEL)),
         group_commands(),

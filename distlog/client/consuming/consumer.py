@@ -18,9 +18,11 @@ from distlog.client.arguments import is_time, optional_number, whole_number
 from distlog.client.batches import Batch, PartitionCount
 from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings
 from distlog.client.forks import FORKS
+from distlog.client.transport.attempts import Deadline
+from distlog.client.transport.placement import describe_partition
 from distlog.client.transport.routing import Routing
 from distlog.client.values import DEFAULT_TOPIC, Record, TopicRange
-from distlog.errors import DistlogError, InvalidRequest, PartitionNotFound
+from distlog.errors import DistlogError, InvalidRequest
 
 # Named positions in a log.
 EARLIEST = "earliest"
@@ -245,12 +247,17 @@ class Consumer:
 
     async def _find_latest(self) -> None:
         """Replace LATEST by offsets."""
-        topic = await self._describe()
         if self._partition is None:
-            self._check_plain_offset(len(topic.partitions))
-        elif self._partition >= len(topic.partitions):
-            raise PartitionNotFound(topic.name, self._partition)
-        latest = {each.partition: each.stable_offset for each in topic.partitions}
+            partitions = (await self._describe()).partitions
+            self._check_plain_offset(len(partitions))
+        else:
+            settings = self._settings
+            deadline = Deadline(settings.timeout_s)
+            _, only = await describe_partition(
+                self._routing, settings.topic, self._partition, deadline, settings.prefer
+            )
+            partitions = (only,)
+        latest = {each.partition: each.stable_offset for each in partitions}
         if self._start == LATEST:
             self._starts = latest
         if self._end == LATEST:

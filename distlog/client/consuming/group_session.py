@@ -140,7 +140,7 @@ class GroupSession:
         self.topics = topics
         self.owner = owner
         # Sends the transactions of this member, in the session's event loop.
-        self.sender = AtomicWrites(routing, describe, read_settings.timeout_s)
+        self.sender = AtomicWrites(routing, read_settings.timeout_s)
         self._routing = routing
         self._settings = settings
         self._read_settings = read_settings

@@ -1,4 +1,4 @@
-"""Reads one partition in whole batches, from any node.
+"""Reads one partition in whole batches, from any node of its shard.
 
 The reader stays with one node until that node fails.  It then continues at the next node, at the
 offset after the last returned batch.  It checks that each batch contains the expected offset, so it
@@ -16,7 +16,8 @@ from dataclasses import dataclass
 from distlog.api.log.v1 import log_pb2
 from distlog.base.throttle import Throttle
 from distlog.client.batches import Batch, PartitionCount
-from distlog.client.transport.attempts import READ_ELSEWHERE
+from distlog.client.transport.attempts import READ_ELSEWHERE, Deadline
+from distlog.client.transport.placement import forget_placement, placement_of, routing_for
 from distlog.client.transport.routing import Routing
 from distlog.client.transport.streams import BatchStream
 from distlog.client.values import DEFAULT_TOPIC
@@ -31,6 +32,7 @@ from distlog.errors import (
     Overloaded,
     ShuttingDown,
     Unreachable,
+    WrongShard,
 )
 from distlog.records.block import ATTRIBUTE_KAFKA, KNOWS_GAPS
 
@@ -54,6 +56,10 @@ CLUSTER_AWAY = (
 # During an outage the reader logs a warning after WARN_AFTER_S, and then every WARN_INTERVAL_S.
 WARN_AFTER_S = 5.0
 WARN_INTERVAL_S = 60.0
+# A reader that opens a stream asks for the shard of its partition again after this time.
+PLACEMENT_AGE_MAX_S = 10.0
+# After this time, a lookup counts as one failed attempt.
+LOOKUP_TIMEOUT_S = 10.0
 # Bytes to read ahead.
 PREFETCH_SIZE = 4 << 20
 
@@ -96,7 +102,11 @@ class PartitionReader:
             end: The offset to stop before; None for no end.
             counts_partitions: Whether `next` also returns the number of partitions.
         """
+        # The routing of shard 0, and that of the partition's shard.
+        self._first = routing
         self._routing = routing
+        # The highest number of partitions that a lookup has found.
+        self._partition_count = 1
         self._settings = settings
         self.partition = partition
         # The offset after the last returned batch.
@@ -140,6 +150,9 @@ class PartitionReader:
         while not self.is_at_end:
             try:
                 if self._stream is None:
+                    await self._first.discover()
+                    if self._first.shards.by_number and (count := await self._find_shard()):
+                        return count
                     self._stream = await self._open()
                     self._stream.expect(self._due_offset)
                 found = await self._stream.next()
@@ -184,8 +197,24 @@ class PartitionReader:
         self.next_offset = error.start_offset
         return True
 
+    async def _find_shard(self) -> PartitionCount | None:
+        """Choose the routing of the partition's shard.  Return a new number of partitions, if any.
+
+        The other partitions must not wait for this shard to report their number: it may be down.
+        """
+        topic = self._settings.topic
+        deadline = Deadline(min(self._settings.timeout_s, LOOKUP_TIMEOUT_S))
+        if self._request.counts_partitions:
+            found = await placement_of(self._first, topic, deadline, age_max_s=0)
+            if len(found.shards) > self._partition_count:
+                self._partition_count = len(found.shards)
+                return PartitionCount(self._partition_count)
+        self._routing = await routing_for(
+            self._first, topic, self.partition, deadline, age_max_s=PLACEMENT_AGE_MAX_S
+        )
+        return None
+
     async def _open(self) -> BatchStream:
-        await self._routing.discover()
         addresses = self._routing.read_order(self._settings.prefer)
         address = addresses[self._moves % len(addresses)]
         self._request.offset = self.next_offset
@@ -210,11 +239,16 @@ class PartitionReader:
         Raises `error` if it is final, or failures have lasted too long.
         """
         self.close()
+        error = self._routing.naming_shard(error)
+        if isinstance(error, WrongShard):
+            forget_placement(self._first, self._settings.topic, error)
         loop = asyncio.get_running_loop()
         now = loop.time()
         # At the end of a log no batches arrive, so only the lifetime of the stream shows that it
         # worked.
         has_lived = self._end is None and now - self._opened_at > STREAM_LIFE_MIN_S
+        # If the next lookup fails, no stream has lived.
+        self._opened_at = float("inf")
         if self._failing_since is None or has_lived:
             self._failing_since = now
             self._throttle.hold(now + WARN_AFTER_S)
@@ -225,7 +259,8 @@ class PartitionReader:
             # After a restore or a recovery, other records may have this reader's offsets.
             self._routing.verify_again()
         timeout_s = self._settings.outage_timeout_s if is_away else self._settings.timeout_s
-        if not isinstance(error, READ_ELSEWHERE) or now + pause_s > self._failing_since + timeout_s:
+        is_final = not isinstance(error, (*READ_ELSEWHERE, WrongShard))
+        if is_final or now + pause_s > self._failing_since + timeout_s:
             raise error
         if self._throttle.allows(now):
             logger.warning(

@@ -1,7 +1,11 @@
-"""Sends a transaction exactly once, as one Transact call with a block for each partition."""
+"""Sends a transaction exactly once, as one Transact call with a block for each partition.
+
+The call becomes one command of one shard.  So all its topics must be wholly on that shard.
+"""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
@@ -11,12 +15,19 @@ import grpc.aio
 from distlog.api.log.v1 import log_pb2
 from distlog.api.record_size import size_metadata
 from distlog.client.producing.identities import APPEND_COUNT_MAX, Delivery, IdentityPool
-from distlog.client.producing.partitioning import KnownPartitions
+from distlog.client.producing.partitioning import KnownPartitions, needs_partition
 from distlog.client.records import block_of, encoded, form_of
 from distlog.client.transport.attempts import Deadline, write_error
+from distlog.client.transport.placement import forget_placement, placement_of
 from distlog.client.transport.routing import RemoteNode, Routing
-from distlog.client.values import NewRecord, TopicRange, offset_in
-from distlog.errors import InvalidRequest, OffsetMismatch, PartitionCountChanged, UpgradeNeeded
+from distlog.client.values import NewRecord, offset_in
+from distlog.errors import (
+    InvalidRequest,
+    OffsetMismatch,
+    PartitionCountChanged,
+    UpgradeNeeded,
+    WrongShard,
+)
 from distlog.records.kafka.packing import NO_TIME
 
 # Makes one attempt at the transaction, together with the given commit of offsets.
@@ -39,61 +50,93 @@ class Write(NamedTuple):
 class AtomicWrites:
     """Sends the transactions of one event loop."""
 
-    def __init__(
-        self, routing: Routing, describe: Callable[[str], Awaitable[TopicRange]], timeout_s: float
-    ) -> None:
+    def __init__(self, routing: Routing, timeout_s: float) -> None:
         self._routing = routing
-        self._describe = describe
         self._timeout_s = timeout_s
         self._partitions = KnownPartitions()
-        self._identities = IdentityPool(routing)
+        # By shard.
+        self._identities: dict[int, IdentityPool] = {}
 
-    async def send(self, writes: Sequence[Write], with_commit: WithCommit) -> list[int]:
+    async def send(
+        self, writes: Sequence[Write], with_commit: WithCommit, *, has_offsets: bool = False
+    ) -> list[int]:
         """Write all records and the commit, or nothing; return the offsets of the records.
 
         Raises OutcomeUnknown if the cluster may have the whole transaction at the deadline.  After
         any other error the cluster has none of it.
+
+        Args:
+            has_offsets: Whether `with_commit` may add offsets, which only shard 0 stores.
         """
         deadline = Deadline(self._timeout_s)
-        # A retry must keep its partitions, so the first attempt needs the right partition counts.
-        for topic in dict.fromkeys(write.topic for write in writes):
-            if topic not in self._partitions:
-                self._partitions.learn(topic, len((await self._describe(topic)).partitions))
+        topics = list(dict.fromkeys(write.topic for write in writes))
         while True:
-            places = self._places(writes)
+            # A retry must keep its partitions, so the first attempt needs the right placement.
+            try:
+                shard = await self._shard_of(topics, has_offsets, deadline, math.inf)
+            except InvalidRequest:
+                # A topic may have been created again since the client asked.
+                shard = await self._shard_of(topics, has_offsets, deadline, 0)
+            if shard not in self._identities:
+                self._identities[shard] = IdentityPool(self._routing.of_shard(shard))
+            identities = self._identities[shard]
+            places = self._places(writes, identities.first_producer_id)
             appends = [
                 self._append(*partition, [writes[place] for place in each])
                 for partition, each in places.items()
             ]
             try:
-                response = await self._deliver(appends, with_commit, deadline)
+                response = await self._deliver(identities, appends, with_commit, deadline)
                 break
-            except PartitionCountChanged as error:
+            except (PartitionCountChanged, WrongShard) as error:
                 if not deadline.allows():
                     raise
-                self._partitions.learn(error.topic, error.partition_count)
+                for topic in topics:
+                    forget_placement(self._routing, topic, error)
         offsets = [0] * len(writes)
         for ((_, partition), each), base in zip(places.items(), response.base_offsets, strict=True):
             for offset, place in enumerate(each, base):
                 offsets[place] = offset_in(partition)(offset)
         return offsets
 
-    def _places(self, writes: Sequence[Write]) -> dict[tuple[str, int], list[int]]:
+    async def _shard_of(
+        self, topics: Sequence[str], has_offsets: bool, deadline: Deadline, age_max_s: float
+    ) -> int:
+        """Return the shard of a transaction, and learn the partitions of its topics.
+
+        Raises InvalidRequest if it could need several shards, even if its keys happen to need only
+        one.  A program then fails in its first test, and not with some later key.
+        """
+        # For each shard, what the transaction has there.
+        needs = {0: "its offsets"} if has_offsets else {}
+        for topic in topics:
+            found = await placement_of(self._routing, topic, deadline, age_max_s=age_max_s)
+            self._partitions.learn(topic, len(found.shards))
+            for shard in set(found.shards):
+                needs.setdefault(shard, topic)
+        if len(needs) > 1:
+            parts = " and ".join(f"{needs[shard]} on shard {shard}" for shard in sorted(needs))
+            target = "0" if has_offsets else "N"
+            problem = (
+                f"it can write to only one shard, but has {parts}: create its topics with "
+                f"`--shards {target}`, or use the transactions of a Kafka client"
+            )
+            raise InvalidRequest("transaction", problem)
+        return min(needs, default=0)
+
+    def _places(
+        self, writes: Sequence[Write], producer_id: int
+    ) -> dict[tuple[str, int], list[int]]:
         """Return the indexes of the writes of each partition.
 
         The records of a topic that have no key stay together.
         """
         places: dict[tuple[str, int], list[int]] = {}
         keyless: dict[str, int] = {}
-        producer_id = self._identities.first_producer_id
         for place, (topic, record, partition, expected_offset, _) in enumerate(writes):
             if partition is None and record.key is None:
                 if expected_offset is not None and (count := self._partitions.count(topic)) > 1:
-                    problem = (
-                        f"{topic} has {count} partitions, each with offsets of its own: name one, "
-                        "or give a key"
-                    )
-                    raise InvalidRequest("expected_offset", problem)
+                    raise needs_partition(topic, count)
                 if topic not in keyless:
                     keyless[topic] = self._partitions.choose(topic, None, producer_id, 0)
                 partition = keyless[topic]
@@ -138,6 +181,7 @@ class AtomicWrites:
 
     async def _deliver(
         self,
+        identities: IdentityPool,
         appends: Sequence[log_pb2.ProduceBatchRequest],
         with_commit: WithCommit,
         deadline: Deadline,
@@ -150,7 +194,7 @@ class AtomicWrites:
             )
 
         try:
-            return await self._identities.deliver(Delivery(appends, send, deadline))
+            return await identities.deliver(Delivery(appends, send, deadline))
         except OffsetMismatch as error:
             suspects = (
                 f"partition {each.partition} of {each.topic}"

@@ -29,6 +29,7 @@ from distlog.errors import (
     OutOfSequence,
     ProducerFenced,
     ProducerUnknown,
+    WrongShard,
 )
 
 Response = TypeVar(
@@ -81,8 +82,15 @@ class Delivery(Generic[Response]):
 class IdentityPool:
     """Delivers up to IDENTITY_COUNT_MAX requests at a time; further ones wait."""
 
-    def __init__(self, routing: Routing) -> None:
+    def __init__(self, routing: Routing, *, assumes_no_shards: bool = False) -> None:
+        """Begin without an identity.
+
+        Args:
+            assumes_no_shards: Nobody has looked up the shard of the requests.  If the cluster turns
+                out to have shards, `deliver` raises WrongShard instead of waiting for shard 0.
+        """
         self._routing = routing
+        self._assumes_no_shards = assumes_no_shards
         self._idle: list[ProducerIdentity] = []
         self._turns = asyncio.Semaphore(IDENTITY_COUNT_MAX)
         # The id of the first identity, which no other client has; 0 until there is one.
@@ -115,6 +123,10 @@ class IdentityPool:
                     # The topic was deleted and created again, so its sequences begin at 0.
                     pass
                 delivery.identity = None
+            if self._assumes_no_shards:
+                await self._routing.meet(delivery.deadline)
+                if self._routing.shards.by_number:
+                    raise WrongShard(delivery.appends[0].topic, delivery.appends[0].partition, 0)
             identity = await open_identity(self._routing, 0, delivery.deadline, delivery.span)
             self.first_producer_id = self.first_producer_id or identity.producer_id
             return await self._deliver(identity, delivery)
@@ -172,6 +184,7 @@ async def open_identity(
     deadline: Deadline,
     span: Span | None = None,
     topic: str = "",
+    epoch: int | None = None,
 ) -> ProducerIdentity:
     """Get a new producer id from the cluster, or the next epoch of `producer_id` unless that is 0.
 
@@ -181,11 +194,14 @@ async def open_identity(
     Args:
         span: The parent span in a trace.
         topic: The topic whose number of partitions the identity reports.
+        epoch: The epoch that another shard has given to `producer_id`, instead of the next one.
     """
-    request = log_pb2.OpenProducerRequest(producer_id=producer_id, topic=topic)
+    request = log_pb2.OpenProducerRequest(producer_id=producer_id, topic=topic, epoch=epoch)
     answer: log_pb2.OpenProducerResponse = await routing.write(
         lambda node, timeout_s: attempt(span, node, "OpenProducer", request, timeout_s), deadline
     )
+    if answer.has_shards:
+        routing.shards.expect(())
     return ProducerIdentity(
         answer.producer_id,
         answer.epoch,

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
+from distlog.errors import InvalidRequest
 from distlog.records.partitions import partition_of_key
 
 # The cluster lets one producer write to this many partitions.
@@ -60,9 +61,6 @@ class KnownPartitions:
         self._counts: dict[str, int] = {}
         self._turns: dict[str, Turns] = defaultdict(Turns)
 
-    def __contains__(self, topic: str) -> bool:
-        return topic in self._counts
-
     def count(self, topic: str) -> int:
         """Return the number of partitions of a topic; 1 while it is unknown."""
         return self._counts.get(topic, 1)
@@ -79,3 +77,11 @@ class KnownPartitions:
         if key is not None:
             return partition_of_key(key, partition_count)
         return self._turns[topic].choose(producer_id, partition_count, open_count)
+
+
+def needs_partition(topic: str, count: int) -> InvalidRequest:
+    """Return the error for an expected offset of a record that could go to any partition."""
+    problem = (
+        f"{topic} has {count} partitions, each with offsets of its own: name one, or give a key"
+    )
+    return InvalidRequest("expected_offset", problem)

@@ -2,26 +2,25 @@
 
 The log gets each record exactly once, and in order within each partition.
 
-    produce -> Window -> _write_all -> ProduceStream to the leader -> _read_all -> the futures
-                 ^                                                        |
-                 +---- a new stream: every unacknowledged block again ----+
+    produce -> the Sender of the partition's shard -> that shard's leader -> the futures
 
-One task runs as long as the producer.  It opens a stream to the leader.  When the stream ends, it
-opens another one and sends the unacknowledged blocks again, byte for byte, in order and with the
-same sequences.  The cluster recognises the blocks that it already has.
-A block leaves the window only by an acknowledgement.
+One task runs as long as the producer.  Each shard of the topic has a sender with a window and a
+stream of its own, so a shard that is down holds up only the records for its partitions.
 After a final refusal, or `delivery_timeout_s` without progress, the producer stops for good,
 because it must not write a record behind a missing one.
 
 The cluster forgets a producer that was idle for a week, and the sequences of a deleted topic.
 The producer then continues with a new identity, unless the log may hold an unacknowledged record.
+It does the same if the topic was created again on other shards.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
+from functools import partial
 from types import TracebackType
 from typing import Any, Self
 
@@ -30,10 +29,10 @@ from distlog.base.tracing.spans import NO_TRACER, Tracer
 from distlog.client.arguments import Duration, Instant, check_type, key_of, record_time, several
 from distlog.client.delays import delayed
 from distlog.client.forks import FORKS
-from distlog.client.monkey_patches import check_timers
-from distlog.client.producing.identities import open_identity
+from distlog.client.producing.opening import admit, open_for_topic
 from distlog.client.producing.partitioning import Turns
-from distlog.client.producing.window import BATCH_SIZE_MAX, BatchLimits, Window
+from distlog.client.producing.sender import Sender, deliver_all
+from distlog.client.producing.window import BATCH_SIZE_MAX, BatchLimits, PendingBlock, Window
 from distlog.client.records import (
     NULLABLE,
     PLAIN,
@@ -41,30 +40,31 @@ from distlog.client.records import (
     checked,
     encoded,
     form_of,
-    refusal_of,
     stored_form,
     structured,
 )
-from distlog.client.transport.attempts import AMBIGUOUS, Deadline, is_retried
+from distlog.client.transport.attempts import Deadline
+from distlog.client.transport.placement import placement_of
 from distlog.client.transport.routing import Routing
-from distlog.client.transport.streams import IdleTimeout, ProduceStream
 from distlog.client.values import DEFAULT_TOPIC, GivenHeaders, NewRecord, offset_in
 from distlog.errors import (
-    AnswerInvalid,
     ClientForked,
     DistlogError,
     InvalidRequest,
     OutcomeUnknown,
     OutOfSequence,
     Overloaded,
+    PartitionCountChanged,
     PartitionNotFound,
     ProducerStopped,
     ProducerUnknown,
     RecordTooLarge,
+    WrongShard,
 )
 from distlog.records.block import PREFIX_SIZE, Block
 from distlog.records.kafka.packing import NO_TIME
 from distlog.records.partitions import partition_of_key
+from distlog.records.producer_ids import home_of
 
 logger = logging.getLogger("distlog.client.producer")
 
@@ -72,9 +72,6 @@ logger = logging.getLogger("distlog.client.producer")
 RESPONSE_TIMEOUT_S = 5.0
 # The node refuses the record itself, so no earlier attempt can have written it.
 NEVER_WRITTEN = (InvalidRequest, RecordTooLarge)
-# A new leader may briefly lag behind the old leader's acknowledgements, and answer OutOfSequence.
-# After this many such refusals in a row, records are really missing.
-OUT_OF_SEQUENCE_COUNT_MAX = 5
 
 
 class Producer:
@@ -111,7 +108,7 @@ class Producer:
         limits: BatchLimits | None = None,
         tracer: Tracer = NO_TRACER,
         partition: int | None = None,
-        partition_count: int = 1,
+        shards: Sequence[int] = (0,),
         pack: Callable[[Block], Block] = lambda block: block,
         rate_max: int = 0,
     ) -> None:
@@ -119,7 +116,7 @@ class Producer:
 
         Args:
             partition: The partition of all records; None to choose it for each record.
-            partition_count: The number of partitions of the topic.
+            shards: The shard of each partition of the topic.
             pack: Compresses a block.
             rate_max: The client's quota in bytes per second; 0 if it has none.
         """
@@ -138,47 +135,31 @@ class Producer:
         self._response_timeout_s = min(answer_timeout_s, delivery_timeout_s)
         self._limits = limits or BatchLimits()
         self._loop = asyncio.get_running_loop()
-        self._window = Window(
-            topic, producer_id, epoch, self._limits, tracer, pack, rate_max, now=self._loop.time
-        )
         self.first_offset: int | None = None
         self.last_offset: int | None = None
         self.is_closed = False
-        # Set while there is room for another record.
-        self._room = asyncio.Event()
-        self._room.set()
         # Set while all records are acknowledged.
         self._idle = asyncio.Event()
         self._idle.set()
-        # Set when there may be something to send.
-        self._work = asyncio.Event()
-        # The batching delay.
+        self._new_window = partial(
+            Window, topic, 0, 0, self._limits, tracer, pack, rate_max, now=self._loop.time
+        )
         self._linger_s = linger_s
-        # When the delay ends for the open blocks, on the loop's clock.
-        self._linger_end = 0.0
-        self._linger_timer: asyncio.TimerHandle | None = None
-        # Time of the last acknowledgement, or of the first record after an idle period, on the
-        # loop's clock.
-        self._progress_at = 0.0
-        self._out_of_sequence_count = 0
-        # How often a node has said that a quota holds the blocks back.
-        self._throttle_count = 0
-        # The first refusal on the current stream.
-        self._refusal: DistlogError | None = None
-        # By partition: the lowest offset that the next acknowledgement may name.
-        self._offsets_min: dict[int, int] = {}
+        # By shard.  A sender stays when the topic leaves its shard, for its count of records.
+        self._senders: dict[int, Sender] = {}
+        # Their windows.  Other threads read this list.
+        self._windows: list[Window] = []
+        # The sender of each partition.  Invariant: it has `_partition_count` items, and only grows.
+        self._sender_of: list[Sender] = []
+        # The sender of all partitions; None if they are on several shards.
+        self._only: Sender | None = None
         self._partition = partition
-        self._partition_count = partition_count
+        self._partition_count = 0
+        self._add_partitions(shards)
         self._turns = Turns()
         self._has_nulls = False
         # `acknowledged_count` at the last change of identity; None before the first change.
         self._identity_renewed_at: int | None = None
-        # The window's next sequence when the caller last yielded to the event loop.
-        self._noticed_sequence = 0
-        # The number of blocks that gRPC has sent on the current stream.
-        self._written_count = 0
-        # Whether gRPC still waits to send a block on the current stream.
-        self._is_write_blocked = False
         self._task = asyncio.create_task(self._run(), name=f"producer {producer_id}")
         self._task.add_done_callback(self._ended)
         FORKS.opened(self)
@@ -189,7 +170,10 @@ class Producer:
 
         In each partition, these are the producer's first records, without a gap.
         """
-        return self._window.acknowledged_count
+        count = 0
+        for window in self._windows:
+            count += window.acknowledged_count
+        return count
 
     @property
     def complete_count(self) -> int:
@@ -243,10 +227,14 @@ class Producer:
         """
         if delay_s is not None or deliver_at_ms is not None:
             headers = delayed(headers, delay_s, deliver_at_ms)
-        if self._window.is_full:
-            await self._wait_for_room()
-        elif self._window.next_sequence != self._noticed_sequence:
-            await self._let_send()
+        sender = self._only
+        if sender is None:
+            partition = self._choose(key_of(key), partition)
+            sender = self._sender_of[partition]
+        if sender.window.is_full:
+            await self._wait_for_room(sender)
+        elif sender.window.next_sequence != sender.noticed_sequence:
+            await sender.let_send()
         return self._take(value, key, headers, partition, timestamp_ms)
 
     def produce_nowait(
@@ -282,7 +270,11 @@ class Producer:
         """
         if delay_s is not None or deliver_at_ms is not None:
             headers = delayed(headers, delay_s, deliver_at_ms)
-        if self._window.has_no_memory:
+        sender = self._only
+        if sender is None:
+            partition = self._choose(key_of(key), partition)
+            sender = self._sender_of[partition]
+        if sender.window.has_no_memory:
             self.check_working()
             raise Overloaded(
                 queue="bytes of this producer that are not acknowledged",
@@ -303,27 +295,30 @@ class Producer:
             ProducerStopped: The producer has failed, or is closed.  Closing still sends the records
                 that were already taken.
         """
-        window = self._window
         self.check_working()
         for value in several("values", values):
-            if window.is_full:
-                await self._wait_for_room()
+            # Saves a call for each record of a topic with one partition: there may be a million in
+            # a second.
+            partition = 0 if self._partition_count == 1 else self._choose(None, None)
+            sender = self._sender_of[partition]
+            if sender.window.is_full:
+                await self._wait_for_room(sender)
                 self.check_working()
-            elif window.next_sequence != self._noticed_sequence:
-                await self._let_send()
+            elif sender.window.next_sequence != sender.noticed_sequence:
+                await sender.let_send()
                 self.check_working()
+            # The topic may have been created again on another shard during the wait.
+            sender = self._sender_of[partition]
+            window = sender.window
             record = value
             form = PLAIN
             if type(value) is not bytes:
                 # Checked first, so that an invalid value changes no state.
                 (record,), form = stored_form((value,))
             if window.record_count == window.acknowledged_count:
-                self._begin()
-            # Saves a call for each record of a topic with one partition: there may be a million in
-            # a second.
-            partition = 0 if self._partition_count == 1 else self._choose(None, None)
+                sender.begin()
             if window.add(record, form, None, partition):
-                self._begin_block()
+                sender.begin_block()
 
     async def produce_batch(
         self,
@@ -368,14 +363,16 @@ class Producer:
             raise InvalidRequest("records", problem)
         if self._partition_count > 1 or partition:
             partition = self._choose_for_all(records, partition)
-        if self._window.is_full:
-            await self._wait_for_room()
+        partition = partition or 0
+        if self._sender_of[partition].window.is_full:
+            await self._wait_for_room(self._sender_of[partition])
         self.check_working()
-        if not len(self._window):
-            self._begin()
+        sender = self._sender_of[partition]
+        if not len(sender.window):
+            sender.begin()
         offsets: asyncio.Future[range] = self._loop.create_future()
-        self._window.add_batch(values, form, offsets, partition or 0)
-        self._begin_block()
+        sender.window.add_batch(values, form, offsets, partition)
+        sender.begin_block()
         return offsets
 
     async def flush(self) -> None:
@@ -386,7 +383,8 @@ class Producer:
             DistlogError: Another error stopped the producer, such as `TopicNotFound`,
                 `RecordTooLarge` or `ProducerFenced`.
         """
-        self._end_linger()
+        for sender in self._senders.values():
+            sender.end_linger()
         await self._idle.wait()
         if self.failure is not None:
             self.is_failure_told = True
@@ -408,7 +406,8 @@ class Producer:
         """Stop at once.  The log may or may not hold the unacknowledged records."""
         FORKS.closed(self)
         self.is_closed = True
-        self._stop_linger()
+        for sender in self._senders.values():
+            sender.stop_linger()
         self._task.cancel()
         await asyncio.wait([self._task])
 
@@ -429,7 +428,7 @@ class Producer:
         Args:
             untaken_count: Further records that still wait in a SyncProducer.
         """
-        count = self._window.record_count - self.acknowledged_count + untaken_count
+        count = sum(map(len, self._windows)) + untaken_count
         if count and self.failure is None and not self.is_closed:
             logger.warning(
                 "an exception or a signal stopped a producer, so its last records may be lost: "
@@ -440,21 +439,12 @@ class Producer:
             )
         await self.abort()
 
-    async def _wait_for_room(self) -> None:
-        while self._window.is_full and self.failure is None:
-            self._room.clear()
+    async def _wait_for_room(self, sender: Sender) -> None:
+        while sender.window.is_full and self.failure is None:
+            sender.changed.clear()
             # No more records can join the open blocks, so the batching delay is useless.
-            self._end_linger()
-            await self._room.wait()
-
-    async def _let_send(self) -> None:
-        """Yield to the event loop once for each block.
-
-        The block is then sent even if the caller never waits while it fills the next block.
-        """
-        self._noticed_sequence = self._window.next_sequence
-        if self._window.has_unsent:
-            await asyncio.sleep(0)
+            sender.end_linger()
+            await sender.changed.wait()
 
     def _choose(self, key: bytes | None, partition: int | None) -> int:
         """Return the partition of a record.  `partition` is the caller's choice, or None."""
@@ -471,7 +461,25 @@ class Producer:
             return partition
         if key is not None:
             return partition_of_key(key, self._partition_count)
-        return self._turns.choose(self.producer_id, self._partition_count, self._window.open_count)
+        if self._only is None:
+            return self._choose_available()
+        open_count = self._only.window.open_count
+        return self._turns.choose(self.producer_id, self._partition_count, open_count)
+
+    def _choose_available(self) -> int:
+        """Return the partition of a record without a key, skipping the shards that seem down."""
+        open_count = 0
+        for window in self._windows:
+            open_count += window.open_count
+        for _ in self._sender_of:
+            partition = self._turns.choose(self.producer_id, self._partition_count, open_count)
+            if not self._sender_of[partition].seems_down:
+                break
+            if all(sender.seems_down for sender in self._senders.values()):
+                break
+            # Without open blocks, the turn ends at once.
+            open_count = 0
+        return partition
 
     def _choose_for_all(self, records: Sequence[bytes | NewRecord], partition: int | None) -> int:
         """Return the common partition of the records, or raise InvalidRequest."""
@@ -494,11 +502,12 @@ class Producer:
     ) -> asyncio.Future[int]:
         if self.failure is not None or self.is_closed:
             self.check_working()
-        window = self._window
         if key is not None:
             key = key_of(key)
         if partition is not None or self._partition_count > 1:
             partition = self._choose(key, partition)
+        sender = self._only or self._sender_of[partition or 0]
+        window = sender.window
         # Ordinary values may join an open block that has tombstones.
         # Otherwise each change between values and tombstones would cut a block.
         is_joining = self._has_nulls and window.open_form(partition or 0) == NULLABLE
@@ -519,34 +528,11 @@ class Producer:
             self._has_nulls = self._has_nulls or form == NULLABLE
             record = encoded(given, form, timestamp_ms)
         if window.record_count == window.acknowledged_count:
-            self._begin()
+            sender.begin()
         offset: asyncio.Future[int] = self._loop.create_future()
         if window.add(record, form, offset, partition or 0):
-            self._begin_block()
+            sender.begin_block()
         return offset
-
-    def _begin(self) -> None:
-        """Wake the task: the first record after an idle period has arrived."""
-        check_timers(self._loop)
-        self._progress_at = self._loop.time()
-        self._idle.clear()
-        self._work.set()
-
-    def _begin_block(self) -> None:
-        """Wake the task for a new or full block, and start the batching delay."""
-        if self._linger_s:
-            self._linger_end = self._loop.time() + self._linger_s
-        self._work.set()
-
-    def _end_linger(self) -> None:
-        """End the batching delay: send the open blocks now."""
-        self._linger_end = 0.0
-        self._work.set()
-
-    def _stop_linger(self) -> None:
-        if self._linger_timer is not None:
-            self._linger_timer.cancel()
-            self._linger_timer = None
 
     def check_working(self) -> None:
         """Check that the producer takes records.
@@ -574,13 +560,25 @@ class Producer:
     # --- The task ---
 
     async def _run(self) -> None:
-        self._stop(await self._deliver())
+        while self.failure is None:
+            senders = list(dict.fromkeys(self._sender_of))
+            ended, error = await deliver_all(senders, self._patience_s)
+            if isinstance(error, PartitionCountChanged):
+                await self._find_new_partitions()
+            elif self._may_renew_identity(error):
+                try:
+                    await self._renew_identity(error)
+                except DistlogError as failure:
+                    self._stop(failure)
+            else:
+                self._stop(error, ended)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         """Fail all unacknowledged records if the task ended unexpectedly."""
         if self.failure is not None:
             return
-        self._window.restart(may_be_written=True)
+        for window in self._windows:
+            window.restart(may_be_written=True)
         if not task.cancelled():
             logger.error(
                 "the producer failed because of a bug in distlog: please report it",
@@ -588,12 +586,12 @@ class Producer:
             )
             self._stop(OutcomeUnknown(cause=f"the producer failed: {task.exception()!r}"))
         elif self.is_closed:
-            if len(self._window):
+            if any(self._windows):
                 self._stop(ProducerStopped(cause="it was closed"))
         else:
             # Some frameworks cancel all tasks when they stop.
             # A new task would outlive the event loop.
-            if len(self._window):
+            if any(self._windows):
                 logger.warning(
                     "the event loop ended before all records were acknowledged: close the "
                     "producer or its client first topic=%s acknowledged=%d",
@@ -606,63 +604,85 @@ class Producer:
             )
             self._stop(ProducerStopped(cause=problem))
 
-    async def _deliver(self) -> DistlogError:
-        """Send blocks to the leader, on one stream after the other.
+    def _acknowledged(self, response: log_pb2.ProduceBatchResponse) -> None:
+        """Count a written block.  Raises PartitionCountChanged if new partitions need a lookup."""
+        offset_type = offset_in(response.partition)
+        if self.first_offset is None:
+            self.first_offset = offset_type(response.base_offset)
+        self.last_offset = offset_type(response.base_offset + response.record_count - 1)
+        if response.duplicate:
+            self.duplicate_count += response.record_count
+        if not any(self._windows):
+            self._idle.set()
+        # New records may go to added partitions.
+        if response.partition_count > self._partition_count and self._partition is None:
+            if response.has_shards:
+                raise PartitionCountChanged(self.topic, response.partition_count)
+            self._add_partitions((0,) * response.partition_count)
 
-        Returns the first error that a new stream cannot fix.
-        """
-        pauses = self._routing.retry_pauses()
-        loop = self._loop
-        while True:
-            while not len(self._window):
-                self._work.clear()
-                await self._work.wait()
-            acknowledged = self._window.acknowledged_count
-            error = await self._attempt()
-            self._routing.note_failure(error)
-            if self._window.acknowledged_count > acknowledged:
-                pauses.reset()
-                self._out_of_sequence_count = 0
-            if not self._is_worth_another_stream(error):
-                if not self._may_renew_identity(error):
-                    return error
-                try:
-                    await self._renew_identity(error)
-                except DistlogError as failure:
-                    return failure
-                continue
-            pause_s = pauses.next_pause_s(error)
-            is_overdue = loop.time() + pause_s > self._progress_at + self._delivery_timeout_s
-            if is_overdue and len(self._window):
-                return error
-            await asyncio.sleep(pause_s)
+    def _add_partitions(self, shards: Sequence[int]) -> None:
+        """Give each new partition the sender of its shard.  `shards` covers all partitions."""
+        for shard in shards[len(self._sender_of) :]:
+            if shard not in self._senders:
+                self._add_sender(shard)
+            self._sender_of.append(self._senders[shard])
+        self._partition_count = len(self._sender_of)
+        self._only = self._sender_of[0] if len(set(self._sender_of)) == 1 else None
 
-    def _is_worth_another_stream(self, error: DistlogError) -> bool:
-        if isinstance(error, OutOfSequence):
-            self._out_of_sequence_count += 1
-            return self._out_of_sequence_count < OUT_OF_SEQUENCE_COUNT_MAX
-        return is_retried(error)
+    def _add_sender(self, shard: int) -> None:
+        sender = Sender(
+            self._routing.of_shard(shard),
+            self._new_window(),
+            topic=self.topic,
+            delivery_timeout_s=self._delivery_timeout_s,
+            response_timeout_s=self._response_timeout_s,
+            linger_s=self._linger_s,
+            idle=self._idle,
+            on_acknowledged=self._acknowledged,
+        )
+        sender.use_identity(self.producer_id, self.epoch)
+        self._senders[shard] = sender
+        self._windows.append(sender.window)
+        for window in self._windows:
+            window.others = [each for each in self._windows if each is not window]
+
+    async def _find_new_partitions(self) -> None:
+        # After a failure, the next acknowledgement reports the new partitions again.
+        with contextlib.suppress(DistlogError):
+            deadline = Deadline(self._response_timeout_s)
+            found = await placement_of(self._routing, self.topic, deadline, age_max_s=0)
+            self._add_partitions(found.shards)
+
+    def _patience_s(self, error: DistlogError) -> float:
+        """Return how long to wait for the answers of other shards after one sender's error."""
+        if isinstance(error, PartitionCountChanged):
+            return 0.0
+        return self._delivery_timeout_s if _is_forgotten(error) else self._response_timeout_s
 
     def _may_renew_identity(self, error: DistlogError) -> bool:
         """Return whether the cluster has forgotten this producer, and a new identity is safe."""
-        # The cluster expects the first block again if the topic was deleted and created again.
-        is_topic_new = isinstance(error, OutOfSequence) and error.expected == 0 and error.actual > 0
-        is_forgotten = isinstance(error, ProducerUnknown) or is_topic_new
         has_progressed = self._identity_renewed_at != self.acknowledged_count
-        return is_forgotten and has_progressed and not self._window.is_in_doubt
+        is_in_doubt = any(window.is_in_doubt for window in self._windows)
+        return _is_forgotten(error) and has_progressed and not is_in_doubt
 
     async def _renew_identity(self, error: DistlogError) -> None:
         """Take a new identity.  Raises the error if the cluster assigns none."""
+        routing = self._routing
+        deadline = Deadline(self._delivery_timeout_s)
         # Keeps the id if the cluster still knows it, so that opening the id elsewhere still fences
         # this producer.
         known_id = 0 if isinstance(error, ProducerUnknown) else self.producer_id
-        identity = await open_identity(self._routing, known_id, Deadline(self._delivery_timeout_s))
+        if known_id and (isinstance(error, WrongShard) or routing.shards.by_number):
+            # The refusing shard may not know that this producer is fenced.  It must not take the id
+            # back from its successor.
+            await admit(routing.of_shard(home_of(known_id)), known_id, self.epoch, deadline)
+        identity, shards = await open_for_topic(
+            routing, self.topic, self._partition, known_id, deadline
+        )
         self.producer_id = identity.producer_id
         self.epoch = identity.epoch
-        self._window.begin_anew(identity.producer_id, identity.epoch)
+        self._move_blocks(shards)
         self._identity_renewed_at = self.acknowledged_count
-        self._out_of_sequence_count = 0
-        self._offsets_min.clear()
         logger.info(
             "the cluster had forgotten this producer, which goes on with another identity: no "
             "record is lost or doubled topic=%s because=%s",
@@ -670,181 +690,49 @@ class Producer:
             error,
         )
 
-    async def _attempt(self) -> DistlogError:
-        """Open a stream, use it until it ends, and return the reason.
+    def _move_blocks(self, shards: Sequence[int]) -> None:
+        """Give each block to the sender of its partition's present shard, with the new identity."""
+        blocks = [block for window in self._windows for block in window.take_all()]
+        # If the topic has fewer partitions now, any shard refuses the blocks for the missing ones.
+        missing = [shards[0] for _ in range(len(shards), self._partition_count)]
+        self._sender_of.clear()
+        self._add_partitions([*shards, *missing])
+        for block in blocks:
+            self._sender_of[block.partition].window.adopt(block)
+        for sender in self._senders.values():
+            sender.use_identity(self.producer_id, self.epoch)
 
-        No block is in flight afterwards.
+    def _stop(self, error: DistlogError, failed: Sender | None = None) -> None:
+        """Fail all unacknowledged records, and refuse new ones.
+
+        Args:
+            failed: The sender that got the error; None if the error concerns all senders.
         """
-        try:
-            node = await self._routing.leader()
-        except DistlogError as error:
-            return error
-        self._refusal = None
-
-        def note_quota() -> None:
-            self._throttle_count += 1
-            is_overdue = self._loop.time() > self._progress_at + self._delivery_timeout_s
-            if is_overdue and len(self._window):
-                stream.cancel(
-                    f"a quota has held the records back for {self._delivery_timeout_s:g} s"
-                )
-
-        stream = ProduceStream(node, note_quota)
-        end = await self._exchange(stream)
-        self._window.restart(may_be_written=isinstance(end, AMBIGUOUS))
-        return end
-
-    async def _exchange(self, stream: ProduceStream) -> DistlogError:
-        """Use a stream until it ends.
-
-        Return the node's refusal, OutcomeUnknown, or the reason why the stream never opened.
-        """
-        self._written_count = 0
-        self._is_write_blocked = False
-
-        def cut() -> None:
-            problem = f"no answer within {self._response_timeout_s:g} s"
-            if self._is_write_blocked:
-                problem += ", and it takes no more records: the cluster is overloaded"
-            stream.cut(problem, self._response_timeout_s)
-
-        idle_timeout = IdleTimeout(
-            self._response_timeout_s,
-            progress=lambda: (
-                self._window.first_sequence + self._written_count + self._throttle_count
-            ),
-            is_waiting=lambda: self._window.unanswered_count > 0,
-            cut=cut,
-        )
-        try:
-            await stream.connect()
-            async with asyncio.TaskGroup() as tasks:
-                writing = tasks.create_task(self._write_all(stream, idle_timeout))
-                end = await self._read_all(stream)
-                writing.cancel()
-        except DistlogError as error:
-            # Nothing was sent.
-            return error
-        finally:
-            idle_timeout.stop()
-            stream.cancel()
-        return end
-
-    async def _write_all(self, stream: ProduceStream, idle_timeout: IdleTimeout) -> None:
-        window = self._window
-        while True:
-            has_lingered = not self._linger_end or self._loop.time() >= self._linger_end
-            if has_lingered and window.may_cut:
-                window.cut()
-            block = window.take_next()
-            if block is None:
-                if not has_lingered and self._linger_timer is None:
-                    self._linger_timer = self._loop.call_at(self._linger_end, self._linger_over)
-                self._work.clear()
-                await self._work.wait()
-                continue
-            idle_timeout.watch()
-            if block.span is not None:
-                block.span.event("sent", {"server.address": stream.node.title})
-            self._is_write_blocked = True
-            if not await stream.write(block.request):
-                return
-            self._is_write_blocked = False
-            self._written_count += 1
-
-    def _linger_over(self) -> None:
-        self._linger_timer = None
-        self._work.set()
-
-    async def _read_all(self, stream: ProduceStream) -> DistlogError:
-        try:
-            while True:
-                self._acknowledge(await stream.read())
-        except DistlogError as error:
-            return error
-
-    def _acknowledge(self, response: log_pb2.ProduceBatchResponse) -> None:
-        """Settle the oldest block in flight with its response.
-
-        Raises the first refusal as soon as the blocks of all other partitions are answered, and
-        AnswerInvalid for an impossible answer.
-        """
-        refusal = refusal_of(response.error) if response.HasField("error") else None
-        topic = self.topic or DEFAULT_TOPIC
-        base_offset = response.base_offset
-        if not self._window.unanswered_count:
-            problem = "was acknowledged more often than it was written to"
-            raise refusal or AnswerInvalid(topic, problem)
-        oldest = self._window.oldest()
-        if refusal is not None or self._window.is_refused(oldest.partition):
-            # A block behind a refused block is sent again, too.
-            # If the log already holds that block, the cluster recognises the repeat.
-            self._refuse(refusal or OutcomeUnknown("an earlier batch was refused"))
-            return
-        partition = oldest.partition
-        record_count = oldest.record_count
-        if response.partition != partition:
-            problem = (
-                f"was written to in partition {response.partition}, not {partition}: its leader "
-                "runs a version without partitions"
-            )
-            raise AnswerInvalid(topic, problem)
-        if response.record_count != record_count:
-            problem = f"took {response.record_count} records of a batch that has {record_count}"
-            raise AnswerInvalid(topic, problem)
-        if base_offset < self._offsets_min.get(partition, 0):
-            problem = (
-                f"has a record at offset {base_offset} that was written after offset "
-                f"{self.last_offset}"
-            )
-            raise AnswerInvalid(topic, problem)
-        block = self._window.take_answered(response.producer_byte_rate)
-        offset_type = offset_in(partition)
-        if self.first_offset is None:
-            self.first_offset = offset_type(base_offset)
-        self.last_offset = offset_type(base_offset + record_count - 1)
-        self._offsets_min[partition] = base_offset + record_count
-        # New records may go to added partitions.
-        self._partition_count = max(self._partition_count, response.partition_count)
-        self._progress_at = self._loop.time()
-        if response.duplicate:
-            self.duplicate_count += record_count
-        block.settle(base_offset)
-        self._room.set()
-        # Another block may be sent.
-        self._work.set()
-        if not len(self._window):
-            self._idle.set()
-        if self._refusal is not None and self._window.is_over:
-            raise self._refusal
-
-    def _refuse(self, error: DistlogError) -> None:
-        """Mark the oldest block as refused.
-
-        Raises the first refusal when no further answer matters.
-        """
-        self._refusal = self._refusal or error
-        self._window.refuse(may_be_written=isinstance(error, AMBIGUOUS))
-        if self._window.is_over:
-            raise self._refusal
-
-    def _stop(self, error: DistlogError) -> None:
-        """Fail all unacknowledged records, and refuse new ones."""
         self.failure = error
-        self._stop_linger()
-        blocks = self._window.take_all()
-        numbers = (block.number for block in blocks)
-        self._complete_count = min(numbers, default=self._window.acknowledged_count)
+        self._complete_count = self.acknowledged_count
+        for sender in self._senders.values():
+            sender.stop_linger()
+            blocks = sender.window.take_all()
+            for block in blocks:
+                self._complete_count = min(self._complete_count, block.number)
+            self._fail_blocks(blocks, error, is_own=failed in (None, sender))
+            sender.changed.set()
+        self._idle.set()
+
+    def _fail_blocks(
+        self, blocks: Sequence[PendingBlock], error: DistlogError, *, is_own: bool
+    ) -> None:
+        """Fail the blocks of one shard.  `is_own` tells whether the error came from that shard."""
         # An earlier leader with another clock may have accepted a time that this leader refuses.
         is_about_time = isinstance(error, InvalidRequest) and error.field == "timestamp_ms"
-        is_never_written = isinstance(error, NEVER_WRITTEN) and not is_about_time
+        is_never_written = is_own and isinstance(error, NEVER_WRITTEN) and not is_about_time
         for index, block in enumerate(blocks):
             is_refused = is_never_written and block.partition == blocks[0].partition
             if block.may_be_written and not is_refused:
                 self.in_doubt_count += block.record_count
                 outcome: DistlogError = OutcomeUnknown(cause=str(error))
             else:
-                outcome = error if index == 0 else ProducerStopped(cause=str(error))
+                outcome = error if is_own and index == 0 else ProducerStopped(cause=str(error))
             if block.span is not None:
                 block.span.end(outcome.reason)
             for future in block.futures():
@@ -853,8 +741,13 @@ class Producer:
                     # Marks the exception as retrieved: `flush` and `close` raise the failure
                     # anyway.
                     future.exception()
-        self._room.set()
-        self._idle.set()
+
+
+def _is_forgotten(error: DistlogError) -> bool:
+    """Return whether the cluster has forgotten the producer, or its sequences."""
+    # The cluster expects the first block again if the topic was deleted and created again.
+    is_topic_new = isinstance(error, OutOfSequence) and error.expected == 0 and error.actual > 0
+    return is_topic_new or isinstance(error, ProducerUnknown | WrongShard)
 
 
 class ProducerOpening:

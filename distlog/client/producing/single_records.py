@@ -30,7 +30,7 @@ from distlog.api.record_size import size_metadata
 from distlog.base.tracing.spans import NO_TRACER, Span, Tracer
 from distlog.client.arguments import header_pairs
 from distlog.client.producing.identities import Delivery, IdentityPool
-from distlog.client.producing.partitioning import KnownPartitions
+from distlog.client.producing.partitioning import KnownPartitions, needs_partition
 from distlog.client.producing.window import (
     ALONE_SIZE_MIN,
     BATCH_RECORD_COUNT,
@@ -94,6 +94,8 @@ class Call:
     timestamp_ms: int
     # The simplest form that keeps all of the record.
     form: int
+    # The number of partitions from which `partition` was chosen, for the leader to check; or 0.
+    partition_count: int = 0
     span: Span | None = None
 
 
@@ -106,11 +108,14 @@ class SharedBlock:
 
 
 class SingleRecords:
-    """Sends the records of all `produce` calls of one client."""
+    """Sends the records of all `produce` calls of one client to one shard."""
 
-    def __init__(self, routing: Routing, tracer: Tracer = NO_TRACER) -> None:
+    def __init__(
+        self, routing: Routing, tracer: Tracer = NO_TRACER, *, assumes_no_shards: bool = False
+    ) -> None:
+        """Begin without a stream.  `IdentityPool` explains `assumes_no_shards`."""
         self.partitions = KnownPartitions()
-        self._identities = IdentityPool(routing)
+        self._identities = IdentityPool(routing, assumes_no_shards=assumes_no_shards)
         self._tracer = tracer
         # In the order of the calls.
         self._waiting: deque[Call] = deque()
@@ -126,6 +131,10 @@ class SingleRecords:
         # Whether the cluster is known to check expected offsets.
         self._has_conditions = False
 
+    @property
+    def first_producer_id(self) -> int:
+        return self._identities.first_producer_id
+
     def produce(
         self,
         topic: str,
@@ -134,6 +143,7 @@ class SingleRecords:
         deadline: Deadline,
         expected_offset: int | None = None,
         timestamp_ms: int = NO_TIME,
+        partition_count: int = 0,
     ) -> Awaitable[int]:
         """Write a checked record; return an awaitable of its offset, which must be awaited at once.
 
@@ -142,6 +152,7 @@ class SingleRecords:
 
         Args:
             expected_offset: The only offset that the record may get; see OffsetMismatch.
+            partition_count: Not 0: PartitionCountChanged unless the topic has so many partitions.
         """
         size = len(record.value or b"")
         if record.key is not None or record.headers:
@@ -150,7 +161,15 @@ class SingleRecords:
         offset: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         form = form_of(record, timestamp_ms)
         call = Call(
-            topic or DEFAULT_TOPIC, record, size, partition, deadline, offset, timestamp_ms, form
+            topic or DEFAULT_TOPIC,
+            record,
+            size,
+            partition,
+            deadline,
+            offset,
+            timestamp_ms,
+            form,
+            partition_count,
         )
         if self._tracer.is_on:
             call.span = begin_send(self._tracer, topic, self._tracer.parent_here())
@@ -227,15 +246,16 @@ class SingleRecords:
 
         Records with times get a separate block.  Records that do not fit keep waiting.
         """
-        found: dict[tuple[str, int, bool], list[Call]] = {}
-        sizes: dict[tuple[str, int, bool], int] = {}
+        found: dict[tuple[str, int, bool, int], list[Call]] = {}
+        sizes: dict[tuple[str, int, bool, int], int] = {}
         waiting = self._waiting
         self._waiting = deque()
         for call in waiting:
             if call.offset.done():
                 # The caller was cancelled.
                 continue
-            log = (call.topic, self._partition(call, len(found)), call.timestamp_ms != NO_TIME)
+            partition = self._partition(call, len(found))
+            log = (call.topic, partition, call.timestamp_ms != NO_TIME, call.partition_count)
             calls = found.setdefault(log, [])
             size = sizes.get(log, 0) + call.size
             if calls and (size > BATCH_SIZE or len(calls) == BATCH_RECORD_COUNT):
@@ -253,7 +273,9 @@ class SingleRecords:
 
     def _block(self, topic: str, partition: int, calls: list[Call]) -> SharedBlock:
         block = _block_of(calls)
-        request = log_pb2.ProduceBatchRequest(topic=topic, partition=partition)
+        request = log_pb2.ProduceBatchRequest(
+            topic=topic, partition=partition, partition_count=calls[0].partition_count
+        )
         if any(call.partition is None for call in calls):
             request.partition_count = self.partitions.count(topic)
         # The block belongs to the trace of its first traced record.
@@ -300,7 +322,7 @@ class SingleRecords:
         try:
             response = await self._identities.deliver(block.delivery)
         except PartitionCountChanged as error:
-            if error.partition_count == request.partition_count:
+            if error.partition_count == request.partition_count or calls[0].partition_count:
                 _fail(calls, error)
             else:
                 # The next round chooses the partitions again.
@@ -368,11 +390,9 @@ class SingleRecords:
             async with turn:
                 count = 0 if call.partition is not None else self.partitions.count(call.topic)
                 if count > 1 and call.record.key is None and expected_offset is not None:
-                    problem = (
-                        f"{call.topic} has {count} partitions, each with offsets of its own: name "
-                        "one, or give a key"
-                    )
-                    raise InvalidRequest("expected_offset", problem)
+                    raise needs_partition(call.topic, count)
+                if call.partition_count:
+                    return await deliver(call, call.partition_count, expected_offset)
                 try:
                     return await deliver(call, count, expected_offset)
                 except PartitionCountChanged as error:

@@ -1,4 +1,4 @@
-"""The unacknowledged records of one producer, in blocks and in order.
+"""The unacknowledged records of one producer for one shard, in blocks and in order.
 
 No I/O: the window decides what to send next.
 
@@ -264,6 +264,8 @@ class Window:
         # The number of records taken, and of records acknowledged.
         self.record_count = 0
         self.acknowledged_count = 0
+        # The producer's windows for other shards.  Their records count in the number of a block.
+        self.others: Sequence[Window] = ()
 
     def __len__(self) -> int:
         """Return the number of unacknowledged records."""
@@ -314,7 +316,7 @@ class Window:
                 self._cut(partition)
                 is_new = True
         if is_new:
-            block = OpenBlock(form, self.record_count)
+            block = OpenBlock(form, self._taken_count() if self.others else self.record_count)
             self._open[partition] = block
             if self._tracer.is_on:
                 block.span = self._begin_span()
@@ -346,10 +348,13 @@ class Window:
         block = block_of(records, form)
         cost = block.size + RECORD_COST * len(records)
         self._cost += cost
-        number = self.record_count
+        number = self._taken_count() if self.others else self.record_count
         self.record_count += len(records)
         span = self._begin_span() if self._tracer.is_on else None
         self._append(partition, number, block, cost, (), waiter, span)
+
+    def _taken_count(self) -> int:
+        return self.record_count + sum(each.record_count for each in self.others)
 
     @property
     def open_count(self) -> int:
@@ -518,6 +523,12 @@ class Window:
         """Whether the log may hold an unacknowledged block."""
         return any(block.may_be_written for block in self._blocks)
 
+    def adopt(self, block: PendingBlock) -> None:
+        """Add a block that `take_all` of any window has returned.  `begin_anew` must follow."""
+        self._blocks.append(block)
+        self._cost += block.cost
+        self.record_count += block.record_count
+
     def begin_anew(self, producer_id: int, epoch: int) -> None:
         """Assign the unacknowledged blocks to a new producer identity, with sequences from 0."""
         assert not self.in_flight_count, "its stream is gone before a producer begins anew"
@@ -536,7 +547,7 @@ class Window:
         self.next_sequence = len(self._blocks)
 
     def take_all(self) -> list[PendingBlock]:
-        """Remove and return all blocks, because the producer stops.
+        """Remove and return all blocks, because the producer stops or takes a new identity.
 
         `acknowledged_count` does not change.
         """

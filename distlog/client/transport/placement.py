@@ -14,10 +14,11 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from distlog.api.log.v1 import log_pb2
+from distlog.client.responses import partition_range_of, topic_range_of
 from distlog.client.transport.attempts import Deadline
-from distlog.client.transport.routing import Routing
+from distlog.client.transport.routing import RemoteNode, Routing
 from distlog.client.transport.shards import Placement
-from distlog.client.values import DEFAULT_TOPIC
+from distlog.client.values import DEFAULT_TOPIC, PartitionRange
 from distlog.errors import PartitionNotFound, ShardUnavailable, Unreachable, WrongShard
 
 Result = TypeVar("Result")
@@ -121,3 +122,45 @@ async def at_partition(
             if not deadline.allows(pause_s):
                 raise
         await asyncio.sleep(pause_s)
+
+
+async def read_partition(
+    routing: Routing,
+    topic: str,
+    partition: int,
+    call: Callable[[RemoteNode, float], Awaitable[Result]],
+    deadline: Deadline,
+    prefer: str = "",
+) -> Result:
+    """Like `Routing.read`, at the shard of a partition."""
+    return await at_partition(
+        routing, topic, partition, deadline, lambda shard: shard.read(call, deadline, prefer)
+    )
+
+
+async def describe_partition(
+    routing: Routing, topic: str, partition: int, deadline: Deadline, prefer: str = ""
+) -> tuple[int, PartitionRange]:
+    """Return the id of a topic, and the range of one partition.  Other shards may be down.
+
+    Raises TopicNotFound and PartitionNotFound.
+    """
+    topic = topic or DEFAULT_TOPIC
+    request = log_pb2.DescribeTopicRequest(topic=topic, only_placement=True)
+
+    async def describe(node: RemoteNode, timeout_s: float) -> tuple[int, PartitionRange]:
+        response = await node.cluster.DescribeTopic(request, timeout=timeout_s)
+        placement = response.placement
+        if response.HasField("placement"):
+            ranges = tuple(map(partition_range_of, placement.own))
+        else:
+            # The node is older than shards.
+            ranges = topic_range_of(response.topic).partitions
+        for each in ranges:
+            if each.partition == partition:
+                return placement.topic_id or response.topic.topic_id, each
+        if partition < len(placement.shards):
+            raise WrongShard(topic, partition, placement.shards[partition])
+        raise PartitionNotFound(topic, partition)
+
+    return await read_partition(routing, topic, partition, describe, deadline, prefer)

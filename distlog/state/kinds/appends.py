@@ -36,7 +36,14 @@ from distlog.state.entry import COMMAND_HEADER, Command, ProducerStamp
 from distlog.state.kafka_producers import ID_BITS
 from distlog.state.kinds.groups import CommitOffsets, apply_commit, check_commit
 from distlog.state.kinds.kind import Codec
-from distlog.state.levels import ATOMIC_WRITES, KAFKA_PRODUCERS, NOTHING_NEW, PARTICIPANTS, Need
+from distlog.state.levels import (
+    ATOMIC_WRITES,
+    KAFKA_PRODUCERS,
+    NOTHING_NEW,
+    PARTICIPANTS,
+    SHARDING,
+    Need,
+)
 from distlog.state.results import AppendResult, AtomicResult, ProducerOpened
 from distlog.state.tables import Run, State
 
@@ -58,12 +65,16 @@ FLAG_MAY_JOIN = 8
 APPEND_FLAGS = FLAG_PRODUCER | FLAG_TRANSACTIONAL | FLAG_EXPECTED_OFFSET | FLAG_MAY_JOIN
 # The producer to open speaks Kafka's protocol.
 FLAG_KAFKA = 1
+# The command names the epoch of the producer to open.
+FLAG_EPOCH = 2
+OPEN_FLAGS = FLAG_KAFKA | FLAG_EPOCH
 
 APPEND_HEAD = struct.Struct("<Q")
 STAMPED_APPEND_HEAD = struct.Struct("<QQQII")
 # Follows the head if FLAG_EXPECTED_OFFSET is set.
 EXPECTED_OFFSET = struct.Struct("<Q")
 PRODUCER_ID = struct.Struct("<Q")
+PRODUCER_AND_EPOCH = struct.Struct("<QI")
 # A previous offset that accepts any committed offset: see `Atomic.previous_offsets`.
 ANY_PREVIOUS_OFFSET = (1 << 64) - 1
 
@@ -413,27 +424,40 @@ class OpenProducer(Command):
 
     producer_id: int
     is_kafka: bool = False
+    # With shards, a producer has the same id and epoch on each of them.  This admits the producer
+    # in the given epoch, even if its id is unknown here.  A Kafka producer ignores it.
+    epoch: int | None = None
 
 
 def _encode_open(command: OpenProducer) -> tuple[int, bytes]:
     flags = FLAG_KAFKA if command.is_kafka else 0
+    if command.epoch is not None:
+        return flags | FLAG_EPOCH, PRODUCER_AND_EPOCH.pack(command.producer_id, command.epoch)
     return flags, PRODUCER_ID.pack(command.producer_id)
 
 
 def _decode_open(flags: int, body: bytes) -> OpenProducer:
-    (producer_id,) = PRODUCER_ID.unpack(body)
-    return OpenProducer(producer_id, is_kafka=bool(flags))
+    epoch = None
+    if flags & FLAG_EPOCH:
+        producer_id, epoch = PRODUCER_AND_EPOCH.unpack(body)
+    else:
+        (producer_id,) = PRODUCER_ID.unpack(body)
+    return OpenProducer(producer_id, bool(flags & FLAG_KAFKA), epoch)
 
 
 OPEN = Codec(_encode_open, _decode_open)
 
 
 def need_of_open(command: OpenProducer) -> Need:
+    if command.epoch is not None:
+        return SHARDING
     return KAFKA_PRODUCERS if command.is_kafka else NOTHING_NEW
 
 
 def check_open(state: State, command: OpenProducer) -> DistlogError | None:
     if not command.is_kafka:
+        if command.epoch is not None:
+            return state.producers.check_admit(command.producer_id, command.epoch)
         return state.producers.check_open(command.producer_id)
     if command.producer_id >> ID_BITS:
         return InvalidRequest("producer_id", f"Kafka's ids have {ID_BITS} bits")
@@ -443,5 +467,8 @@ def check_open(state: State, command: OpenProducer) -> DistlogError | None:
 def apply_open(state: State, command: OpenProducer) -> ProducerOpened:
     if command.is_kafka:
         return ProducerOpened(command.producer_id, epoch=0)
+    if command.epoch is not None:
+        state.producers.admit(command.producer_id, command.epoch)
+        return ProducerOpened(command.producer_id, command.epoch)
     new_id = (state.last_applied_index << 16) | state.command_number
     return ProducerOpened(*state.producers.open(command.producer_id, new_id))

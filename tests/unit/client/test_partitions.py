@@ -15,7 +15,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from distlog.client import Consumer, NewRecord, Record, partition_of
-from distlog.client.producing.producer import OUT_OF_SEQUENCE_COUNT_MAX
+from distlog.client.producing.sender import OUT_OF_SEQUENCE_COUNT_MAX
 from distlog.errors import (
     AnswerInvalid,
     DistlogError,

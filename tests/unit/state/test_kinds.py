@@ -138,6 +138,7 @@ SAMPLES: list[tuple[int, int, Command]] = [
     (4, 1, DeleteTopic(1)),
     (5, 1, OpenProducer(0)),
     (5, 2, OpenProducer(1, is_kafka=True)),
+    (5, 6, OpenProducer(1, epoch=3)),
     (6, 1, ConfigureTopic(1, 2, 3)),
     (7, 1, allow("jane", "t")),
     (7, 1, ChangePolicy((), (Permission("Jane Doe", "transaction:a", "create"),), may_open=True)),

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from distlog.client import Client
-from distlog.client.producing.producer import OUT_OF_SEQUENCE_COUNT_MAX
+from distlog.client.producing.sender import OUT_OF_SEQUENCE_COUNT_MAX
 from distlog.errors import (
     AnswerInvalid,
     DistlogError,

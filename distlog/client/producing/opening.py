@@ -1,0 +1,114 @@
+"""Opens a producer: finds the shards of its topic, and gets an identity that holds on all of them.
+
+One shard, the producer's *home*, gives out its id and its epochs.  The other shards *admit* that
+identity.  A new producer asks each shard before its first block there, so it can begin while a
+shard is down.  A producer that takes over an id asks all shards of its topic at once, because only
+that fences the older instances.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+from collections.abc import Sequence
+
+from distlog.client.producing.identities import ProducerIdentity, open_identity
+from distlog.client.transport.attempts import Deadline, is_retried
+from distlog.client.transport.placement import placement_of
+from distlog.client.transport.routing import Routing
+from distlog.errors import (
+    DistlogError,
+    NotAuthorized,
+    OutcomeUnknown,
+    ProducerFenced,
+    ProducerUnknown,
+    ShardUnavailable,
+    TopicNotFound,
+)
+from distlog.records.producer_ids import home_of
+
+# A new producer waits this long for one shard, and then asks the next one to be its home.
+TURN_S = 2.0
+
+
+async def open_for_topic(
+    routing: Routing, topic: str, partition: int | None, producer_id: int, deadline: Deadline
+) -> tuple[ProducerIdentity, Sequence[int]]:
+    """Return a new identity, and the shard of each partition.
+
+    Args:
+        partition: The only partition that the producer writes to; None for all.
+        producer_id: The id to take over; 0 for a new one.
+    """
+    await routing.meet(deadline)
+    home = home_of(producer_id)
+    if home and home not in await routing.shard_numbers():
+        raise ProducerUnknown(producer_id)
+    if not routing.shards.by_number:
+        identity = await open_identity(routing, producer_id, deadline, topic=topic)
+        if not routing.shards.by_number:
+            return identity, (0,) * identity.partition_count
+        # The response has shown that the cluster has gained a shard.
+    shards = await _shards_of(routing, topic, partition, deadline)
+    used = sorted(set(shards))
+    if producer_id:
+        return await _take_over(routing, producer_id, used, deadline), shards
+    return await _open_new(routing, used, deadline), shards
+
+
+async def _shards_of(
+    routing: Routing, topic: str, partition: int | None, deadline: Deadline
+) -> Sequence[int]:
+    try:
+        shards = (await placement_of(routing, topic, deadline, age_max_s=0)).shards
+    except (TopicNotFound, NotAuthorized):
+        # As without shards, only the first record fails.
+        return (0,)
+    if partition is not None and partition < len(shards):
+        # The producer needs no other shard.
+        return (shards[partition],) * len(shards)
+    return shards
+
+
+async def _open_new(
+    routing: Routing, shards: Sequence[int], deadline: Deadline
+) -> ProducerIdentity:
+    """Get a new id from the first of the shards that answers."""
+    turns = itertools.cycle(sorted(shards, key=routing.shards.seems_down))
+    while len(shards) > 1 and deadline.allows(TURN_S):
+        try:
+            return await open_identity(routing.of_shard(next(turns)), 0, Deadline(TURN_S))
+        except DistlogError as error:
+            if not is_retried(error):
+                raise
+    return await open_identity(routing.of_shard(next(turns)), 0, deadline)
+
+
+async def _take_over(
+    routing: Routing, producer_id: int, shards: Sequence[int], deadline: Deadline
+) -> ProducerIdentity:
+    """Begin the next epoch of an id, at its home and on all the shards."""
+    home = routing.of_shard(home_of(producer_id))
+    while True:
+        identity = await open_identity(home, producer_id, deadline)
+        try:
+            for shard in shards:
+                if shard != home.shard:
+                    await admit(routing.of_shard(shard), producer_id, identity.epoch, deadline)
+        except ProducerFenced as error:
+            # A recovered shard has skipped epochs.  The home must continue above them.
+            if not deadline.allows():
+                raise
+            with contextlib.suppress(ProducerFenced):
+                await admit(home, producer_id, error.epoch, deadline)
+        else:
+            return identity
+
+
+async def admit(routing: Routing, producer_id: int, epoch: int, deadline: Deadline) -> None:
+    """Let an identity write to a shard.  Raises ProducerFenced if the shard knows a newer one."""
+    try:
+        await open_identity(routing, producer_id, deadline, epoch=epoch)
+    except OutcomeUnknown as error:
+        # No record is in doubt.
+        raise ShardUnavailable(error.cause, 0.0, routing.shard) from None

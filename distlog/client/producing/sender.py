@@ -1,0 +1,384 @@
+"""Sends the blocks of one producer to the leader of one shard.
+
+    Window -> _write_all -> ProduceStream to the leader -> _read_all -> the futures
+      ^                                                        |
+      +---- a new stream: every unacknowledged block again ----+
+
+When a stream ends, the sender opens another one and sends the unacknowledged blocks again, byte for
+byte, in order and with the same sequences.  The shard recognises the blocks that it already has.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Sequence
+
+from distlog.api.log.v1 import log_pb2
+from distlog.client.monkey_patches import check_timers
+from distlog.client.producing.opening import admit
+from distlog.client.producing.window import Window
+from distlog.client.records import (
+    refusal_of,
+)
+from distlog.client.transport.attempts import AMBIGUOUS, Deadline, is_retried
+from distlog.client.transport.routing import Routing
+from distlog.client.transport.streams import IdleTimeout, ProduceStream
+from distlog.client.values import DEFAULT_TOPIC
+from distlog.errors import (
+    AnswerInvalid,
+    DistlogError,
+    OutcomeUnknown,
+    OutOfSequence,
+    PartitionCountChanged,
+)
+from distlog.records.producer_ids import home_of
+
+# A new leader may briefly lag behind the old leader's acknowledgements, and answer OutOfSequence.
+# After this many such refusals in a row, records are really missing.
+OUT_OF_SEQUENCE_COUNT_MAX = 5
+
+
+class Sender:
+    """A window, and the stream that empties it."""
+
+    def __init__(
+        self,
+        routing: Routing,
+        window: Window,
+        *,
+        topic: str,
+        delivery_timeout_s: float,
+        response_timeout_s: float,
+        linger_s: float,
+        idle: asyncio.Event,
+        on_acknowledged: Callable[[log_pb2.ProduceBatchResponse], None],
+    ) -> None:
+        """Prepare a sender, which needs `use_identity` before `deliver`.
+
+        Args:
+            idle: Cleared when the window gets its first record.
+            on_acknowledged: Called for each written block.  Its error ends the stream.
+        """
+        self.window = window
+        self._routing = routing
+        self._topic = topic
+        self._delivery_timeout_s = delivery_timeout_s
+        self._response_timeout_s = response_timeout_s
+        self._idle = idle
+        self._on_acknowledged = on_acknowledged
+        self._loop = asyncio.get_running_loop()
+        # The producer's id and epoch, and whether the shard knows them.
+        self._identity = (0, 0)
+        self._is_admitted = False
+        # Set when a block leaves the window, or a stream ends.
+        self.changed = asyncio.Event()
+        # Whether to send blocks only as long as the outcome of one is in doubt.
+        self.is_halting = False
+        # Whether an attempt has failed since the last progress.
+        self._is_failing = False
+        # Set when there may be something to send.
+        self._work = asyncio.Event()
+        # The batching delay.
+        self._linger_s = linger_s
+        # When the delay ends for the open blocks, on the loop's clock.
+        self._linger_end = 0.0
+        self._linger_timer: asyncio.TimerHandle | None = None
+        # Time of the last acknowledgement, or of the first record after an idle period, on the
+        # loop's clock.
+        self._progress_at = 0.0
+        self._out_of_sequence_count = 0
+        # How often a node has said that a quota holds the blocks back.
+        self._throttle_count = 0
+        # The first refusal on the current stream.
+        self._refusal: DistlogError | None = None
+        # By partition: the lowest offset that the next acknowledgement may name.
+        self._offsets_min: dict[int, int] = {}
+        # The window's next sequence when the caller last yielded to the event loop.
+        self.noticed_sequence = 0
+        # The number of blocks that gRPC has sent on the current stream.
+        self._written_count = 0
+        # Whether gRPC still waits to send a block on the current stream.
+        self._is_write_blocked = False
+
+    def use_identity(self, producer_id: int, epoch: int) -> None:
+        """Send all blocks with this identity, and with sequences from 0."""
+        self.window.begin_anew(producer_id, epoch)
+        self._identity = (producer_id, epoch)
+        self._is_admitted = self._routing.shard == home_of(producer_id)
+        self._out_of_sequence_count = 0
+        self._offsets_min.clear()
+        self._progress_at = self._loop.time()
+        self.changed.set()
+
+    @property
+    def seems_down(self) -> bool:
+        """Whether a record would probably have to wait for the shard."""
+        if len(self.window):
+            return self._is_failing
+        return self._routing.shards.seems_down(self._routing.shard)
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the log certainly holds no block of the window."""
+        return not (self.window.in_flight_count or self.window.is_in_doubt)
+
+    # --- Taking records ---
+
+    async def let_send(self) -> None:
+        """Yield to the event loop once for each block.
+
+        The block is then sent even if the caller never waits while it fills the next block.
+        """
+        self.noticed_sequence = self.window.next_sequence
+        if self.window.has_unsent:
+            await asyncio.sleep(0)
+
+    def begin(self) -> None:
+        """Wake the task: the first record after an idle period has arrived."""
+        check_timers(self._loop)
+        self._progress_at = self._loop.time()
+        self._is_failing = False
+        self._idle.clear()
+        self._work.set()
+
+    def begin_block(self) -> None:
+        """Wake the task for a new or full block, and start the batching delay."""
+        if self._linger_s:
+            self._linger_end = self._loop.time() + self._linger_s
+        self._work.set()
+
+    def end_linger(self) -> None:
+        """End the batching delay: send the open blocks now."""
+        self._linger_end = 0.0
+        self._work.set()
+
+    def stop_linger(self) -> None:
+        if self._linger_timer is not None:
+            self._linger_timer.cancel()
+            self._linger_timer = None
+
+    # --- Sending ---
+
+    async def deliver(self) -> DistlogError:
+        """Send blocks to the leader, on one stream after the other.
+
+        Returns the first error that a new stream cannot fix.
+        """
+        pauses = self._routing.retry_pauses()
+        loop = self._loop
+        while True:
+            while not len(self.window):
+                self._work.clear()
+                await self._work.wait()
+            acknowledged = self.window.acknowledged_count
+            error = await self._attempt()
+            self._routing.note_failure(error)
+            self._is_failing = True
+            self.changed.set()
+            if self.window.acknowledged_count > acknowledged:
+                pauses.reset()
+                self._out_of_sequence_count = 0
+            if not self._is_worth_another_stream(error):
+                return error
+            pause_s = pauses.next_pause_s(error)
+            is_overdue = loop.time() + pause_s > self._progress_at + self._delivery_timeout_s
+            if is_overdue and len(self.window):
+                return self._routing.naming_shard(error)
+            await asyncio.sleep(pause_s)
+
+    def _is_worth_another_stream(self, error: DistlogError) -> bool:
+        if isinstance(error, OutOfSequence):
+            self._out_of_sequence_count += 1
+            return self._out_of_sequence_count < OUT_OF_SEQUENCE_COUNT_MAX
+        return is_retried(error)
+
+    async def _attempt(self) -> DistlogError:
+        """Open a stream, use it until it ends, and return the reason.
+
+        No block is in flight afterwards.
+        """
+        try:
+            if not self._is_admitted:
+                deadline = Deadline(self._response_timeout_s)
+                await admit(self._routing, *self._identity, deadline)
+                self._is_admitted = True
+            node = await self._routing.leader()
+        except DistlogError as error:
+            return error
+        self._refusal = None
+
+        def note_quota() -> None:
+            self._throttle_count += 1
+            is_overdue = self._loop.time() > self._progress_at + self._delivery_timeout_s
+            if is_overdue and len(self.window):
+                stream.cancel(
+                    f"a quota has held the records back for {self._delivery_timeout_s:g} s"
+                )
+
+        stream = ProduceStream(node, note_quota)
+        end = await self._exchange(stream)
+        # After PartitionCountChanged, the producer itself has left the stream.
+        self.window.restart(may_be_written=isinstance(end, (*AMBIGUOUS, PartitionCountChanged)))
+        return end
+
+    async def _exchange(self, stream: ProduceStream) -> DistlogError:
+        """Use a stream until it ends.
+
+        Return the node's refusal, OutcomeUnknown, or the reason why the stream never opened.
+        """
+        self._written_count = 0
+        self._is_write_blocked = False
+
+        def cut() -> None:
+            problem = f"no answer within {self._response_timeout_s:g} s"
+            if self._is_write_blocked:
+                problem += ", and it takes no more records: the cluster is overloaded"
+            stream.cut(problem, self._response_timeout_s)
+
+        idle_timeout = IdleTimeout(
+            self._response_timeout_s,
+            progress=lambda: (
+                self.window.first_sequence + self._written_count + self._throttle_count
+            ),
+            is_waiting=lambda: self.window.unanswered_count > 0,
+            cut=cut,
+        )
+        try:
+            await stream.connect()
+            async with asyncio.TaskGroup() as tasks:
+                writing = tasks.create_task(self._write_all(stream, idle_timeout))
+                end = await self._read_all(stream)
+                writing.cancel()
+        except DistlogError as error:
+            # Nothing was sent.
+            return error
+        finally:
+            idle_timeout.stop()
+            stream.cancel()
+        return end
+
+    async def _write_all(self, stream: ProduceStream, idle_timeout: IdleTimeout) -> None:
+        window = self.window
+        while True:
+            has_lingered = not self._linger_end or self._loop.time() >= self._linger_end
+            if has_lingered and window.may_cut:
+                window.cut()
+            block = None if self.is_halting and not window.is_in_doubt else window.take_next()
+            if block is None:
+                if not has_lingered and self._linger_timer is None:
+                    self._linger_timer = self._loop.call_at(self._linger_end, self._linger_over)
+                self._work.clear()
+                await self._work.wait()
+                continue
+            idle_timeout.watch()
+            if block.span is not None:
+                block.span.event("sent", {"server.address": stream.node.title})
+            self._is_write_blocked = True
+            if not await stream.write(block.request):
+                return
+            self._is_write_blocked = False
+            self._written_count += 1
+
+    def _linger_over(self) -> None:
+        self._linger_timer = None
+        self._work.set()
+
+    async def _read_all(self, stream: ProduceStream) -> DistlogError:
+        try:
+            while True:
+                self._acknowledge(await stream.read())
+        except DistlogError as error:
+            return error
+
+    def _acknowledge(self, response: log_pb2.ProduceBatchResponse) -> None:
+        """Settle the oldest block in flight with its response.
+
+        Raises the first refusal as soon as the blocks of all other partitions are answered, and
+        AnswerInvalid for an impossible answer.
+        """
+        refusal = refusal_of(response.error) if response.HasField("error") else None
+        topic = self._topic or DEFAULT_TOPIC
+        base_offset = response.base_offset
+        if not self.window.unanswered_count:
+            problem = "was acknowledged more often than it was written to"
+            raise refusal or AnswerInvalid(topic, problem)
+        oldest = self.window.oldest()
+        if refusal is not None or self.window.is_refused(oldest.partition):
+            # A block behind a refused block is sent again, too.
+            # If the log already holds that block, the cluster recognises the repeat.
+            self._refuse(refusal or OutcomeUnknown("an earlier batch was refused"))
+            return
+        partition = oldest.partition
+        record_count = oldest.record_count
+        if response.partition != partition:
+            problem = (
+                f"was written to in partition {response.partition}, not {partition}: its leader "
+                "runs a version without partitions"
+            )
+            raise AnswerInvalid(topic, problem)
+        if response.record_count != record_count:
+            problem = f"took {response.record_count} records of a batch that has {record_count}"
+            raise AnswerInvalid(topic, problem)
+        if base_offset < self._offsets_min.get(partition, 0):
+            problem = (
+                f"has a record at offset {base_offset} that was written after offset "
+                f"{self._offsets_min[partition] - 1}"
+            )
+            raise AnswerInvalid(topic, problem)
+        block = self.window.take_answered(response.producer_byte_rate)
+        self._offsets_min[partition] = base_offset + record_count
+        self._progress_at = self._loop.time()
+        self._is_failing = False
+        block.settle(base_offset)
+        self.changed.set()
+        # Another block may be sent.
+        self._work.set()
+        self._on_acknowledged(response)
+        if self._refusal is not None and self.window.is_over:
+            raise self._refusal
+
+    def _refuse(self, error: DistlogError) -> None:
+        """Mark the oldest block as refused.
+
+        Raises the first refusal when no further answer matters.
+        """
+        self._refusal = self._refusal or error
+        self.window.refuse(may_be_written=isinstance(error, AMBIGUOUS))
+        if self.window.is_over:
+            raise self._refusal
+
+
+async def deliver_all(
+    senders: Sequence[Sender], patience_s: Callable[[DistlogError], float]
+) -> tuple[Sender, DistlogError]:
+    """Run the senders until one of them ends, and return that sender and its error.
+
+    No block is in flight afterwards.
+
+    Args:
+        patience_s: Returns how long the others may then take to learn the outcomes of their blocks.
+    """
+    if len(senders) == 1:
+        return senders[0], await senders[0].deliver()
+    tasks = {sender: asyncio.create_task(sender.deliver()) for sender in senders}
+    try:
+        await asyncio.wait(tasks.values(), return_when=asyncio.FIRST_COMPLETED)
+        ended = next(sender for sender, task in tasks.items() if task.done())
+        error = tasks[ended].result()
+        for sender in senders:
+            sender.is_halting = True
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(patience_s(error)):
+                for sender, task in tasks.items():
+                    while not (task.done() or sender.is_settled):
+                        sender.changed.clear()
+                        await sender.changed.wait()
+        return ended, error
+    finally:
+        for task in tasks.values():
+            task.cancel()
+        await asyncio.wait(tasks.values())
+        for sender in senders:
+            sender.is_halting = False
+            sender.window.restart(may_be_written=True)
