@@ -18,8 +18,8 @@ Each package imports only those below it: `sync`, then `tables` and `frames`, th
     Client -> SingleRecords -- IdentityPool (exactly-once delivery of one request)
            |      +------ ProduceStream (one ProduceBatch call, shared by all callers)
            -> Transaction -- AtomicWrites -- IdentityPool (one Transact call)
-           -> Producer -- Window (unacknowledged blocks; no I/O)
-           |      +------ ProduceStream (one ProduceBatch call)
+           -> Producer -- Sender -- Window (unacknowledged blocks; no I/O)
+           |                 +----- ProduceStream (one ProduceBatch call)
            -> GroupConsumer -- GroupSession -- GroupMembership (heartbeats, commits) -- Groups
            |      +------ PartitionReader of each assigned partition
            -> QueueWorker -- QueueSession (one Work call: jobs, outcomes, renewals)
@@ -45,8 +45,10 @@ Invariants
 - Callers can ignore partitions: a record with a key goes where Kafka's clients would send it, and a
   consumer reads all partitions. Nodes without partitions answer for partition 0, so the client
   checks the partition of every response.
-- Memory is bounded: a producer holds 32 MiB and then makes its caller wait; a consumer holds one
-  batch and 4 MiB of prefetched batches, or 64 KiB for each of many partitions.
+- Each shard has its own Routing, SingleRecords and Sender.  `transport/placement.py` finds the
+  shard of a partition.  All other calls go to shard 0.
+- Memory is bounded: a producer holds 32 MiB for each shard, then its caller waits; a consumer holds
+  one batch and 4 MiB of prefetched batches, or 64 KiB for each of many partitions.
 
 Deliberately absent: forwarding, and any state on disk.  A program that restarts opens its producer
 again by its id, which fences the older instance, and reads the log to find its place.

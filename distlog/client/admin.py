@@ -5,6 +5,7 @@ They describe and change topics, groups, queues, schemas, rules, users, quotas a
 
 from __future__ import annotations
 
+import asyncio
 import copy
 from collections.abc import Awaitable, Mapping, Sequence
 from dataclasses import replace
@@ -27,6 +28,7 @@ from distlog.client.arguments import (
     flag,
     list_of,
     optional_number,
+    shards_text,
     topic_name,
     whole_number,
 )
@@ -79,7 +81,12 @@ from distlog.client.transport.attempts import (
     read_error,
     write_error,
 )
-from distlog.client.transport.placement import at_partition, placement_of
+from distlog.client.transport.placement import (
+    TopicPart,
+    at_partition,
+    describe_partition,
+    placement_of,
+)
 from distlog.client.transport.routing import ASK_TIMEOUT_S, Routing
 from distlog.client.transport.shards import Placement
 from distlog.client.users import user_request
@@ -99,11 +106,14 @@ from distlog.errors import (
     MemberNotFound,
     OutcomeUnknown,
     PartitionNotFound,
+    ShardUnavailable,
     TopicExists,
     TopicNotFound,
     UserNotFound,
 )
 
+# The setting of a topic that places its new partitions.
+PLACEMENT = "distlog.shards"
 AnyClient = TypeVar("AnyClient", bound="AdminMethods")
 
 
@@ -123,6 +133,30 @@ def at_shard(client: AnyClient, shard: int) -> AnyClient:
     view = copy.copy(client)
     view._routing = client._routing.of_shard(shard)
     return view
+
+
+async def describe_part(client: AdminMethods, topic: str, partition: int | None) -> TopicPart:
+    """Return the range of one partition, or of all.  One partition needs only its own shard."""
+    if partition is None:
+        return TopicPart.whole(await client.describe_topic(topic))
+    deadline = client._deadline()
+    return await describe_partition(client._routing, topic_name(topic), partition, deadline)
+
+
+async def list_available(client: AdminMethods) -> tuple[list[TopicRange], dict[str, list[int]]]:
+    """Return the topics whose shards answer, and the silent shards of each other topic."""
+    response = await client._list(log_pb2.ListTopicsRequest(partial=True))
+    unavailable = {each.name: list(each.shards) for each in response.unavailable}
+    return [topic_range_of(topic) for topic in response.topics], unavailable
+
+
+async def all_servers(client: AdminMethods) -> list[Server]:
+    """Return the members of all shards.  Raises Unreachable if no node answers."""
+    servers = await client.servers()
+    further = sorted(client._routing.shards.by_number.keys() - {0})
+    for members in await asyncio.gather(*(at_shard(client, each).servers() for each in further)):
+        servers += members
+    return servers
 
 
 class AdminMethods:
@@ -180,13 +214,17 @@ class AdminMethods:
 
         Raises:
             NotAuthorized: No rule lets the caller describe the cluster or any topic.
+            ShardUnavailable: A shard of one of the topics is down.
         """
-        request = log_pb2.ListTopicsRequest()
+        response = await self._list(log_pb2.ListTopicsRequest())
+        return [topic_range_of(topic) for topic in response.topics]
+
+    async def _list(self, request: log_pb2.ListTopicsRequest) -> log_pb2.ListTopicsResponse:
         response: log_pb2.ListTopicsResponse = await self._routing.read(
             lambda node, timeout_s: node.cluster.ListTopics(request, timeout=timeout_s),
             self._deadline(),
         )
-        return [topic_range_of(topic) for topic in response.topics]
+        return response
 
     async def create_topic(
         self,
@@ -201,6 +239,7 @@ class AdminMethods:
         cleanup_policy: str | None = None,
         configs: Configs | None = None,
         exist_ok: bool = False,
+        shards: int | Sequence[int] | str | None = None,
     ) -> int:
         """Create an empty topic.
 
@@ -220,6 +259,8 @@ class AdminMethods:
             configs: Further settings by Kafka's names, such as {"delete.retention.ms": 3_600_000}.
                 A name that ends with ".ms" also takes a timedelta.
             exist_ok: Whether to return the id of an existing topic, whose settings stay unchanged.
+            shards: The shards that share the partitions: a number, several, or "all".  By default
+                shard 0, unless the nodes have `--default-shards`.
 
         Returns:
             The id of the topic.
@@ -228,11 +269,16 @@ class AdminMethods:
             TopicExists: The topic exists, and `exist_ok` is false.
             InvalidRequest: The name or a setting is invalid.
             UpgradeNeeded: A node does not support a setting yet.
+            ShardUnavailable: One of the shards is down.
             OutcomeUnknown: The topic may exist now.
         """
         if retention_age_ms is not None:
             retention_age_ms = duration_ms("retention_age_ms", retention_age_ms)
         texts = config_texts(cleanup_policy, configs)
+        if shards is not None:
+            placement = shards_text(shards)
+            if texts.setdefault(PLACEMENT, placement) != placement:
+                raise InvalidRequest("shards", f"configs has another {PLACEMENT}: give only one")
         request = log_pb2.CreateTopicRequest(
             topic=topic_name(topic),
             partition_count=optional_number("partition_count", partition_count),
@@ -258,14 +304,22 @@ class AdminMethods:
             if not exist_ok:
                 raise
             try:
+                if isinstance(error, OutcomeUnknown):
+                    # The topic can be used only once all its shards know it.
+                    return (await self.describe_topic(topic)).topic_id
                 return (await self._placement(topic)).topic_id
-            except TopicNotFound:
+            except (TopicNotFound, ShardUnavailable):
                 raise error from None
         check_created(request, response)
         return response.topic_id
 
     async def add_partitions(
-        self, topic: str = "", *, partition_count: int, force: bool = False
+        self,
+        topic: str = "",
+        *,
+        partition_count: int,
+        force: bool = False,
+        shards: int | Sequence[int] | str | None = None,
     ) -> int:
         """Add partitions to a topic until it has `partition_count`.
 
@@ -276,7 +330,10 @@ class AdminMethods:
             topic: The name of the topic.
             partition_count: The new total number of partitions.
             force: Whether to add partitions even to a compacted topic.  A key that moves then keeps
-                its old value in its old partition.
+                its old value in its old partition.  A topic on one shard also needs it to gain
+                another: then clients before 0.5.0 cannot use it, and `transaction` cannot write it.
+            shards: The shards for the new partitions, as in `create_topic`.  By default those that
+                the topic was created with.
 
         Returns:
             The new number of partitions.
@@ -290,7 +347,11 @@ class AdminMethods:
             topic=topic_name(topic),
             partition_count=whole_number("partition_count", partition_count),
             force=bool(force),
+            shards=None if shards is None else shards_text(shards),
         )
+        # A leader of an older version would ignore the field.
+        if request.shards not in ("", "0", "all") and await self._routing.shard_numbers() == [0]:
+            raise InvalidRequest("shards", "the cluster has only shard 0: see `distlog shard list`")
         response: log_pb2.AddPartitionsResponse | None = await self._routing.change(
             lambda node, timeout_s: node.cluster.AddPartitions(request, timeout=timeout_s),
             self._deadline(),
@@ -1091,7 +1152,7 @@ class AdminMethods:
             NotAuthorized: The caller may not see the usage.
             Unreachable: No node answers.
         """
-        return await QuotaAdmin(self._routing).usage(await self.servers())
+        return await QuotaAdmin(self._routing).usage(await all_servers(self))
 
     # --- Nodes and members ---
 

@@ -281,6 +281,20 @@ def config_texts(
     return {name: None if value is None else str(value) for name, value in given.items()}
 
 
+def shards_text(shards: object) -> str:
+    """Return "all", or numbers with commas between them.  Raises TypeError and InvalidRequest."""
+    if isinstance(shards, str):
+        text = shards
+        _check_text("shards", text)
+    elif isinstance(shards, Iterable) and not isinstance(shards, bytes | bytearray):
+        text = ",".join(str(whole_number("shards", each)) for each in shards)
+    else:
+        text = str(whole_number("shards", shards))
+    if not text:
+        raise InvalidRequest("shards", 'name at least one shard, or "all"')
+    return text
+
+
 def config_value(name: object, value: object) -> object:
     """Return the value of a setting, with a timedelta in milliseconds.
 

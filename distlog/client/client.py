@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
 import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
-from distlog.client.admin import AdminMethods
+from distlog.client.admin import AdminMethods, describe_part
 from distlog.client.arguments import (
     Duration,
     Instant,
@@ -909,7 +909,7 @@ class Client(AdminMethods):
         async def offset_for_time(number: int, timestamp_ms: int) -> int:
             return (await self.offset_for_time(timestamp_ms, topic=topic, partition=number)).offset
 
-        found = await self.describe_topic(topic)
+        found = await describe_part(self, topic, bounds.partition)
         extents = await bounds.extents(found, offset_for_time)
         settings = ReadSettings(
             topic,

@@ -224,6 +224,13 @@ class Writes:
         result: AtomicResult = await self.execute(command)
         return result
 
+    def is_repeat(self, partition: TopicPartition, block: Block, producer: ProducerStamp) -> bool:
+        """Return whether a partition of this shard has this append of a producer already."""
+        found = self._attachment.state.partition_by_name(partition)
+        if not isinstance(found, Partition):
+            return False
+        return self.proposals.repeats(Append(found.partition_id, block, producer))
+
     async def open_producer(
         self, producer_id: int = 0, *, kafka: bool = False, epoch: int | None = None
     ) -> ProducerOpened:

@@ -24,6 +24,7 @@ import grpc
 import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
+from distlog.api.shards import KNOWS_SHARDS
 from distlog.api.status import DETAILS_KEY
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.routing import Routing
@@ -113,6 +114,9 @@ class _Context:
         Here each call has its own connection.
         """
         return f"simulated:{id(self)}"
+
+    def invocation_metadata(self) -> Any:
+        return (KNOWS_SHARDS,)
 
     async def send_initial_metadata(self, _metadata: Any) -> None:
         return

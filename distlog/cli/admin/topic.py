@@ -30,8 +30,15 @@ from distlog.cli.common.units import (
     searched_ms,
     size,
 )
-from distlog.errors import ConfigurationInvalid, DistlogError, InvalidRequest, OutcomeUnknown
+from distlog.errors import (
+    ConfigurationInvalid,
+    DistlogError,
+    InvalidRequest,
+    OutcomeUnknown,
+    ShardUnavailable,
+)
 from distlog.node.config import ALL, FOREVER
+from distlog.node.config.kinds import parse_shards
 
 if TYPE_CHECKING:
     from distlog.client import Client, PartitionRange, TopicRange
@@ -48,6 +55,7 @@ USUAL = "usual"
 NODE_DEFAULT = ", unless the nodes have another default"
 POLICIES = ("delete", "compact", "compact,delete", "delete,compact")
 TRIMS_FINISHED = "distlog.trim.finished.enable"
+PLACEMENT = "distlog.shards"
 # The flag of each changeable setting, by the client's name for it.
 SETTINGS = {
     "retention_size": "--retention-size",
@@ -81,6 +89,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "number of partitions. Each keeps its own order; records with the same key go to the "
         f"same partition (default 1{NODE_DEFAULT})",
     )
+    _add_shards(create, f"the shards that share the partitions (default 0{NODE_DEFAULT})")
     _add_limits(create, 0, ("64MiB", "1048576", "the limit of the nodes"))
     _add_retention(create, (ALL + NODE_DEFAULT, FOREVER + NODE_DEFAULT))
     _add_configs(create, "delete")
@@ -125,6 +134,7 @@ def _add_configure(actions: Any) -> None:
     )
     _add_name(configure)
     _add_partitions(configure, "new number of partitions; it can only grow")
+    _add_shards(configure, "the shards for new partitions; existing ones never move")
     _add_limits(configure, None, ("unchanged",) * 3)
     _add_retention(configure, ("unchanged", "unchanged"))
     _add_configs(configure, "unchanged")
@@ -140,7 +150,8 @@ def _add_configure(actions: Any) -> None:
         action="store_true",
         help=(
             "add partitions to a compacted topic, although keys that move keep their old values "
-            "in their old partitions"
+            "in their old partitions; or on a second shard, although Python clients before 0.5.0 "
+            "and Python's transactions then lose the topic"
         ),
     )
 
@@ -160,6 +171,10 @@ def _add_name(parser: argparse.ArgumentParser, *, optional: bool = False) -> Non
 
 def _add_partitions(parser: argparse.ArgumentParser, meaning: str) -> None:
     parser.add_argument("--partitions", type=partition_count, metavar="N", help=meaning)
+
+
+def _add_shards(parser: argparse.ArgumentParser, meaning: str) -> None:
+    parser.add_argument("--shards", type=placement, metavar=f"{ALL}|N,...", help=meaning)
 
 
 def _add_limits(
@@ -279,6 +294,13 @@ def partition_count(text: str) -> int:
     return int(text)
 
 
+def placement(text: str) -> str:
+    try:
+        return parse_shards(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(f"{error}, not {text!r}") from None
+
+
 def run(namespace: argparse.Namespace) -> int:
     # Check the combination of arguments before calling the cluster.
     if namespace.action == "create":
@@ -316,6 +338,8 @@ def _configs(namespace: argparse.Namespace) -> dict[str, str | None]:
     pairs = [*namespace.set, *((name, None) for name in getattr(namespace, "unset", ()))]
     if namespace.cleanup_policy:
         pairs.append(("cleanup.policy", namespace.cleanup_policy))
+    if namespace.shards:
+        pairs.append((PLACEMENT, namespace.shards))
     if namespace.trim_finished is not None:
         pairs.append((TRIMS_FINISHED, "true" if namespace.trim_finished else None))
     for name, count in Counter(name for name, _ in pairs).items():
@@ -344,13 +368,23 @@ async def act(namespace: argparse.Namespace) -> None:
 
 
 async def list_topics(client: Client, namespace: argparse.Namespace) -> ActionResult:
-    topics = await client.list_topics()
+    from distlog.client.admin import list_available
+
+    topics, unavailable = await list_available(client)
     fields = {"topics": [topic_fields(topic) for topic in topics]}
     rows = [LIST_COLUMNS, *map(list_cells, topics)]
+    if any(any(topic.shards) for topic in topics):
+        rows = with_column(rows, "SHARDS", [numbers_text(topic.shards) for topic in topics])
     if any(topic.others for topic in topics):
-        counts = ["PARTITIONS", *(str(len(topic.partitions)) for topic in topics)]
-        rows = [(name, count, *rest) for count, (name, *rest) in zip(counts, rows, strict=True)]
-    return fields, table(rows[0], rows[1:])
+        rows = with_column(rows, "PARTITIONS", [str(len(topic.partitions)) for topic in topics])
+    text = table(rows[0], rows[1:])
+    if unavailable:
+        # A person can use the other topics.  A program must not take them for all.
+        if not namespace.json:
+            print(text, flush=True)
+        shard = min(min(shards) for shards in unavailable.values())
+        raise ShardUnavailable(f"the list lacks {', '.join(unavailable)}", 0.0, shard)
+    return fields, text
 
 
 async def create_topic(client: Client, namespace: argparse.Namespace) -> ActionResult:
@@ -375,13 +409,18 @@ async def describe_topic(client: Client, namespace: argparse.Namespace) -> Actio
 async def configure_topic(client: Client, namespace: argparse.Namespace) -> ActionResult:
     # The client checks the partitions too, but its errors name no flags.
     grows = namespace.partitions and _grows(await client.describe_topic(namespace.name), namespace)
-    if changed := _changed_settings(namespace):
-        count = namespace.partitions if grows else None
-        await client.configure_topic(namespace.name, **changed, partition_count=count, force=True)
-    elif grows:
-        await client.add_partitions(
-            namespace.name, partition_count=namespace.partitions, force=True
-        )
+    name = namespace.name
+    count = namespace.partitions
+    force = namespace.force
+    try:
+        if changed := _changed_settings(namespace):
+            count = count if grows else None
+            await client.configure_topic(name, **changed, partition_count=count, force=force)
+        elif grows:
+            await client.add_partitions(name, partition_count=count, force=force)
+    except InvalidRequest as error:
+        problem = error.problem.replace("pass force", "give --force")
+        raise InvalidRequest(error.field, problem) from None
     return await _described(client, namespace, f"configured {namespace.name}")
 
 
@@ -407,13 +446,12 @@ def _grows(topic: TopicRange, namespace: argparse.Namespace) -> bool:
 
 async def trim_topic(client: Client, namespace: argparse.Namespace) -> ActionResult:
     before = first_kept(namespace.before)
-    topic = await client.describe_topic(namespace.name)
-    partitions = chosen(topic, namespace.partition)
+    topic = await chosen(client, namespace.name, namespace.partition)
     if isinstance(before, int):
-        require_one(topic, partitions, "--before")
+        require_one(topic, "--before")
     # Find all offsets first, so that a failed search leaves every partition as it is.
     offsets = {}
-    for each in partitions:
+    for each in topic.partitions:
         if before is None:
             offsets[each.partition] = each.high_watermark
         elif isinstance(before, TrimTime):
@@ -435,7 +473,7 @@ async def trim_topic(client: Client, namespace: argparse.Namespace) -> ActionRes
             cause = f"the partitions before {partition} were trimmed, but then this failed: {error}"
             raise OutcomeUnknown(cause) from None
         lines.append((partition, start_offset))
-    if not topic.others:
+    if topic.partition_count == 1:
         fields = {"name": topic.name, "start_offset": start_offset}
         return fields, f"{topic.name} now begins at offset {start_offset}"
     trimmed = [{"partition": partition, "start_offset": offset} for partition, offset in lines]
@@ -483,12 +521,27 @@ def first_kept(text: str) -> int | TrimTime | None:
 async def _described(client: Client, namespace: argparse.Namespace, done: str) -> ActionResult:
     topic = await client.describe_topic(namespace.name)
     has = f"has {len(topic.partitions)} partitions and " if topic.others else ""
+    if any(topic.shards):
+        noun = "shard" if len(topic.shards) == 1 else "shards"
+        done += f" on {noun} {numbers_text(topic.shards)}"
     return topic_fields(topic), f"{done}; it {has}keeps {kept_text(topic)}"
 
 
 # --- The output ---
 
 LIST_COLUMNS = ("TOPIC", "START OFFSET", "HIGH WATERMARK", "SIZE", "LAST RECORD", "KEEPS")
+
+
+def with_column(
+    rows: Sequence[Sequence[str]], heading: str, cells: Sequence[str]
+) -> list[Sequence[str]]:
+    """Return the rows of a table with a new second column."""
+    pairs = zip((heading, *cells), rows, strict=True)
+    return [(first, cell, *rest) for cell, (first, *rest) in pairs]
+
+
+def numbers_text(numbers: Sequence[int]) -> str:
+    return ",".join(map(str, numbers))
 
 
 def list_cells(topic: TopicRange) -> Sequence[str]:
@@ -528,6 +581,8 @@ def kept_text(topic: TopicRange) -> str:
 def description(topic: TopicRange) -> str:
     """Return the description of a topic, one property per line."""
     rows = [("topic", topic.name), ("id", str(topic.topic_id))]
+    if any(topic.shards):
+        rows.append(("shards", numbers_text(topic.shards)))
     if topic.others:
         rows.append(("partitions", str(len(topic.partitions))))
         rows.append(("records", str(topic.record_count)))
@@ -547,8 +602,10 @@ def description(topic: TopicRange) -> str:
     text = "\n".join(f"{name + ':':<15} {value}" for name, value in rows)
     if not topic.others:
         return text
-    partitions = table(PARTITION_COLUMNS, [partition_cells(each) for each in topic.partitions])
-    return f"{text}\n\n{partitions}"
+    cells = [PARTITION_COLUMNS, *map(partition_cells, topic.partitions)]
+    if any(topic.shards):
+        cells = with_column(cells, "SHARD", [str(each.shard) for each in topic.partitions])
+    return f"{text}\n\n{table(cells[0], cells[1:])}"
 
 
 PARTITION_COLUMNS = ("PARTITION", "START OFFSET", "HIGH WATERMARK", "SIZE", "LAST RECORD")
@@ -590,9 +647,14 @@ def topic_fields(topic: TopicRange) -> dict[str, Any]:
         "cleanup_policy": topic.cleanup_policy,
         "configs": dict(topic.configs),
     }
+    partitions = [partition_fields(each) for each in topic.partitions]
+    if any(topic.shards):
+        fields["shards"] = list(topic.shards)
+        for each in topic.partitions:
+            partitions[each.partition]["shard"] = each.shard
     if topic.others:
         fields["record_count"] = topic.record_count
-        fields["partitions"] = [partition_fields(each) for each in topic.partitions]
+        fields["partitions"] = partitions
     return fields
 
 

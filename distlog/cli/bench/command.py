@@ -389,8 +389,10 @@ async def measure(namespace: argparse.Namespace, load: Load, samples: LoadSample
 
 async def durability_of(client: Client) -> str:
     """Return the durability of the nodes that answer: "fsync", "os", "mixed" or "unknown"."""
+    from distlog.client.admin import all_servers
+
     try:
-        servers = await client.servers()
+        servers = await all_servers(client)
     except DistlogError:
         # If the load still runs, the load reports the problem.
         return UNKNOWN

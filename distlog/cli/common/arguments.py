@@ -18,11 +18,12 @@ from distlog.base.addresses import (
     USER_VARIABLE,
     tls_variable,
 )
-from distlog.errors import ConfigurationInvalid, InvalidRequest, PartitionNotFound
+from distlog.errors import ConfigurationInvalid, InvalidRequest
 from distlog.node.config import nearest, parse_address
 
 if TYPE_CHECKING:
-    from distlog.client import PartitionRange, TopicRange
+    from distlog.client import Client
+    from distlog.client.transport.placement import TopicPart
 
 TLS_FILES = {
     "ca": (
@@ -237,21 +238,19 @@ def add_partition_argument(parser: argparse.ArgumentParser, meaning: str) -> Non
     parser.add_argument("--partition", type=partition, metavar="N", help=meaning)
 
 
-def chosen(topic: TopicRange, partition: int | None) -> Sequence[PartitionRange]:
-    """Return the partition that `--partition` names, or all.  Raises PartitionNotFound."""
-    if partition is None:
-        return topic.partitions
-    if partition >= len(topic.partitions):
-        raise PartitionNotFound(topic.name, partition)
-    return topic.partitions[partition : partition + 1]
+async def chosen(client: Client, topic: str, partition: int | None) -> TopicPart:
+    """Describe the partition that `--partition` names, or all.  Raises PartitionNotFound."""
+    from distlog.client.admin import describe_part
+
+    return await describe_part(client, topic, partition)
 
 
-def require_one(topic: TopicRange, partitions: Sequence[PartitionRange], flag: str) -> None:
-    """Raise InvalidRequest if `flag` gives an offset and the topic has several partitions."""
-    if len(partitions) > 1:
+def require_one(topic: TopicPart, flag: str) -> None:
+    """Raise InvalidRequest if `flag` gives an offset and several partitions are chosen."""
+    if len(topic.partitions) > 1:
         problem = (
-            f"{topic.name} has {len(partitions)} partitions with separate offsets: choose one with "
-            "--partition"
+            f"{topic.name} has {topic.partition_count} partitions with separate offsets: choose "
+            "one with --partition"
         )
         raise InvalidRequest(flag, problem)
 

@@ -238,8 +238,8 @@ async def print_records(
         except InvalidRequest:
             # With --follow, nothing has checked yet whether a plain offset fits the topic.
             # If the topic has several partitions, raise an error that names the flag.
-            topic = await client.describe_topic(namespace.topic)
-            require_one(topic, chosen(topic, namespace.partition), "--from")
+            topic = await chosen(client, namespace.topic, namespace.partition)
+            require_one(topic, "--from")
             raise
         finally:
             output.flush()
@@ -253,8 +253,11 @@ async def range_of(client: Client, namespace: argparse.Namespace) -> Extent:
     """Return the start and the end of the records to print.  With --follow, the end is None."""
     if namespace.follow and namespace.start.isdecimal():
         return int(namespace.start), None
-    topic = await client.describe_topic(namespace.topic)
-    partitions = chosen(topic, namespace.partition)
+    if namespace.follow and namespace.start == "start" and namespace.partition is None:
+        # Without a description, a shard that is down holds up only its own partitions.
+        return "earliest", None
+    topic = await chosen(client, namespace.topic, namespace.partition)
+    partitions = topic.partitions
     ends = {each.partition: each.stable_offset for each in partitions}
     if namespace.start == "start":
         # Not the offsets themselves, because retention may move them meanwhile.
@@ -267,7 +270,7 @@ async def range_of(client: Client, namespace: argparse.Namespace) -> Extent:
             for each in partitions
         }
     else:
-        require_one(topic, partitions, "--from")
+        require_one(topic, "--from")
         (only,) = partitions
         start = int(namespace.start)
         if not only.start_offset <= start <= only.high_watermark:
@@ -283,8 +286,8 @@ async def last_of(
 
     With several partitions, the lines are in the order of their times.
     """
-    topic = await client.describe_topic(namespace.topic)
-    partitions = chosen(topic, namespace.partition)
+    topic = await chosen(client, namespace.topic, namespace.partition)
+    partitions = topic.partitions
     ends = {each.partition: each.stable_offset for each in partitions}
     found = await asyncio.gather(
         *(last_in(client, namespace, each, lines_of) for each in partitions)

@@ -15,6 +15,7 @@ import asyncio
 import json
 import math
 import os
+from collections.abc import Awaitable, Callable
 from contextlib import closing
 from dataclasses import asdict
 from typing import TYPE_CHECKING
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
     from distlog.cli.records.exporter import Exporter, ExportSummary, OpenFile
     from distlog.client import Client, TopicRange
     from distlog.client.frames.column_types import Fields
+    from distlog.client.transport.routing import Routing
 
 EXAMPLES = (
     "distlog export orders lake --format json",
@@ -154,13 +156,21 @@ async def export(namespace: argparse.Namespace, store: ObjectStore, summary: Exp
             routing.cluster_id, namespace.format or "raw", starts, {}, SETTINGS_VERSION
         )
         check_settings(settings, routing.cluster_id, namespace.format, columns, files.url)
+        await note_shards(settings, routing, topic, files.url)
         remarks = choose_types(settings, columns)
         files.take_over()
         files.write_settings(settings)
         for remark in remarks:
             print_remark(remark)
+
+        async def describe() -> TopicRange:
+            found = await same_topic(client, topic)
+            if await note_shards(settings, routing, found, files.url):
+                files.write_settings(settings)
+            return found
+
         # Describe the topic again: the earlier export may have written newer records meanwhile.
-        topic = await same_topic(client, topic)
+        topic = await describe()
         reading = ReadSettings(topic.name, False, "", TIMEOUT_S, outage_s, topic_id=topic.topic_id)
         options = ExportOptions(
             namespace.file_size,
@@ -175,7 +185,7 @@ async def export(namespace: argparse.Namespace, store: ObjectStore, summary: Exp
                 async with progress(exporter.progress_text):
                     await exporter.round(topic, is_new=earlier is None and not files.ends)
                     if namespace.follow:
-                        await follow(client, exporter, topic, outage_s)
+                        await follow(describe, exporter, topic, outage_s)
             except (asyncio.CancelledError, DistlogError) as error:
                 # Save the rows that were read, because the cluster may no longer have them.
                 if not isinstance(error, ObjectStoreFailed):
@@ -183,7 +193,12 @@ async def export(namespace: argparse.Namespace, store: ObjectStore, summary: Exp
                 raise
 
 
-async def follow(client: Client, exporter: Exporter, topic: TopicRange, outage_s: float) -> None:
+async def follow(
+    describe: Callable[[], Awaitable[TopicRange]],
+    exporter: Exporter,
+    topic: TopicRange,
+    outage_s: float,
+) -> None:
     from distlog.client.consuming.partition_reader import CLUSTER_AWAY
 
     now = asyncio.get_running_loop().time
@@ -191,7 +206,7 @@ async def follow(client: Client, exporter: Exporter, topic: TopicRange, outage_s
     while True:
         await asyncio.sleep(ROUND_PAUSE_S)
         try:
-            topic = await same_topic(client, topic)
+            topic = await describe()
         except CLUSTER_AWAY:
             if now() - answered_at >= outage_s:
                 raise
@@ -210,6 +225,27 @@ async def same_topic(client: Client, topic: TopicRange) -> TopicRange:
         )
         raise InvalidRequest(topic.name, problem)
     return found
+
+
+async def note_shards(settings: Settings, routing: Routing, topic: TopicRange, url: str) -> bool:
+    """Add the topic's further shards to the settings, and return whether one is new.
+
+    Raises InvalidRequest if a shard was replaced since the export began.
+    """
+    known = settings.shard_ids or {}
+    count = len(known)
+    for number in filter(None, topic.shards):
+        shard = routing.of_shard(number)
+        if not shard.cluster_id:
+            await shard.leader()
+        if known.setdefault(number, shard.cluster_id) != shard.cluster_id:
+            problem = (
+                f"shard {number} was replaced, so its offsets may mean other records: export to "
+                "another place"
+            )
+            raise InvalidRequest(url, problem)
+        settings.shard_ids = known
+    return len(known) > count
 
 
 def columns_of(texts: list[str]) -> Fields:

@@ -253,10 +253,10 @@ class Consumer:
         else:
             settings = self._settings
             deadline = Deadline(settings.timeout_s)
-            _, only = await describe_partition(
+            found = await describe_partition(
                 self._routing, settings.topic, self._partition, deadline, settings.prefer
             )
-            partitions = (only,)
+            partitions = tuple(found.partitions)
         latest = {each.partition: each.stable_offset for each in partitions}
         if self._start == LATEST:
             self._starts = latest

@@ -8,7 +8,7 @@ from typing import NamedTuple, TypeGuard
 
 from distlog.client.arguments import SECONDS_OF_TODAY
 from distlog.client.consuming.consumer import LATEST, Offsets, checked_offsets
-from distlog.client.values import TopicRange
+from distlog.client.transport.placement import TopicPart
 from distlog.errors import InvalidRequest, OffsetOutOfRange, PartitionNotFound
 
 
@@ -35,7 +35,7 @@ class Bounds:
     limit: int | None = None
 
     async def extents(
-        self, topic: TopicRange, offset_for_time: Callable[[int, int], Awaitable[int]]
+        self, topic: TopicPart, offset_for_time: Callable[[int, int], Awaitable[int]]
     ) -> list[Extent]:
         """Return the offsets to read in each chosen partition.
 
@@ -43,14 +43,12 @@ class Bounds:
             offset_for_time: Takes a partition and a time in milliseconds.  Returns the first offset
                 with that time or a later one.
         """
-        if self.partition is not None and self.partition >= len(topic.partitions):
-            raise PartitionNotFound(topic.name, self.partition)
         starts = self._offsets("start", self.start, topic)
         ends = self._offsets("end", self.end, topic)
         found = []
         for each in topic.partitions:
             number = each.partition
-            if self.partition not in (None, number) or (ends and number not in ends):
+            if ends and number not in ends:
                 continue
             start = starts.get(number, each.start_offset)
             end = min(ends.get(number, each.stable_offset), each.stable_offset)
@@ -65,8 +63,8 @@ class Bounds:
             found.append(Extent(number, start, max(start, end), follows_trim))
         return found
 
-    def _offsets(self, name: str, given: Offsets | str | None, topic: TopicRange) -> dict[int, int]:
-        count = len(topic.partitions)
+    def _offsets(self, name: str, given: Offsets | str | None, topic: TopicPart) -> dict[int, int]:
+        count = topic.partition_count
         if isinstance(given, str) and given == LATEST:
             return {each.partition: each.stable_offset for each in topic.partitions}
         if given is None or isinstance(given, str):

@@ -285,7 +285,7 @@ class SyncClient(SyncBase):
             batch_size: The size of a full batch in bytes, at most 4 MiB.
             batch_record_count: The number of records in a full batch.
             memory_size: The unacknowledged bytes at which `produce` begins to wait.  It waits
-                earlier if the cluster is busy.
+                earlier if the cluster is busy.  The limit holds for each shard of the topic.
             compression: The codec, which is used only for batches that it makes smaller.  "zstd"
                 saves most.  No codec is used while a member runs version 0.1.
 
@@ -337,7 +337,7 @@ class SyncClient(SyncBase):
             batch_size: The size of a full batch in bytes, at most 4 MiB.
             batch_record_count: The number of records in a full batch.
             memory_size: The unacknowledged bytes at which `produce` begins to wait.  It waits
-                earlier if the cluster is busy.
+                earlier if the cluster is busy.  The limit holds for each shard of the topic.
             compression: The codec, which is used only for batches that it makes smaller.  "zstd"
                 saves most.  No codec is used while a member runs version 0.1.
 
@@ -417,6 +417,9 @@ class SyncClient(SyncBase):
         An exception in the block discards the records.  The end of the block raises OutcomeUnknown
         if the cluster may have the whole transaction.  After any other error it has none of it.
         PartitionNotAssigned means that another member of the group processes the input.
+
+        In a cluster with shards, all topics that it writes to must be wholly on the same shard, and
+        on shard 0 if it commits offsets.  Otherwise the end of the block raises InvalidRequest.
 
         Args:
             consumer: A member of a group.  The transaction also commits the records that this
@@ -760,6 +763,7 @@ class SyncClient(SyncBase):
 
         Raises:
             TopicNotFound: The topic does not exist.
+            ShardUnavailable: A shard of the topic is down.
         """
         return self._thread.run(self._client.describe_topic(topic, prefer=prefer))
 
@@ -770,6 +774,7 @@ class SyncClient(SyncBase):
 
         Raises:
             NotAuthorized: No rule lets the caller describe the cluster or any topic.
+            ShardUnavailable: A shard of one of the topics is down.
         """
         return self._thread.run(self._client.list_topics())
 
@@ -786,6 +791,7 @@ class SyncClient(SyncBase):
         cleanup_policy: str | None = None,
         configs: Configs | None = None,
         exist_ok: bool = False,
+        shards: int | Sequence[int] | str | None = None,
     ) -> int:
         """Create an empty topic.
 
@@ -805,6 +811,8 @@ class SyncClient(SyncBase):
             configs: Further settings by Kafka's names, such as {"delete.retention.ms": 3_600_000}.
                 A name that ends with ".ms" also takes a timedelta.
             exist_ok: Whether to return the id of an existing topic, whose settings stay unchanged.
+            shards: The shards that share the partitions: a number, several, or "all".  By default
+                shard 0, unless the nodes have `--default-shards`.
 
         Returns:
             The id of the topic.
@@ -813,6 +821,7 @@ class SyncClient(SyncBase):
             TopicExists: The topic exists, and `exist_ok` is false.
             InvalidRequest: The name or a setting is invalid.
             UpgradeNeeded: A node does not support a setting yet.
+            ShardUnavailable: One of the shards is down.
             OutcomeUnknown: The topic may exist now.
         """
         return self._thread.run(
@@ -827,10 +836,18 @@ class SyncClient(SyncBase):
                 cleanup_policy=cleanup_policy,
                 configs=configs,
                 exist_ok=exist_ok,
+                shards=shards,
             )
         )
 
-    def add_partitions(self, topic: str = "", *, partition_count: int, force: bool = False) -> int:
+    def add_partitions(
+        self,
+        topic: str = "",
+        *,
+        partition_count: int,
+        force: bool = False,
+        shards: int | Sequence[int] | str | None = None,
+    ) -> int:
         """Add partitions to a topic until it has `partition_count`.
 
         New records with a key may go to another partition than older records with the same key.
@@ -840,7 +857,10 @@ class SyncClient(SyncBase):
             topic: The name of the topic.
             partition_count: The new total number of partitions.
             force: Whether to add partitions even to a compacted topic.  A key that moves then keeps
-                its old value in its old partition.
+                its old value in its old partition.  A topic on one shard also needs it to gain
+                another: then clients before 0.5.0 cannot use it, and `transaction` cannot write it.
+            shards: The shards for the new partitions, as in `create_topic`.  By default those that
+                the topic was created with.
 
         Returns:
             The new number of partitions.
@@ -851,7 +871,9 @@ class SyncClient(SyncBase):
             TopicNotFound: The topic does not exist.
         """
         return self._thread.run(
-            self._client.add_partitions(topic, partition_count=partition_count, force=force)
+            self._client.add_partitions(
+                topic, partition_count=partition_count, force=force, shards=shards
+            )
         )
 
     def configure_topic(

@@ -10,15 +10,15 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from collections.abc import Awaitable, Callable, Sequence
+from typing import NamedTuple, TypeVar
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client.responses import partition_range_of, topic_range_of
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.routing import RemoteNode, Routing
 from distlog.client.transport.shards import Placement
-from distlog.client.values import DEFAULT_TOPIC, PartitionRange
+from distlog.client.values import DEFAULT_TOPIC, PartitionRange, TopicRange
 from distlog.errors import PartitionNotFound, ShardUnavailable, Unreachable, WrongShard
 
 Result = TypeVar("Result")
@@ -138,27 +138,43 @@ async def read_partition(
     )
 
 
+class TopicPart(NamedTuple):
+    """The ranges of one partition of a topic, or of all."""
+
+    name: str
+    topic_id: int
+    # The number of partitions of the whole topic.
+    partition_count: int
+    partitions: Sequence[PartitionRange]
+
+    @classmethod
+    def whole(cls, topic: TopicRange) -> TopicPart:
+        partitions = topic.partitions
+        return cls(topic.name, topic.topic_id, len(partitions), partitions)
+
+
 async def describe_partition(
     routing: Routing, topic: str, partition: int, deadline: Deadline, prefer: str = ""
-) -> tuple[int, PartitionRange]:
-    """Return the id of a topic, and the range of one partition.  Other shards may be down.
+) -> TopicPart:
+    """Return the range of one partition.  Other shards may be down.
 
     Raises TopicNotFound and PartitionNotFound.
     """
     topic = topic or DEFAULT_TOPIC
     request = log_pb2.DescribeTopicRequest(topic=topic, only_placement=True)
 
-    async def describe(node: RemoteNode, timeout_s: float) -> tuple[int, PartitionRange]:
+    async def describe(node: RemoteNode, timeout_s: float) -> TopicPart:
         response = await node.cluster.DescribeTopic(request, timeout=timeout_s)
         placement = response.placement
         if response.HasField("placement"):
-            ranges = tuple(map(partition_range_of, placement.own))
+            own = tuple(map(partition_range_of, placement.own))
+            found = TopicPart(topic, placement.topic_id, len(placement.shards), own)
         else:
             # The node is older than shards.
-            ranges = topic_range_of(response.topic).partitions
-        for each in ranges:
+            found = TopicPart.whole(topic_range_of(response.topic))
+        for each in found.partitions:
             if each.partition == partition:
-                return placement.topic_id or response.topic.topic_id, each
+                return found._replace(partitions=(each,))
         if partition < len(placement.shards):
             raise WrongShard(topic, partition, placement.shards[partition])
         raise PartitionNotFound(topic, partition)

@@ -127,6 +127,12 @@ class Shards:
         first = replica.state_machine.shards.by_number.get(0) if self.number else None
         return replica.configuration.cluster_id if first is None else first.cluster_id
 
+    def cluster_ids(self) -> dict[int, str]:
+        """Return the id of each shard's group, by number; none before this node has a state."""
+        replica = self._attachment.attached
+        known = {} if replica is None else replica.state_machine.shards.by_number
+        return {number: info.cluster_id for number, info in known.items()}
+
     @property
     def problem(self) -> str:
         """Why this node, as the leader of a further shard, applies no orders; otherwise ""."""

@@ -7,6 +7,7 @@
                         internal errors, and ends streams when the node stops
         login           identifies the caller for the gate
         rpc_operations  names the operation of each call
+        shard_routes    the calls that a further shard serves, and clients that know no shards
         throttling      makes calls and streams wait for their quotas
         traced          the spans of calls
       log_service       the service log.v1.Log
@@ -16,6 +17,7 @@
         consume         Consume, ConsumeStream and ConsumeBatch
         read_budget     limits the memory for clients that read slowly
       cluster_service   the service log.v1.Cluster
+        topic_descriptions  DescribeTopic and ListTopics
         access_calls    the calls for the policy and for users
         quota_calls     the calls that set and show quotas
         backup_call     Backup: streams the state of one instant

@@ -61,6 +61,7 @@ from distlog.server.grpc.rpc_operations import (
     WITH_ACCESS,
     operation_of,
 )
+from distlog.server.grpc.shard_routes import ShardRoutes, known_to_client
 from distlog.server.grpc.traced import begin_call, end_call, is_traced
 from distlog.state.groups.stored import check_group_name
 
@@ -122,6 +123,7 @@ class Calls:
         tracer: Tracer = NO_TRACER,
         redirect: Callable[[], None] = lambda: None,
         meters: Meters | None = None,
+        routes: ShardRoutes | None = None,
     ) -> None:
         """Prepare to run calls.
 
@@ -130,7 +132,9 @@ class Calls:
             gate: Checks each call before its handler runs.
             catch_up: Returns when this node has the current rules and users; raises NoLeader.
             redirect: Raises NotLeader if another node leads.
+            routes: Decides which calls this node serves once the cluster has shards.
         """
+        self._routes = routes
         self._catch_up = catch_up
         self._redirect = redirect
         self._random_bytes = random_bytes
@@ -224,6 +228,7 @@ class Calls:
         is_read = operation in READS
         takes_access = name in WITH_ACCESS
         meters = self.meters
+        routes = self._routes
         is_metered = operation.needs_permission and not is_stream
 
         async def guarded(data: Any, context: Any) -> Any:
@@ -243,11 +248,13 @@ class Calls:
                 if self.stopping and not while_stopping:
                     raise ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S)
                 request = None if request_class is None else parse(request_class, data)
+                handle = partial(handler, context=context) if name == TAKE_JOBS else handler
+                if routes is not None and routes.shards.is_sharded:
+                    handle = routes.route(name, handle, context)
                 if meters.is_on and is_metered:
                     access, meter = await self._admit_metered(name, request, context, len(data))
                 elif is_always_checked or not gate.admits_all:
                     access = await self._admit(name, request, context, is_stream=is_watched)
-                handle = partial(handler, context=context) if name == TAKE_JOBS else handler
                 if access is not None:
                     response = await self._checked(access, handle, request, context)
                 else:
@@ -262,7 +269,11 @@ class Calls:
                 return response
             except DistlogError as error:
                 # An error whose class has no status code is a bug, and no caller should see it.
-                refusal = error if type(error) in CODES else self._incident(name)
+                refusal = (
+                    known_to_client(error, context)
+                    if type(error) in CODES
+                    else self._incident(name)
+                )
                 code = CODES[type(refusal)].name
                 outcome = refusal.reason
             except grpc.aio.AbortError:

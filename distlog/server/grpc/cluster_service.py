@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import asdict
+from itertools import filterfalse
 from typing import Any
 
 from distlog.api.log.v1 import log_pb2
@@ -14,14 +14,13 @@ from distlog.cluster.reads.status import (
     CopyStatus,
     MemberStatus,
     SegmentLimits,
-    TopicDescription,
 )
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import InvalidRequest, NoLeader
 from distlog.server.common.deadlines import after_change, confirm, read_deadline, write_deadline
-from distlog.server.common.gate import QUESTIONS_PER_STEP, Access
+from distlog.server.common.gate import Access
 from distlog.server.common.limits import ServerLimits
-from distlog.server.common.topic_configs import facts_of, further_configs, with_configs
+from distlog.server.common.topic_configs import facts_of, with_configs
 from distlog.server.grpc.about import About
 from distlog.server.grpc.access_calls import PolicyCalls, UserCalls
 from distlog.server.grpc.backup_call import BackupCall
@@ -31,11 +30,17 @@ from distlog.server.grpc.node_facts import NodeFacts
 from distlog.server.grpc.quota_calls import QuotaCalls
 from distlog.server.grpc.requests import check_topic, partition_of
 from distlog.server.grpc.shard_calls import ShardCalls
+from distlog.server.grpc.shard_routes import is_older_client
+from distlog.server.grpc.topic_descriptions import (
+    TopicDescriptions,
+    missing_shards,
+    topic_message,
+    visible_topics,
+)
 from distlog.server.grpc.transaction_calls import TransactionCalls
+from distlog.state.configs import PLACEMENT
 from distlog.state.settings import NO_CHANGE, SettingsChange, TopicConfiguration
 
-# Topics that are described in one step of the event loop.
-TOPICS_PER_STEP = 200
 COMPACTED = (
     "the topic is compacted, and keys that move would keep old values in their old partitions: "
     "pass force to accept that"
@@ -60,6 +65,9 @@ class ClusterService:
         self._limits = limits
         self._version = version
         self._policy = policy
+        descriptions = TopicDescriptions(log, limits)
+        self.describe_topic = descriptions.describe
+        self.list_topics = descriptions.list
         users = UserCalls(log, limits)
         self.set_user = users.set
         self.remove_user = users.remove
@@ -126,17 +134,11 @@ class ClusterService:
         with contextlib.suppress(NoLeader):
             if not (self._policy.is_joining or request.without_topics):
                 async for page in visible_topics(self._log, None):
-                    response.topics.extend(map(topic_message, page))
+                    whole = (
+                        filterfalse(missing_shards, page) if self._log.shards.is_sharded else page
+                    )
+                    response.topics.extend(map(topic_message, whole))
         return response
-
-    async def describe_topic(
-        self, request: log_pb2.DescribeTopicRequest, context: Any
-    ) -> log_pb2.DescribeTopicResponse:
-        """Describe a topic with everything that was acknowledged before the call."""
-        check_topic(request.topic)
-        async with read_deadline(self._limits.read_timeout_s):
-            topic = await self._log.reads.confirmed_topic(request.topic)
-        return log_pb2.DescribeTopicResponse(topic=topic_message(topic))
 
     async def transfer_leadership(
         self, request: log_pb2.TransferLeadershipRequest, context: Any
@@ -212,17 +214,6 @@ class ClusterService:
         """Change the rules of the cluster's policy."""
         return await self._policy.change(request, access.subject, access.groups)
 
-    async def list_topics(
-        self, request: log_pb2.ListTopicsRequest, access: Access | None
-    ) -> log_pb2.ListTopicsResponse:
-        """Describe the topics that were created before the call, and that the caller may see."""
-        async with read_deadline(self._limits.read_timeout_s):
-            await self._log.reads.confirm()
-        response = log_pb2.ListTopicsResponse()
-        async for page in visible_topics(self._log, access):
-            response.topics.extend(map(topic_message, page))
-        return response
-
     async def create_topic(
         self, request: log_pb2.CreateTopicRequest, context: Any
     ) -> log_pb2.CreateTopicResponse:
@@ -240,9 +231,11 @@ class ClusterService:
         if request.configs:
             change = await self._with_configs(change, request.configs)
         limits, retention, settings = change.applied_to(defaults.configuration)
+        # An older client could not use its own topic on the default shards.
+        stays = self._is_older(context) and PLACEMENT not in request.configs
         async with write_deadline(self._limits.write_timeout_s):
             created = await self._log.admin.create_topic(
-                request.topic, limits, retention, partition_count, settings
+                request.topic, limits, retention, partition_count, settings, (0,) if stays else ()
             )
         return log_pb2.CreateTopicResponse(
             topic_id=created.topic_id,
@@ -250,6 +243,14 @@ class ClusterService:
             record_size_max=request.record_size_max,
             knows_configs=True,
         )
+
+    def _is_older(self, context: Any) -> bool:
+        """Return whether the cluster has shards, and the client does not know them."""
+        return self._log.shards.is_sharded and is_older_client(context)
+
+    def _may_spread(self, force: bool, context: Any) -> bool:
+        """Return whether a topic may gain a second shard.  Older commands always set `force`."""
+        return force and not self._is_older(context)
 
     async def _with_configs(
         self, change: SettingsChange, values: Mapping[str, str | None], topic: str | None = None
@@ -286,7 +287,12 @@ class ClusterService:
         if is_compacted and self._log.is_leader and not request.force:
             raise InvalidRequest("partition_count", COMPACTED)
         async with write_deadline(self._limits.write_timeout_s):
-            added = await self._log.admin.add_partitions(request.topic, request.partition_count)
+            added = await self._log.admin.add_partitions(
+                request.topic,
+                request.partition_count,
+                request.shards,
+                self._may_spread(request.force, context),
+            )
         return log_pb2.AddPartitionsResponse(partition_count=added.partition_count)
 
     async def configure_topic(
@@ -301,7 +307,8 @@ class ClusterService:
         values.update(request.configs)
         if values:
             change = await self._with_configs(change, values, request.topic)
-        grows = request.partition_count > 0 and await self._grows(request, change)
+        may_spread = self._may_spread(request.force, context)
+        grows = request.partition_count > 0 and await self._grows(request, change, may_spread)
         size = change.retention_size
         age_ms = change.retention_age_ms
         async with write_deadline(self._limits.write_timeout_s):
@@ -316,7 +323,9 @@ class ClusterService:
                 await self._log.admin.change_settings(request.topic, change)
             if grows:
                 with after_change("the settings were changed"):
-                    await self._log.admin.add_partitions(request.topic, request.partition_count)
+                    await self._log.admin.add_partitions(
+                        request.topic, request.partition_count, force=may_spread
+                    )
         limits, retention, settings = self._log.reads.configuration(request.topic)
         return log_pb2.ConfigureTopicResponse(
             retention_size=retention.size,
@@ -328,7 +337,9 @@ class ClusterService:
             partition_count=self._log.reads.partition_count(request.topic),
         )
 
-    async def _grows(self, request: log_pb2.ConfigureTopicRequest, change: SettingsChange) -> bool:
+    async def _grows(
+        self, request: log_pb2.ConfigureTopicRequest, change: SettingsChange, may_spread: bool
+    ) -> bool:
         """Tell whether a topic needs more partitions.
 
         Raises the error with which the new partitions would be refused after `change`.
@@ -336,8 +347,10 @@ class ClusterService:
         await confirm(self._log, self._limits.read_timeout_s)
         if request.partition_count == self._log.reads.partition_count(request.topic):
             return False
-        self._log.admin.check_partitions(request.topic, request.partition_count)
         after = change.applied_to(self._log.reads.configuration(request.topic))
+        present = ",".join(map(str, self._log.reads.shards(request.topic)))
+        shards = after.settings.configs.get(PLACEMENT) or present
+        self._log.admin.check_partitions(request.topic, request.partition_count, shards, may_spread)
         if after.settings.compaction is not None and not request.force:
             raise InvalidRequest("partition_count", COMPACTED)
         return True
@@ -437,40 +450,6 @@ def seen_message(member: DiscoveredNode, now: float) -> log_pb2.SeenNode:
     )
 
 
-def topic_message(topic: TopicDescription) -> log_pb2.TopicStatus:
-    """Return the topic as a message.
-
-    The message has partition 0 in its own fields, and lists only the other partitions.
-    """
-    first, *others = topic.partitions
-    return log_pb2.TopicStatus(
-        name=topic.name,
-        topic_id=topic.topic_id,
-        start_offset=first.start_offset,
-        high_watermark=first.high_watermark,
-        unstable_count=first.unstable_count,
-        last_timestamp_ms=first.last_timestamp_ms,
-        size=topic.size,
-        segment_size_max=topic.limits.store_size_max,
-        segment_record_count_max=topic.limits.row_count_max,
-        retention_size=topic.retention.size,
-        retention_age_ms=topic.retention.age_ms,
-        record_size_max=topic.settings.record_size_max,
-        configs=further_configs(topic.settings),
-        partitions=[
-            log_pb2.PartitionStatus(
-                partition=each.partition,
-                start_offset=each.start_offset,
-                high_watermark=each.high_watermark,
-                unstable_count=each.unstable_count,
-                last_timestamp_ms=each.last_timestamp_ms,
-                size=each.size,
-            )
-            for each in others
-        ],
-    )
-
-
 def add_about(response: log_pb2.StatusResponse, about: About) -> None:
     """Add the facts about the process to a response."""
     response.uptime_s = about.uptime_s
@@ -485,17 +464,3 @@ def add_about(response: log_pb2.StatusResponse, about: About) -> None:
         log_pb2.LogLine(time_ms=line.time_ms, level=line.level, logger=line.logger, text=line.text)
         for line in about.last_problems
     )
-
-
-async def visible_topics(
-    log: ReplicatedLog, access: Access | None
-) -> AsyncIterator[Sequence[TopicDescription]]:
-    """Yield the topics that a caller may list, one page in each step of the event loop.
-
-    With `access` None, yield all topics.
-    """
-    if access is not None and access.allows_cluster():
-        access = None
-    for page in log.reads.topic_pages(TOPICS_PER_STEP if access is None else QUESTIONS_PER_STEP):
-        yield page if access is None else [each for each in page if access.allows(each.name)]
-        await asyncio.sleep(0)

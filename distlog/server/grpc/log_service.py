@@ -9,6 +9,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.base.runtime import Worker
 from distlog.base.tracing.spans import NO_TRACER, Tracer
 from distlog.cluster.replicated_log import ReplicatedLog
+from distlog.cluster.shards.links import ShardView
 from distlog.records.block import ATTRIBUTE_KAFKA
 from distlog.server.common.deadlines import read_deadline, write_deadline
 from distlog.server.common.gate import DEFAULT_TOPIC, Access
@@ -74,7 +75,7 @@ class LogService:
         """Return the nodes of the cluster, without asking them."""
         status = self._log.status(with_topics=False)
         readiness = self._log.readiness()
-        return log_pb2.GetServersResponse(
+        response = log_pb2.GetServersResponse(
             cluster_id=status.cluster_id,
             problem="" if readiness.is_ready else readiness.problem,
             record_size_max=self._limits.record_size_max,
@@ -89,6 +90,28 @@ class LogService:
                 for member in status.members
             ],
         )
+        if self._log.shards.is_sharded:
+            self._add_shards(response)
+        return response
+
+    def _add_shards(self, response: log_pb2.GetServersResponse) -> None:
+        """Make a response about this node's shard describe shard 0, and list the further shards."""
+        shards = self._log.shards
+        listed = {
+            number: log_pb2.ShardServers(
+                shard=number, cluster_id=cluster_id, servers=_servers_of(shards.links.view(number))
+            )
+            for number, cluster_id in shards.cluster_ids().items()
+        }
+        listed[shards.number] = log_pb2.ShardServers(
+            shard=shards.number, cluster_id=response.cluster_id, servers=response.servers
+        )
+        first = listed.pop(0, log_pb2.ShardServers())
+        response.cluster_id = first.cluster_id
+        del response.servers[:]
+        response.servers.extend(first.servers)
+        response.shard = shards.number
+        response.shards.extend(listed[number] for number in sorted(listed))
 
     async def offset_for_time(
         self, request: log_pb2.OffsetForTimeRequest, context: Any
@@ -113,8 +136,9 @@ class LogService:
         epoch.
         """
         is_visible = access is None or access.allows(request.topic or DEFAULT_TOPIC)
+        epoch = request.epoch if request.HasField("epoch") else None
         async with write_deadline(self._limits.write_timeout_s):
-            opened = await self._log.writes.open_producer(request.producer_id)
+            opened = await self._log.writes.open_producer(request.producer_id, epoch=epoch)
         meter = stream_meter()
         return log_pb2.OpenProducerResponse(
             producer_id=opened.producer_id,
@@ -122,6 +146,7 @@ class LogService:
             partition_count=several_partitions(self._log, request.topic) if is_visible else 0,
             attributes_known=self._attributes_taken(),
             producer_byte_rate=0 if meter is None else meter.write_rate_max,
+            has_shards=self._log.shards.is_sharded,
         )
 
     def _attributes_taken(self) -> int:
@@ -134,3 +159,15 @@ class LogService:
             each.level_max >= KAFKA_LEVEL for each in status.members
         )
         return ATTRIBUTE_KAFKA if knows_kafka else 0
+
+
+def _servers_of(view: ShardView) -> list[log_pb2.Server]:
+    return [
+        log_pb2.Server(
+            id=node.node_id,
+            rpc_addr=node.client_address,
+            is_leader=node.node_id == view.leader_id,
+            connected=node.connected,
+        )
+        for node in view.nodes
+    ]

@@ -27,7 +27,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, Generic, NamedTuple, TypeVar
 
 import grpc
@@ -70,6 +70,7 @@ from distlog.server.grpc.requests import (
     partition_of,
     several_partitions,
 )
+from distlog.server.grpc.shard_routes import ShardRoutes, is_older_client
 from distlog.server.grpc.stream_budget import StreamBudget
 from distlog.server.grpc.throttling import pause_writer, stream_meter
 from distlog.server.grpc.traced import OK, PRODUCE_BATCH, PRODUCE_STREAM, RequestSpans, note_topic
@@ -115,6 +116,7 @@ class ProduceCalls:
         self.refused: Counter[str] = Counter() if refused is None else refused
         self.tracer = tracer
         self.worker = worker
+        self.routes = ShardRoutes(log, limits.read_timeout_s)
 
     async def produce(
         self, request: log_pb2.ProduceRequest, context: Any
@@ -316,6 +318,22 @@ class RequestStream(Generic[Outcome]):
             end = error
         self._queue.put_nowait(end)
 
+    @cached_property
+    def _is_older_client(self) -> bool:
+        return is_older_client(self._context)
+
+    async def check_route(
+        self, partition: TopicPartition, block: Block, stamp: ProducerStamp | None
+    ) -> None:
+        """Check a write as `ShardRoutes.check` does."""
+        try:
+            await self._calls.routes.check(partition, is_older=self._is_older_client)
+        except InvalidRequest:
+            # The error says that the block was never written.  But an earlier attempt may have
+            # come before the topic gained a shard.
+            if stamp is None or not self._calls.log.writes.is_repeat(partition, block, stamp):
+                raise
+
     def _note_throttle(self) -> None:
         """Send a throttle note, if the client wants such notes and no response is due."""
         metadata = self._context.invocation_metadata() or ()
@@ -381,6 +399,8 @@ class ProduceStreamCall:
         stamp = stamp_of(request)
         if self._stream.spans is not None:
             self._stream.spans.begin(request.topic, 1)
+        if self._calls.log.shards.is_sharded:
+            await self._stream.check_route(partition, block, stamp)
         result = await self._calls.propose(partition, request, block, stamp)
         return ProposedWrite(result, request.topic, request.partition)
 
@@ -429,6 +449,8 @@ class ProduceBatchCall:
         stamp = stamp_of(request)
         if self._stream.spans is not None:
             self._stream.spans.begin(request.topic, block.record_count, request.traceparent)
+        if calls.log.shards.is_sharded:
+            await self._stream.check_route(partition, block, stamp)
         check_partition_count(calls.log, request)
         expected = request.expected_offset if request.HasField("expected_offset") else None
         result = calls.log.writes.propose_append(partition, block, stamp, expected)
@@ -455,6 +477,7 @@ class ProduceBatchCall:
             partition=outcome.partition,
             partition_count=several_partitions(self._calls.log, outcome.topic),
             producer_byte_rate=self._stream.write_rate_max or None,
+            has_shards=self._calls.log.shards.is_sharded or None,
         )
 
     def _refusal(self, error: DistlogError) -> log_pb2.ProduceBatchResponse:

@@ -35,6 +35,7 @@ from distlog.server.grpc.queue_service import QueueService
 from distlog.server.grpc.quota_calls import QuotaCalls
 from distlog.server.grpc.reflection import Reflection
 from distlog.server.grpc.schema_service import SchemaService
+from distlog.server.grpc.shard_routes import ShardRoutes
 
 LOG = log_pb2.DESCRIPTOR.services_by_name["Log"]
 CLUSTER = log_pb2.DESCRIPTOR.services_by_name["Cluster"]
@@ -79,6 +80,7 @@ class Services:
             tracer,
             lambda: redirect(log),
             self.meters,
+            ShardRoutes(log, self.limits.read_timeout_s),
         )
         self._health = Health(log, self.streams)
         self._log_service = LogService(

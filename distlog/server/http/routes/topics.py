@@ -15,8 +15,9 @@ from distlog.errors import InvalidRequest, TopicNotFound
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import after_change, confirm
 from distlog.server.common.topic_configs import further_configs
-from distlog.server.grpc.cluster_service import COMPACTED, visible_topics
+from distlog.server.grpc.cluster_service import COMPACTED
 from distlog.server.grpc.requests import check_topic
+from distlog.server.grpc.topic_descriptions import visible_topics
 from distlog.server.http import schemas
 from distlog.server.http.gateway import LEADER_WAIT_S, Gateway
 from distlog.server.http.routing import Call, Route

@@ -1,0 +1,49 @@
+"""Python clients of simulated shards, and what their tests read back."""
+
+import importlib
+from random import Random
+
+from distlog import Client
+from tests.support.released import RELEASES
+from tests.support.simulated_client import Connections, MachineServices
+
+
+def client_at(machine, **options):
+    """Return a client that knows one address."""
+    random = Random(machine.cluster.random.getrandbits(64))
+    client = Client(machine.address, random=random, **options)
+    client.needs_group_thread = False
+    client._routing._nodes = Connections(machine.cluster, lambda: False)
+    return client
+
+
+def any_client(shards, number=-1, **options):
+    """Return a client that knows one node of a shard, by default of the last."""
+    return client_at(list(shards)[number].used()[0], **options)
+
+
+def released_client(machine, **options):
+    """Return the client of 0.4.0, which knows one address."""
+    package = RELEASES["0.4.0"].find("TopicDefaults").__module__.partition(".")[0]
+    client = importlib.import_module(f"{package}.client").Client(machine.address, **options)
+    client.needs_group_thread = False
+    routing = importlib.import_module(type(client._routing).__module__)
+    for each in machine.cluster.all_machines().values():
+        services = MachineServices(each, lambda: False)
+        client._routing._nodes[each.address] = routing.RemoteNode(each.address, carrier=services)
+    return client
+
+
+async def spread(client, topic="t", **options):
+    """Create a topic with one partition on each of three shards; return them by shard."""
+    await client.create_topic(topic, partition_count=3, shards="all", **options)
+    return {each.shard: each.partition for each in (await client.describe_topic(topic)).partitions}
+
+
+async def records_in(client, topic="t", **options):
+    async with client.consume(topic, end="latest", **options) as records:
+        return [each async for each in records]
+
+
+async def values_in(client, topic="t", **options):
+    return [each.value for each in await records_in(client, topic, **options)]
