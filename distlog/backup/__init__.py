@@ -1,10 +1,13 @@
 """Takes, prunes and restores backups.
 
-A backup is a checkpoint, the segments that it needs, and a manifest.
+A backup is a checkpoint of each shard, the segments that these need, and one manifest.
 
     upload                     takes a backup, from the `node_stream` of any node
+    node_choice                chooses the node for each attempt
+    common_instant             pauses the writes of all shards, to find them at one instant
     mending                    saves a segment that no node has intact
     restore                    makes a data directory from a backup, with a `selection` of topics
+    isolation                  cuts a restored shard off from the cluster that was backed up
     download, salvage          fetch a backup's segments; save the intact parts of damaged segments
     history                    puts objects back that a running cluster's object store has lost
     prune                      deletes old backups
@@ -17,7 +20,7 @@ Invariants
 - An incomplete backup says so in its name.  It never displaces a complete one.
 - An object's name fixes its bytes, so backups share objects.  A manifest names only objects that
   were read back and checked.
-- The raft index orders the backups of a cluster.  No deletion depends on their times.
+- The raft indexes order the backups of a cluster.  No deletion depends on their times.
 - Everything in a store is untrusted input.  No path or key is read from the store: all are built
   from checked numbers.
 - Memory holds the checkpoint and the list of segments, but never a segment.

@@ -43,13 +43,15 @@ NOTHING = Digest.of(b"")
 
 
 class Mender:
-    """Mends the damaged segments of one backup.  All methods block, and raise as `Upload.take`."""
+    """Mends the damaged segments of one shard.  All methods block, and raise as `Upload.take`."""
 
     def __init__(
         self,
         repository: Repository,
         cluster_id: str,
         *,
+        shard: int,
+        shard_id: str,
         copies: Iterable[LogSegment],
         archived: Collection[LogSegment],
         put: Callable[[str, Iterable[bytes]], object],
@@ -58,6 +60,7 @@ class Mender:
         """Prepare to mend.
 
         Args:
+            shard_id: The shard's own cluster id.
             copies: The segments that the store should have.  Each is checked before its use.
             archived: The segments whose listings are part of the checkpoint, and so cannot change.
             put: Writes an object to the store.
@@ -66,6 +69,8 @@ class Mender:
         self._repository = repository
         self._store = repository.store
         self._cluster_id = cluster_id
+        self._shard = shard
+        self._shard_id = shard_id
         self._archived = archived
         self._put = put
         self._stay_alive = stay_alive
@@ -136,17 +141,22 @@ class Mender:
     def _foreign_copies(self) -> dict[tuple[int, int], dict[LogSegment, set[str]]]:
         """The segments of other clusters' backups and their keys, by log id and base offset."""
         found: dict[tuple[int, int], dict[LogSegment, set[str]]] = defaultdict(dict)
-        for cluster_id in set(self._repository.cluster_ids()) - {self._cluster_id}:
+        for cluster_id in set(self._repository.cluster_ids()) - {self._shard_id}:
             saved = set()
             with contextlib.suppress(ObjectStoreFailed, FormatUnsupported):
                 for manifest in self._repository.manifests(cluster_id).values():
                     self._stay_alive()
-                    if isinstance(manifest, Manifest):
-                        saved |= self._repository.saved_segments(manifest)
+                    if isinstance(manifest, Manifest) and self._is_foreign(manifest):
+                        saved |= self._repository.saved_segments(manifest, self._shard)
             for each in saved:
                 copies = found[each.log_id, each.listing.base_offset]
                 copies.setdefault(each, set()).add(segment_key(cluster_id, each))
         return found
+
+    def _is_foreign(self, manifest: Manifest) -> bool:
+        """Tell whether a backup has this shard under another cluster id."""
+        saved = manifest.saved.get(self._shard)
+        return saved is not None and saved.cluster_id != self._shard_id
 
     def _read_object(self, key: str, size: int) -> Iterator[bytes]:
         for chunk in read_chunks(self._store, key, size):

@@ -38,8 +38,13 @@ SKIPPED_COUNT_MAX = 10_000
 class NodeFailed(Exception):
     """The node failed, and not the store of the backup."""
 
-    def __init__(self, error: DistlogError) -> None:
+    def __init__(self, error: DistlogError, shard: int = 0) -> None:
         self.error = error
+        self.shard = shard
+
+
+class NodeDamaged(NodeFailed):
+    """The node has given all but its damaged segments."""
 
 
 class SegmentDeleted(Exception):
@@ -50,14 +55,54 @@ class SegmentDamaged(Exception):
     """The node has no intact copy of a segment.  The argument says why."""
 
 
-class NodeStream:
+class NodeCall:
     """One Backup call."""
 
-    def __init__(self, runner: asyncio.Runner, routing: Routing, address: str) -> None:
-        self._runner = runner
+    def __init__(self, routing: Routing, address: str, shard: int | None = None) -> None:
+        """Prepare the call.  A cluster with shards refuses it if `shard` is None."""
         self._routing = routing
         self.address = address
+        self.shard = shard
         self._call: Any = None
+
+    async def ask(self, request: log_pb2.BackupRequest, timeout_s: float) -> log_pb2.BackupResponse:
+        """Send a request, and return its response.  Raises the node's error, or Unreachable."""
+        if self.shard is not None:
+            request.shard = self.shard
+        if self._call is None:
+            self._call = (await self._routing.verified_node(self.address)).backup()
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self._call.wait_for_connection()
+                # If the stream has ended, the read tells why.
+                await write_request(self._call, request.SerializeToString())
+                response = await self._call.read()
+        except TimeoutError:
+            raise Unreachable(self.address, f"no answer within {timeout_s:g} s") from None
+        except grpc.aio.AioRpcError as failure:
+            if failure.code() is grpc.StatusCode.UNIMPLEMENTED:
+                problem = "this node runs a version without backups: upgrade it to 0.3.0 or later"
+                raise InvalidRequest(self.address, problem) from None
+            raise read_error(failure, self.address) from None
+        if response is grpc.aio.EOF:
+            raise Unreachable(self.address, "it ended the stream")
+        assert isinstance(response, log_pb2.BackupResponse)
+        return response
+
+    def cancel(self) -> None:
+        """End the call.  The node releases its files, or ends its pause."""
+        if self._call is not None:
+            self._call.cancel()
+
+
+class NodeStream:
+    """Reads the instant of one call.  All methods block."""
+
+    def __init__(self, runner: asyncio.Runner, call: NodeCall) -> None:
+        self._runner = runner
+        self._call = call
+        self.address = call.address
+        self.shard = call.shard or 0
         self._asked_at = 0.0
         # Why the call has ended; None while it works.
         self._error: DistlogError | None = None
@@ -92,36 +137,19 @@ class NodeStream:
             except DistlogError as error:
                 self._error = error
         if self._error is not None:
-            raise NodeFailed(self._error)
+            raise NodeFailed(self._error, self.shard)
         self._asked_at = self._runner.get_loop().time()
         return self._response
 
     async def _ask(self, request: log_pb2.BackupRequest) -> None:
-        if self._call is None:
-            self._call = (await self._routing.verified_node(self.address)).backup()
-        try:
-            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
-                await self._call.wait_for_connection()
-                # If the stream has ended, the read tells why.
-                await write_request(self._call, request.SerializeToString())
-                response = await self._call.read()
-        except TimeoutError:
-            raise Unreachable(self.address, f"no answer within {RESPONSE_TIMEOUT_S:g} s") from None
-        except grpc.aio.AioRpcError as failure:
-            if failure.code() is grpc.StatusCode.UNIMPLEMENTED:
-                problem = "this node runs a version without backups: upgrade it to 0.3.0 or later"
-                raise InvalidRequest(self.address, problem) from None
-            raise read_error(failure, self.address) from None
-        if response is grpc.aio.EOF:
-            raise Unreachable(self.address, "it ended the stream")
-        self._response = response
+        self._response = await self._call.ask(request, RESPONSE_TIMEOUT_S)
 
     def checkpoint(self, patience: Patience) -> bytes:
         """Return the state at the instant.  Raises NodeFailed."""
         size = self.ask(log_pb2.BACKUP_STEP_DESCRIBE).checkpoint_size
         if size > STATE_SIZE_MAX:
             problem = f"its state has more than {STATE_SIZE_MAX} bytes"
-            raise NodeFailed(AnswerInvalid(self.address, problem))
+            raise NodeFailed(AnswerInvalid(self.address, problem), self.shard)
         return b"".join(self.chunks(log_pb2.BACKUP_STEP_CHECKPOINT, size, patience))
 
     def chunks(self, step: Any, size: int, patience: Patience, segment: int = 0) -> Iterator[bytes]:
@@ -135,7 +163,7 @@ class NodeStream:
             position += len(data)
             if not data or position > size:
                 problem = f"it sent {position} bytes instead of {size}"
-                raise NodeFailed(AnswerInvalid(self.address, problem))
+                raise NodeFailed(AnswerInvalid(self.address, problem), self.shard)
             yield data
 
     def remains(self, segment: int, patience: Patience, position: int, size: int) -> bytes:
@@ -158,7 +186,7 @@ class NodeStream:
             error = ObjectStoreFailed(f"of {self.address}", UNAVAILABLE, response.store_problem)
             pause_s = next(pauses_s, 0.0)
             if not pause_s:
-                raise NodeFailed(error)
+                raise NodeFailed(error, self.shard)
             patience.retrying(error)
             time.sleep(pause_s)
             patience.waiting()
@@ -186,8 +214,7 @@ class NodeStream:
 
     def close(self) -> None:
         """End the call, so that the node releases its files."""
-        if self._call is not None:
-            self._runner.run(self._close())
+        self._runner.run(self._close())
 
     async def _close(self) -> None:
         self._call.cancel()

@@ -141,11 +141,14 @@ def _checked_keys(
         if isinstance(backup, ObjectStoreFailed):
             raise backup
         cluster_id = backup.cluster_id
-        segments = repository.segments(backup)
-        wanted = segment_objects(cluster_id, segments, repository.remains(backup, segments))
-        for digest in (backup.checkpoint, backup.segments, backup.damaged):
-            if digest:
-                wanted[state_key(cluster_id, digest)] = digest.size
+        wanted: dict[str, int] = {}
+        for shard in backup.shards:
+            segments = repository.segments(backup, shard.number)
+            remains = repository.remains(backup, shard.number, segments)
+            wanted |= segment_objects(cluster_id, segments, remains)
+            for digest in (shard.checkpoint, shard.segments, shard.damaged):
+                if digest:
+                    wanted[state_key(cluster_id, digest)] = digest.size
         if error := first_unlisted(repository.store, wanted, sizes):
             raise error
     except ObjectStoreFailed as error:

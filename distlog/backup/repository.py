@@ -53,9 +53,10 @@ AHEAD_MAX_MS = 300_000
 
 @dataclass(frozen=True, slots=True)
 class Contents:
-    """A backup whose checkpoint and list of segments are intact, and agree with each other."""
+    """One shard of a backup, whose checkpoint and list of segments are intact, and agree."""
 
     manifest: Manifest
+    shard: int
     image: CheckpointImage
     # By partition id.
     archives: Mapping[int, Archive]
@@ -130,21 +131,21 @@ class Repository:
         """
         found: dict[str, Manifest | ObjectStoreFailed] = {}
         ranks = {}
-        highest_index = 0
+        highest_rank: tuple[int, ...] = ()
         for name, size in self._listed().items():
             if cluster_of(name) != cluster_id:
                 continue
             each = self._manifest_or_damage(name, size)
             if isinstance(each, Manifest):
-                highest_index = max(highest_index, each.raft_index)
+                highest_rank = max(highest_rank, each.rank)
                 found[name] = each
-                ranks[name] = (each.raft_index, not is_from_the_future(each))
+                ranks[name] = (each.rank, not is_from_the_future(each))
             # A missing manifest was pruned a moment ago, unless it is still listed.
             elif each.cause != MISSING or name in self._listed():
                 # Only the time in its name is known, so it ranks after the backups with earlier
                 # times.
                 found[name] = each
-                ranks[name] = (highest_index, True)
+                ranks[name] = (highest_rank, True)
         return {name: found[name] for name in sorted(found, key=ranks.__getitem__)}
 
     def _manifest_or_damage(self, name: str, size: int) -> Manifest | ObjectStoreFailed:
@@ -206,39 +207,40 @@ class Repository:
             raise self.damaged(key, "its checksum is wrong")
         return data
 
-    def segments(self, manifest: Manifest) -> list[LogSegment]:
+    def segments(self, manifest: Manifest, shard: int) -> list[LogSegment]:
+        digest = manifest.saved[shard].segments
         try:
-            return decode_segments(self.read_state(manifest.cluster_id, manifest.segments))
+            return decode_segments(self.read_state(manifest.cluster_id, digest))
         except ValueError as error:
-            key = state_key(manifest.cluster_id, manifest.segments)
-            raise self.damaged(key, str(error)) from None
+            raise self.damaged(state_key(manifest.cluster_id, digest), str(error)) from None
 
     def remains(
-        self, manifest: Manifest, segments: Sequence[LogSegment]
+        self, manifest: Manifest, shard: int, segments: Sequence[LogSegment]
     ) -> dict[LogSegment, Digest]:
-        """Return the remains of each damaged segment.  `segments` is the backup's whole list."""
-        if not manifest.damaged:
+        """Return the remains of each damaged segment.  `segments` is the shard's whole list."""
+        digest = manifest.saved[shard].damaged
+        if not digest:
             return {}
         try:
-            return decode_remains(self.read_state(manifest.cluster_id, manifest.damaged), segments)
+            return decode_remains(self.read_state(manifest.cluster_id, digest), segments)
         except ValueError as error:
-            key = state_key(manifest.cluster_id, manifest.damaged)
-            raise self.damaged(key, str(error)) from None
+            raise self.damaged(state_key(manifest.cluster_id, digest), str(error)) from None
 
-    def saved_segments(self, manifest: Manifest) -> set[LogSegment]:
-        """Return the segments that a backup has saved intact; none if its lists are damaged."""
+    def saved_segments(self, manifest: Manifest, shard: int) -> set[LogSegment]:
+        """Return the segments of a shard that are saved intact; none if its lists are damaged."""
         try:
-            segments = self.segments(manifest)
-            return set(segments) - self.remains(manifest, segments).keys()
+            segments = self.segments(manifest, shard)
+            return set(segments) - self.remains(manifest, shard, segments).keys()
         except ObjectStoreFailed as error:
             if not is_damage(error):
                 raise
             return set()
 
-    def contents(self, manifest: Manifest) -> Contents:
-        key = state_key(manifest.cluster_id, manifest.checkpoint)
-        data = self.read_state(manifest.cluster_id, manifest.checkpoint)
-        segments = self.segments(manifest)
+    def contents(self, manifest: Manifest, shard: int) -> Contents:
+        digest = manifest.saved[shard].checkpoint
+        key = state_key(manifest.cluster_id, digest)
+        data = self.read_state(manifest.cluster_id, digest)
+        segments = self.segments(manifest, shard)
         try:
             image = decode_checkpoint(data, key)
             archives = decode_archives(image.sections.get(ARCHIVES, ()))
@@ -247,7 +249,8 @@ class Repository:
             raise self.damaged(key, error.problem) from None
         except (ValueError, struct.error) as error:
             raise self.damaged(key, str(error)) from None
-        return Contents(manifest, image, archives, segments, self.remains(manifest, segments))
+        remains = self.remains(manifest, shard, segments)
+        return Contents(manifest, shard, image, archives, segments, remains)
 
     # --- Segments ---
 
@@ -260,10 +263,12 @@ class Repository:
             sizes[key] = size
         return sizes
 
-    def require_listed(self, contents: Contents) -> None:
+    def require_listed(self, *shards: Contents) -> None:
         """Fail unless the object of each segment exists, and has the right size."""
-        cluster_id = contents.manifest.cluster_id
-        wanted = segment_objects(cluster_id, contents.segments, contents.remains)
+        cluster_id = shards[0].manifest.cluster_id
+        wanted: dict[str, int] = {}
+        for contents in shards:
+            wanted |= segment_objects(cluster_id, contents.segments, contents.remains)
         if error := first_unlisted(self.store, wanted, self.sizes(cluster_id)):
             raise error
 
@@ -279,8 +284,15 @@ class Repository:
         """Read all of a backup, and describe each object that is missing or damaged."""
         meter = Meter(progress, manifest.size)
         found = []
+        for shard in manifest.saved:
+            place = f"shard {shard}: " if manifest.is_sharded else ""
+            found += [place + each for each in self._problems_of(manifest, shard, meter)]
+        return found
+
+    def _problems_of(self, manifest: Manifest, shard: int, meter: Meter) -> list[str]:
+        found = []
         try:
-            contents = self.contents(manifest)
+            contents = self.contents(manifest, shard)
         except ObjectStoreFailed as error:
             if not is_damage(error):
                 raise

@@ -1,4 +1,4 @@
-"""Makes the data directory of a new one-node cluster from a backup.
+"""Makes the data directory of a new one-node cluster from a backup, or of one of its shards.
 
     choose the topics -> check that they are complete -> begin the directory
         -> download and check the segments; copy the history -> replace damaged segments
@@ -19,10 +19,11 @@ from itertools import groupby
 from random import Random
 
 from distlog.backup.download import copy_object, download, keep_downloads, put_checked
+from distlog.backup.isolation import isolate, orders_for
 from distlog.backup.manifest import Manifest, is_complete
 from distlog.backup.repository import Contents, Meter, Progress, Repository
 from distlog.backup.salvage import Salvage
-from distlog.backup.selection import selected, with_replacements
+from distlog.backup.selection import selected, with_marks, with_replacements
 from distlog.base.disk import Disk
 from distlog.base.display import size_text
 from distlog.base.object_store.interface import Chunks, ObjectStore, is_damage
@@ -87,6 +88,26 @@ class Restored:
     losses: tuple[Loss, ...]
 
 
+def shard_to_restore(manifest: Manifest, shard: int | None) -> int:
+    """Check the choice of a shard, which a backup of several requires.  Raises InvalidRequest."""
+    numbers = ", ".join(map(str, manifest.saved))
+    if shard is None and manifest.is_sharded:
+        problem = (
+            f"is of a cluster with shards: restore each of them ({numbers}) on its own machine, "
+            f"with --shard N --backup {manifest.name}"
+        )
+    elif (shard or 0) in manifest.saved:
+        return shard or 0
+    elif shard in manifest.raft_indexes:
+        problem = (
+            f"lacks shard {shard}, which did not answer: restore all shards from a complete "
+            f"--backup, or only this one, and then run `distlog shard replace {shard}`"
+        )
+    else:
+        problem = f"has no shard {shard}, only {numbers}"
+    raise InvalidRequest(f"backup {manifest.name}", problem)
+
+
 def restore(
     repository: Repository, contents: Contents, target: Target, random: Random, progress: Progress
 ) -> Restored:
@@ -95,13 +116,16 @@ def restore(
     Raises ObjectStoreFailed, InvalidRequest, DataDirectoryUnusable, DataDirectoryInUse, DiskFailed,
     StorageFull.
     """
-    if contents.remains and not target.skips_damage:
+    if not is_complete(contents.manifest.name) and not target.skips_damage:
         raise _refusal_of_incomplete(repository, contents.manifest)
     contents = selected(contents, target.topics)
     disk = target.disk
     if not target.skips_damage:
         repository.require_listed(contents)
-    directory = DataDirectory.begin(disk, target.path, target.node_id, random, may_repeat=True)
+    orders = orders_for(repository, contents, skips_damage=target.skips_damage)
+    directory = DataDirectory.begin(
+        disk, target.path, target.node_id, random, may_repeat=True, shard=contents.shard
+    )
     with contextlib.closing(directory):
         configuration = Configuration.form({directory.node_id: directory.directory_id})
         directory.form(configuration.cluster_id, configuration.voters)
@@ -111,13 +135,15 @@ def restore(
         with contextlib.closing(
             StateMachine.open(disk, directory.topics_path, image, journal_first_index=0)
         ) as machine:
-            topics = list(machine.topics())
+            isolate(machine, contents.manifest, orders)
+            topics = [each for each in machine.topics() if each.own_partitions]
             local, archived = _divide(contents, target)
             restored = Restored(
                 configuration.cluster_id,
                 local_size=sum(each.size for each in local),
                 archived_size=sum(each.size for each in archived),
-                aborted_count=machine.transactions.open_count,
+                # Only shard 0 aborts; its orders do the rest.
+                aborted_count=0 if contents.shard else machine.transactions.open_count,
                 tiered_topics=tuple(each.name for each in topics if each.settings.tiering),
                 expiring_topics=tuple(
                     each.name
@@ -304,14 +330,12 @@ def _adopted(
         for log_id, each in archives.items()
     }
     starts = {key: each.start_offset for key, each in contents.archives.items() if key not in own}
-    partitions = tuple(
-        each._replace(mark=each.mark._replace(start_offset=starts[each.partition_id]))
-        if each.partition_id in starts
-        else each
-        for each in image.partitions
+    image = with_marks(
+        image,
+        lambda log_id, mark: mark._replace(start_offset=starts.get(log_id, mark.start_offset)),
     )
     sections = {**image.sections, ARCHIVES: encode_archives(own)}
-    return replace(image, configuration=configuration, partitions=partitions, sections=sections)
+    return replace(image, configuration=configuration, sections=sections)
 
 
 def _first_commands(machine: StateMachine, target: Target, *, has_gaps: bool) -> list[Command]:

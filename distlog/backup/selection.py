@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 
 from distlog.backup.repository import Contents
 from distlog.errors import InvalidRequest
 from distlog.state.archive import Archive, ArchivedSegment
-from distlog.state.checkpoint import Role
+from distlog.state.checkpoint import CheckpointImage, PartitionImage, Role
 from distlog.state.tables import ABORTED_RANGES, OPEN_RANGES, TOMBSTONES
 from distlog.state.transaction_commands import PARTITION_ID
 from distlog.storage.log_mark import LogMark
@@ -30,12 +30,11 @@ def selected(contents: Contents, topics: Collection[str]) -> Contents:
     if unknown := set(topics) - {each.name.topic for each in image.partitions}:
         raise InvalidRequest("--topic", f"the backup has no topic {min(unknown)!r}")
     emptied = {
-        each.partition_id for each in image.partitions if topics and each.name.topic not in topics
+        each.partition_id
+        for each in image.own_partitions
+        if topics and each.name.topic not in topics
     }
-    partitions = tuple(
-        each._replace(mark=_emptied(each.mark)) if each.partition_id in emptied else each
-        for each in image.partitions
-    )
+    image = with_marks(image, lambda log_id, mark: _emptied(mark) if log_id in emptied else mark)
     hidden_logs = tuple(
         each
         for each in image.hidden_logs
@@ -45,7 +44,7 @@ def selected(contents: Contents, topics: Collection[str]) -> Contents:
     for kind in RECORD_SECTIONS:
         rows = sections.get(kind, ())
         sections[kind] = [row for row in rows if PARTITION_ID.unpack_from(row)[0] not in emptied]
-    image = replace(image, partitions=partitions, hidden_logs=hidden_logs, sections=sections)
+    image = replace(image, hidden_logs=hidden_logs, sections=sections)
     kept = image.marks().keys() - emptied
     archives = {key: each for key, each in contents.archives.items() if key in kept}
     segments = [each for each in contents.segments if each.log_id in kept]
@@ -55,6 +54,22 @@ def selected(contents: Contents, topics: Collection[str]) -> Contents:
 def _emptied(mark: LogMark) -> LogMark:
     end = mark.next_offset
     return mark._replace(start_offset=end, segment_base_offset=end, store_position=0)
+
+
+def with_marks(
+    image: CheckpointImage, marked: Callable[[int, LogMark], LogMark]
+) -> CheckpointImage:
+    """Replace the mark of each log by `marked(log_id, mark)`."""
+    partitions = tuple(
+        each._replace(mark=marked(each.partition_id, each.mark))
+        if isinstance(each, PartitionImage)
+        else each
+        for each in image.partitions
+    )
+    hidden_logs = tuple(
+        each._replace(mark=marked(each.log_id, each.mark)) for each in image.hidden_logs
+    )
+    return replace(image, partitions=partitions, hidden_logs=hidden_logs)
 
 
 def with_replacements(contents: Contents, new: Mapping[LogSegment, ArchivedSegment]) -> Contents:
@@ -70,16 +85,7 @@ def with_replacements(contents: Contents, new: Mapping[LogSegment, ArchivedSegme
         size = sizes.get((log_id, mark.segment_base_offset), mark.store_position)
         return mark._replace(store_position=size)
 
-    image = contents.image
-    image = replace(
-        image,
-        partitions=tuple(
-            each._replace(mark=marked(each.partition_id, each.mark)) for each in image.partitions
-        ),
-        hidden_logs=tuple(
-            each._replace(mark=marked(each.log_id, each.mark)) for each in image.hidden_logs
-        ),
-    )
+    image = with_marks(contents.image, marked)
     archives = {
         log_id: Archive(
             each.start_offset,

@@ -1,5 +1,7 @@
 """Takes a backup: pulls the state of one instant from a node, and writes the missing objects.
 
+A cluster with shards gives one stream for each shard.  If any stream fails, all begin again.
+
 Retention may delete archived segments before the backup copies them.  The backup then writes the
 other segments, and takes a later instant, which needs only the records appended meanwhile.
 
@@ -13,7 +15,7 @@ from __future__ import annotations
 import contextlib
 import time
 import zlib
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -24,26 +26,36 @@ from distlog.backup.leases import BACKUP, Busy, Lease
 from distlog.backup.manifest import (
     CLUSTER_ID,
     STATE_SIZE_MAX,
+    AbsentShard,
     Digest,
     Manifest,
+    SavedShard,
     encode_manifest,
     encode_remains,
+    is_complete,
     manifest_key,
     segment_key,
     state_key,
 )
 from distlog.backup.mending import Mender
-from distlog.backup.node_stream import NodeFailed, NodeStream, SegmentDamaged, SegmentDeleted
+from distlog.backup.node_choice import NodeChoice
+from distlog.backup.node_stream import (
+    NodeDamaged,
+    NodeFailed,
+    NodeStream,
+    SegmentDamaged,
+    SegmentDeleted,
+)
 from distlog.backup.repository import Meter, Progress, Repository, segment_objects
 from distlog.base.object_store.interface import (
     DAMAGED,
     UNAVAILABLE,
     Chunks,
+    Patience,
     is_damage,
     is_intact,
     read_chunks,
 )
-from distlog.client.transport.attempts import RETRIED
 from distlog.errors import (
     AnswerInvalid,
     DistlogError,
@@ -61,16 +73,50 @@ from distlog.storage.segment_object import LOG_SEGMENT, LogSegment, decode_segme
 
 RETRY_PAUSE_S = 0.5
 GIVING_WAY_S = 5.0
-# An attempt that uploads something renews the time limit for further attempts, at most this often.
-RENEWAL_COUNT_MAX = 10
 # A run fails when retention has deleted segments of this many of its instants.
 OVERTAKEN_COUNT_MAX = 5
 # One failed check of an upload proves nothing: a transfer, a write or a read may have gone wrong.
 PUT_COUNT_MAX = 2
 
 
-class NodeDamaged(NodeFailed):
-    """The node has given all but its damaged segments."""
+@dataclass(frozen=True, slots=True)
+class _Pulled:
+    """The state of one shard as its node describes it.  The segments' bytes are still to read."""
+
+    stream: NodeStream
+    head: log_pb2.BackupResponse
+    checkpoint: bytes
+    image: CheckpointImage
+    segments: Sequence[LogSegment]
+
+    @classmethod
+    def of(cls, stream: NodeStream, patience: Patience) -> _Pulled:
+        """Read the checkpoint and the list of segments.  Raises NodeFailed."""
+        head = stream.ask(log_pb2.BACKUP_STEP_DESCRIBE)
+        list_size = head.segment_count * LOG_SEGMENT.size
+        ids = (head.cluster_id, head.shard_ids.get(0, head.cluster_id))
+        if not all(map(CLUSTER_ID.fullmatch, ids)) or list_size > STATE_SIZE_MAX:
+            problem = (
+                f"its cluster id is invalid, or its state has more than {STATE_SIZE_MAX} bytes"
+            )
+            raise NodeFailed(AnswerInvalid(stream.address, problem), stream.shard)
+        checkpoint = stream.checkpoint(patience)
+        listed = b"".join(stream.chunks(log_pb2.BACKUP_STEP_LIST, list_size, patience))
+        image = decode_checkpoint(checkpoint, stream.address)
+        return cls(stream, head, checkpoint, image, decode_segments(listed))
+
+
+@dataclass(frozen=True, slots=True)
+class _Destination:
+    """The backups of one cluster, as an attempt finds them."""
+
+    cluster_id: str
+    # The size of each object, by key.
+    sizes: Mapping[str, int]
+    # The oldest first.
+    earlier: Sequence[Manifest]
+    # Keeps the lease and all streams.  Must be called often.
+    stay_alive: Callable[[], None]
 
 
 @dataclass(slots=True)
@@ -87,50 +133,52 @@ class Upload:
     previous: Manifest | None = None
     # The problem of each segment that no node had intact.
     damages: list[str] = field(default_factory=list)
-    # The segments that this run has read back, by their keys.
-    _checked: dict[str, LogSegment] = field(default_factory=dict)
+    # The last error of each shard that the run has given up.
+    absent: dict[int, DistlogError] = field(default_factory=dict)
+    # The segments that this run has read back, by the cluster id of their shard.
+    _checked: dict[str, set[LogSegment]] = field(default_factory=dict)
 
     def from_any(
         self,
-        addresses: Sequence[str],
-        connect: Callable[[str], NodeStream],
+        addresses: Mapping[int, Sequence[str]],
+        connect: Callable[[Mapping[int, str]], Sequence[NodeStream]],
         timeout_s: float,
         failed: Callable[[DistlogError], None],
     ) -> Manifest:
-        """Take the backup from the first node that can give one.
+        """Take the backup from the first node of each shard that can give one.
 
-        If a node fails, the backup starts again at the next node, from a later instant.
-        If no node gives an intact backup, a second round asks the nodes with damaged segments
-        again, and mends those segments.
-        Raises the last error of a node, or any error of the store.
+        If a node fails, the backup starts again with the next node, from a later instant.
+        If all nodes of a shard fail, the backup goes on without that shard.
+        Raises the last error of a node if no shard is left, or any error of the store.
 
         Args:
+            addresses: The nodes of each shard, by its number.
+            connect: Opens the streams of one instant, at the chosen node of each shard.
             failed: Called with each error before another attempt.
         """
-        # The nodes to try, in order.  A node whose error may pass is appended again.
-        waiting = list(addresses)
-        # Each node gets one attempt, even after the deadline.
-        untried = set(addresses)
-        # How often progress has restarted the deadline.
-        renewal_count = 0
+        choices = {shard: NodeChoice(each, timeout_s) for shard, each in addresses.items()}
         # How often retention has deleted a segment before the backup copied it.
         overtaken_count = 0
-        # The deadline counts from a failure, because an attempt may take hours.
-        deadline = None
-        damaged_nodes: list[str] = []
-        # Whether the second round has begun.
-        mends = False
         while True:
-            address = waiting.pop(0)
-            size_before = self.uploaded_size
-            untried.discard(address)
             try:
-                with contextlib.closing(connect(address)) as stream:
-                    return self.take(stream, mends=mends)
+                with contextlib.ExitStack() as stack:
+                    streams = connect({shard: each.address for shard, each in choices.items()})
+                    for stream in streams:
+                        stack.callback(stream.close)
+                    mended = {shard for shard, each in choices.items() if each.mends}
+                    return self.take(*streams, mended=mended)
             except NodeFailed as failure:
                 error = failure.error
-                if isinstance(failure, NodeDamaged):
-                    damaged_nodes.append(address)
+                is_expired = isinstance(error, LoginExpired)
+                if isinstance(error, NotAuthorized | NotAuthenticated) and not is_expired:
+                    raise error from None
+                if not choices[failure.shard].move_on(failure, self.uploaded_size):
+                    del choices[failure.shard]
+                    self.absent[failure.shard] = error
+                if not choices:
+                    raise error from None
+                failed(error)
+                time.sleep(RETRY_PAUSE_S)
             except SegmentDeleted:
                 overtaken_count += 1
                 if overtaken_count == OVERTAKEN_COUNT_MAX:
@@ -141,117 +189,117 @@ class Upload:
                     raise ObjectStoreFailed(
                         self.repository.store.url, UNAVAILABLE, problem
                     ) from None
-                # The node is healthy, so try the same node again at once.
-                waiting.insert(0, address)
-                deadline = None
-                continue
+                # The nodes are healthy, so try the same nodes again at once.
+                for choice in choices.values():
+                    choice.restart_deadline()
 
-            if isinstance(error, RETRIED) and not isinstance(error, ObjectStoreFailed):
-                waiting.append(address)
-            has_progressed = self.uploaded_size > size_before
-            if has_progressed and renewal_count < RENEWAL_COUNT_MAX:
-                deadline = None
-                renewal_count += 1
-            is_expired = isinstance(error, LoginExpired)
-            if is_expired and has_progressed:
-                # A long backup outlives many tokens.
-                deadline = None
-            if deadline is None:
-                deadline = time.monotonic() + timeout_s
+    def take(self, *streams: NodeStream, mended: Collection[int] = ()) -> Manifest:
+        """Save one instant.  Raises NodeFailed, SegmentDeleted and ObjectStoreFailed.
 
-            is_denied = isinstance(error, NotAuthorized | NotAuthenticated) and not is_expired
-            if is_denied:
-                raise error
-            is_out_of_time = time.monotonic() >= deadline and not untried
-            if not waiting or is_out_of_time:
-                if mends or not damaged_nodes:
-                    raise error
-                mends = True
-                waiting = damaged_nodes.copy()
-                untried = set(waiting)
-                deadline = None
-            failed(error)
-            time.sleep(RETRY_PAUSE_S)
-
-    def take(self, stream: NodeStream, *, mends: bool = False) -> Manifest:
-        """Take a backup from one node.  Raises NodeFailed, SegmentDeleted and ObjectStoreFailed.
-
-        If `mends` is true, a damaged segment does not fail the backup, which may be incomplete.
+        Args:
+            streams: One for each shard that answers, in the order of their numbers.
+            mended: The shards in which a damaged segment does not fail the backup, which may then
+                be incomplete.
         """
-        head = stream.ask(log_pb2.BACKUP_STEP_DESCRIBE)
         patience = self.repository.patience
-        cluster_id = head.cluster_id
-        list_size = head.segment_count * LOG_SEGMENT.size
-        if not CLUSTER_ID.fullmatch(cluster_id) or list_size > STATE_SIZE_MAX:
-            problem = (
-                f"its cluster id is invalid, or its state has more than {STATE_SIZE_MAX} bytes"
-            )
-            raise NodeFailed(AnswerInvalid(stream.address, problem))
-        checkpoint = stream.checkpoint(patience)
-        listed = b"".join(stream.chunks(log_pb2.BACKUP_STEP_LIST, list_size, patience))
-        image = decode_checkpoint(checkpoint, stream.address)
-        segments = decode_segments(listed)
+
+        def keep_streams() -> None:
+            for stream in streams:
+                stream.keep_alive()
+
+        shards = []
+        for stream in streams:
+            shards.append(_Pulled.of(stream, patience))
+            keep_streams()
+        head = shards[0].head
+        cluster_id = head.shard_ids.get(0, head.cluster_id)
         lease = Lease(self.repository, cluster_id, BACKUP, self.now)
 
         def stay_alive() -> None:
-            stream.keep_alive()
+            keep_streams()
             lease.renew()
 
-        with (
-            patience.while_waiting(stream.keep_alive),
-            lease.held(),
-            patience.while_waiting(stay_alive),
-        ):
-            segments, remains = self._write_segments(
-                stream, stay_alive, cluster_id, image, segments, mends=mends
-            )
-            listed = encode_segments(segments)
-            damaged = encode_remains(remains, segments)
-            objects = segment_objects(cluster_id, segments, remains)
-            manifest = Manifest(
-                cluster_id=cluster_id,
-                raft_index=head.raft_index,
-                time_ms=head.time_ms,
-                topic_count=len([each for each in image.partitions if each.name.partition == 0]),
-                size=len(checkpoint) + len(listed) + len(damaged) + sum(objects.values()),
-                checkpoint=self._write_state(cluster_id, checkpoint),
-                segments=self._write_state(cluster_id, listed),
-                damaged=self._write_state(cluster_id, damaged) if damaged else msgspec.UNSET,
-            )
-            if damaged:
+        with patience.while_waiting(keep_streams), lease.held(), patience.while_waiting(stay_alive):
+            sizes = self.repository.sizes(cluster_id)
+            found = self.repository.manifests(cluster_id).values()
+            earlier = [each for each in found if isinstance(each, Manifest)]
+            self.previous = earlier[-1] if earlier else None
+            destination = _Destination(cluster_id, sizes, earlier, stay_alive)
+            saved = self._write_shards(shards, destination, mended)
+            manifest = self._manifest(cluster_id, shards[0], saved)
+            if not is_complete(manifest.name):
                 lease.set_guard()
             self._write_manifest(lease, manifest)
-        if not damaged:
-            # The backup is complete even if the node does not learn of it.
-            with contextlib.suppress(NodeFailed):
-                stream.ask(log_pb2.BACKUP_STEP_COMPLETE)
+        if is_complete(manifest.name):
+            for stream in streams:
+                # The backup is complete even if the node does not learn of it.
+                with contextlib.suppress(NodeFailed):
+                    stream.ask(log_pb2.BACKUP_STEP_COMPLETE)
         return manifest
 
+    def _manifest(self, cluster_id: str, first: _Pulled, saved: Sequence[SavedShard]) -> Manifest:
+        """Describe the backup.  The state of the first shard says which shards belong to it."""
+        absent = set(first.head.shard_ids) - {each.number for each in saved}
+        indexes = self.previous.raft_indexes if self.previous else {}
+        return Manifest(
+            cluster_id=cluster_id,
+            time_ms=first.head.time_ms,
+            topic_count=len({each.name.topic for each in first.image.partitions}),
+            shards=tuple(saved),
+            absent=tuple(AbsentShard(each, indexes.get(each, 0)) for each in sorted(absent)),
+        )
+
+    def _write_shards(
+        self, shards: Sequence[_Pulled], destination: _Destination, mended: Collection[int]
+    ) -> list[SavedShard]:
+        self.damages = []
+        saved = []
+        for shard in shards:
+            # The next instant is quick only if this attempt writes the rest of every shard.
+            with contextlib.suppress(SegmentDeleted):
+                mends = shard.stream.shard in mended
+                saved.append(self._write_shard(shard, destination, mends=mends))
+        if len(saved) < len(shards):
+            raise SegmentDeleted
+        return saved
+
+    def _write_shard(self, shard: _Pulled, destination: _Destination, *, mends: bool) -> SavedShard:
+        cluster_id = destination.cluster_id
+        segments, remains = self._write_segments(shard, destination, mends=mends)
+        listed = encode_segments(segments)
+        damaged = encode_remains(remains, segments)
+        objects = segment_objects(cluster_id, segments, remains)
+        return SavedShard(
+            number=shard.stream.shard,
+            cluster_id=shard.head.cluster_id,
+            raft_index=shard.head.raft_index,
+            size=len(shard.checkpoint) + len(listed) + len(damaged) + sum(objects.values()),
+            checkpoint=self._write_state(cluster_id, shard.checkpoint),
+            segments=self._write_state(cluster_id, listed),
+            damaged=self._write_state(cluster_id, damaged) if damaged else msgspec.UNSET,
+        )
+
     def _write_segments(
-        self,
-        stream: NodeStream,
-        stay_alive: Callable[[], None],
-        cluster_id: str,
-        image: CheckpointImage,
-        segments: Sequence[LogSegment],
-        *,
-        mends: bool,
+        self, shard: _Pulled, destination: _Destination, *, mends: bool
     ) -> tuple[list[LogSegment], dict[LogSegment, Digest]]:
         """Write the segments that the store lacks.
 
-        Returns the backup's segments, and the digests of those that are remains of damaged ones.
+        Returns the shard's segments, and the digests of those that are remains of damaged ones.
         """
         store = self.repository.store
         patience = self.repository.patience
-        sizes = self.repository.sizes(cluster_id)
-        found = self.repository.manifests(cluster_id).values()
-        earlier = [each for each in found if isinstance(each, Manifest)]
-        self.previous = earlier[-1] if earlier else None
-        saved = self.repository.saved_segments(self.previous) if self.previous else set()
+        stream = shard.stream
+        segments = shard.segments
+        cluster_id = destination.cluster_id
+        sizes = destination.sizes
+        stay_alive = destination.stay_alive
+        earlier = [each for each in destination.earlier if stream.shard in each.saved]
+        saved = self.repository.saved_segments(earlier[-1], stream.shard) if earlier else set()
 
         # A segment is skipped if its object has the right size, and was checked by this upload or
         # by the previous backup.
-        checked = self._checked.keys() | {segment_key(cluster_id, each) for each in saved}
+        read_back = self._checked.setdefault(shard.head.cluster_id, set())
+        checked = {segment_key(cluster_id, each) for each in read_back | saved}
         keys = [segment_key(cluster_id, each) for each in segments]
         stored = {
             key for key, each in zip(keys, segments, strict=True) if sizes.get(key) == each.size
@@ -263,10 +311,10 @@ class Upload:
         meter = Meter(self.progress, sum(segments[each].size for each in due))
         # Whether retention has deleted a segment before this upload could copy it.
         is_overtaken = False
-        mender = self._mender(cluster_id, image, earlier, stay_alive) if mends else None
+        mender = self._mender(shard, destination) if mends else None
         # By log id and base offset, so that mended segments replace the listed ones.
         final = {(each.log_id, each.listing.base_offset): each for each in segments}
-        self.damages = []
+        damages = []
 
         def chunks(number: int) -> Iterator[bytes]:
             step = log_pb2.BACKUP_STEP_READ
@@ -287,11 +335,11 @@ class Upload:
                     meter.advance(segment.size)
                 else:
                     self._put_checked(key, Chunks(partial(chunks, number)), segment.size, check)
-                self._checked[key] = segment
+                read_back.add(segment)
             except SegmentDeleted:
                 is_overtaken = True
             except SegmentDamaged as damage:
-                self.damages.append(str(damage))
+                damages.append(str(damage))
                 if mender is not None:
                     del final[segment.log_id, segment.listing.base_offset]
                     for each in mender.mend(segment, partial(stream.remains, number, patience)):
@@ -299,29 +347,23 @@ class Upload:
             stream.skip([number])
         if is_overtaken:
             raise SegmentDeleted
-        if self.damages and mender is None:
-            problem = f"has no intact copy of a segment ({self.damages[0]})"
-            raise NodeDamaged(InvalidRequest(stream.address, problem))
+        if damages and mender is None:
+            problem = f"has no intact copy of a segment ({damages[0]})"
+            raise NodeDamaged(InvalidRequest(stream.address, problem), stream.shard)
+        self.damages += damages
         remains = mender.remains if mender else {}
         return list(final.values()), remains
 
-    def _mender(
-        self,
-        cluster_id: str,
-        image: CheckpointImage,
-        earlier: Sequence[Manifest],
-        stay_alive: Callable[[], None],
-    ) -> Mender:
-        copies = {
-            segment
-            for key, segment in self._checked.items()
-            if key == segment_key(cluster_id, segment)
-        }
-        for manifest in earlier:
-            stay_alive()
-            if manifest.raft_index <= image.raft_index:
-                copies |= self.repository.saved_segments(manifest)
-        archives = decode_archives(image.sections.get(ARCHIVES, ()))
+    def _mender(self, shard: _Pulled, destination: _Destination) -> Mender:
+        cluster_id = destination.cluster_id
+        head = shard.head
+        copies = self._checked[head.cluster_id].copy()
+        for manifest in destination.earlier:
+            destination.stay_alive()
+            for saved in manifest.shards:
+                if saved.cluster_id == head.cluster_id and saved.raft_index <= head.raft_index:
+                    copies |= self.repository.saved_segments(manifest, saved.number)
+        archives = decode_archives(shard.image.sections.get(ARCHIVES, ()))
         archived = {
             LogSegment(log_id, row.listing)
             for log_id, archive in archives.items()
@@ -330,10 +372,12 @@ class Upload:
         return Mender(
             self.repository,
             cluster_id,
+            shard=shard.stream.shard,
+            shard_id=head.cluster_id,
             copies=copies,
             archived=archived,
             put=self._put,
-            stay_alive=stay_alive,
+            stay_alive=destination.stay_alive,
         )
 
     def _put_checked(self, key: str, chunks: Chunks, size: int, check: Callable[[], None]) -> None:
@@ -390,7 +434,8 @@ class Upload:
                 # A prune that has seen the lease ends at once.
                 time.sleep(GIVING_WAY_S)
                 lease.give_way()
-            repository.require_listed(repository.contents(manifest))
+            shards = [repository.contents(manifest, each) for each in manifest.saved]
+            repository.require_listed(*shards)
             lease.renew()
             self._put(manifest_key(manifest.name), [data])
             repository.read_manifest(manifest.name, len(data))

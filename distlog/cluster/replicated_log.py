@@ -12,7 +12,7 @@
     schemas                judges new schemas
     decoder                decodes records by their schemas
     shards                 the other shards, and their orders
-    backups                reads the state of one instant
+    backups, write_pause   read the state of one instant, which all shards share
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from distlog.cluster.maintenance.backups import Backups
 from distlog.cluster.maintenance.compaction import CompactionInterfaces, Compactor
 from distlog.cluster.maintenance.finished import FinishedTrimmer
 from distlog.cluster.maintenance.retention import Trimmer
+from distlog.cluster.maintenance.write_pause import WritePause
 from distlog.cluster.peers import Peers
 from distlog.cluster.queues.capacity import Capacity
 from distlog.cluster.queues.coordinator import QueueCoordinator
@@ -188,6 +189,7 @@ class ReplicatedLog:
             rate_max=settings.compaction_rate_max,
         )
         self.backups = Backups(lambda: attachment.replica, archive)
+        self.write_pause = WritePause(attachment, lambda: writes.proposals)
 
     def _make_coordinators(self) -> tuple[GroupCoordinator, TransactionCoordinator]:
         attachment = self._attachment

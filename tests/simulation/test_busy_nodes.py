@@ -100,7 +100,7 @@ def test_backup_has_buffered_records_and_no_later_ones(tmp_path: Path) -> None:
         take(repository.store, Instant(*head, dict(zip(segments, objects, strict=True))))
 
     simulated(story)
-    contents = repository.contents(repository.choose(None))
+    contents = repository.contents(repository.choose(None), 0)
     target = tmp_path / "restored"
     restore(repository, contents, Target(RealDisk(), str(target), "n1"), Random(0), lambda *_: None)
     with distlog.open(target) as client:

@@ -11,9 +11,10 @@ import argparse
 import asyncio
 import contextlib
 import json
+import math
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -36,6 +37,7 @@ from distlog.node.config import age_text
 from distlog.state.checkpoint import CheckpointImage, decode_checkpoint
 
 if TYPE_CHECKING:
+    from distlog.backup.upload import Upload
     from distlog.client.transport.routing import Routing
 
 EXAMPLES = (
@@ -45,7 +47,7 @@ EXAMPLES = (
     "distlog backup prune s3://bucket/prod --keep 7",
     "distlog backup restore-history /mnt/backups --object-store /mnt/history",
 )
-COLUMNS = ("BACKUP", "AGE", "TOPICS", "SIZE")
+COLUMNS: tuple[str, ...] = ("BACKUP", "AGE", "TOPICS", "SIZE")
 # The command describes at most this many damaged segments.  It names all missing offsets.
 DAMAGE_COUNT_MAX = 5
 # If variables with this prefix are set, they hold the keys for the backups.  The variables AWS_*
@@ -100,6 +102,12 @@ def add_arguments(parser: CommandParser) -> None:
         "--object-store",
         metavar="URL",
         help="the object store of the nodes (default: DISTLOG_OBJECT_STORE)",
+    )
+    history.add_argument(
+        "--shard",
+        type=count,
+        metavar="N",
+        help="only this shard, if the others have other stores or are down (default: all)",
     )
 
 
@@ -171,20 +179,33 @@ def print_result(namespace: argparse.Namespace, fields: dict[str, Any], *lines: 
 
 
 def fields_of(manifest: Manifest) -> dict[str, Any]:
-    return {
+    fields = {
         "name": manifest.name,
         "cluster_id": manifest.cluster_id,
         "time": time_text(manifest.time_ms),
         "time_ms": manifest.time_ms,
-        "raft_index": manifest.raft_index,
+        "raft_index": manifest.raft_indexes[0],
         "topic_count": manifest.topic_count,
         "size": manifest.size,
         "is_complete": is_complete(manifest.name),
     }
+    if manifest.is_sharded:
+        fields["shards"] = [
+            {"shard": each.number, "raft_index": each.raft_index, "size": each.size}
+            for each in manifest.shards
+        ]
+        fields["absent_shards"] = [each.number for each in manifest.absent]
+    return fields
 
 
 def summary_of(manifest: Manifest) -> str:
-    return f"{count_text(manifest.topic_count, 'topic')}, {size_text(manifest.size)}"
+    summary = f"{count_text(manifest.topic_count, 'topic')}, {size_text(manifest.size)}"
+    return f"{_shard_count(manifest)} shards, {summary}" if manifest.is_sharded else summary
+
+
+def _shard_count(manifest: Manifest) -> str:
+    total = len(manifest.raft_indexes)
+    return f"{len(manifest.shards)} of {total}" if manifest.absent else str(total)
 
 
 def warn_of_prunes(error: ObjectStoreFailed) -> None:
@@ -195,8 +216,10 @@ def warn_of_prunes(error: ObjectStoreFailed) -> None:
 
 
 @contextlib.contextmanager
-def _cluster(namespace: argparse.Namespace) -> Iterator[tuple[asyncio.Runner, Routing]]:
-    """Connect to the cluster, for a command that blocks."""
+def _cluster(
+    namespace: argparse.Namespace,
+) -> Iterator[tuple[asyncio.Runner, Mapping[int, Routing]]]:
+    """Connect to the cluster, for a command that blocks.  Yields the routing of each shard."""
     # Imported here, so that the commands that only read a store do not load gRPC.
     from distlog.client.admin import routing_of
 
@@ -207,7 +230,7 @@ def _cluster(namespace: argparse.Namespace) -> Iterator[tuple[asyncio.Runner, Ro
             client = runner.run(stack.enter_async_context(opening))
             routing = routing_of(client)
             runner.run(routing.discover())
-            yield runner, routing
+            yield runner, {0: routing}
         finally:
             runner.run(stack.aclose())
 
@@ -218,10 +241,27 @@ def _missing_in(repository: Repository, manifest: Manifest) -> list[Offsets]:
     # Imported here, because it loads much of a node.
     from distlog.backup.salvage import missing_offsets
 
-    return missing_offsets(repository.store, repository.contents(manifest))
+    missing = []
+    for shard in manifest.shards:
+        if shard.damaged:
+            contents = repository.contents(manifest, shard.number)
+            missing += missing_offsets(repository.store, contents)
+    return missing
+
+
+def _missing_lines(manifest: Manifest, missing: list[Offsets]) -> list[str]:
+    shards = [f"all of shard {each.number}" for each in manifest.absent]
+    return [f"MISSING: {each}" for each in (*shards, *missing)]
 
 
 def _incomplete_text(manifest: Manifest, missing: list[Offsets]) -> str:
+    if manifest.absent:
+        shards = " and ".join(f"shard {each.number}" for each in manifest.absent)
+        return (
+            f"backup {manifest.name} is incomplete: it lacks {shards}, and only `distlog restore "
+            "--skip-damaged` takes it. Back up again when all shards answer: see "
+            "`distlog shard list`"
+        )
     lack = "lacks the offsets named above" if missing else "has all records, but damaged segments"
     return (
         f"backup {manifest.name} is incomplete: it {lack}, and only `distlog restore "
@@ -231,32 +271,31 @@ def _incomplete_text(manifest: Manifest, missing: list[Offsets]) -> str:
 
 
 def create_backup(namespace: argparse.Namespace) -> int:
-    # Imported here, because they load gRPC.
-    from distlog.backup.node_stream import NodeStream
+    # Imported here, because it loads gRPC.
     from distlog.backup.upload import Upload
 
     # Open the repository first, to refuse an invalid URL at once.
     # Its directory is created only after the cluster has answered.
     repository = open_repository(namespace.url, adds_backup=True)
-    with _cluster(namespace) as (runner, routing), ProgressBar("uploaded") as bar:
+    with _cluster(namespace) as (runner, routings), ProgressBar("uploaded") as bar:
         create_directory(namespace.url)
         upload = Upload(repository, bar.sized("backup"))
-        manifest = upload.from_any(
-            routing.read_order(""),
-            lambda address: NodeStream(runner, routing, address),
-            namespace.timeout,
-            repository.patience.retrying,
-        )
+        manifest, pause_s = _upload(upload, runner, routings, namespace.timeout)
     missing = _missing_in(repository, manifest)
     fields = fields_of(manifest)
     fields["uploaded_size"] = upload.uploaded_size
     fields["missing"] = list(map(asdict, missing))
     uploaded = size_text(upload.uploaded_size)
     lines = [f"backup {manifest.name}: {summary_of(manifest)}, uploaded {uploaded}"]
+    if manifest.is_sharded:
+        fields["pause_ms"] = math.ceil(1000 * pause_s)
+        lines.append(f"writes paused for {fields['pause_ms']} ms")
     if not upload.previous:
         lines.append("the URL had no earlier backup of this cluster")
-    lines += [f"MISSING: {each}" for each in missing]
+    lines += _missing_lines(manifest, missing)
     print_result(namespace, fields, *lines)
+    for shard, error in upload.absent.items():
+        print_remark(f"shard {shard} is left out: {printable(str(error))}")
     for damage in upload.damages[:DAMAGE_COUNT_MAX]:
         print_remark(f"no node has an intact copy of a segment: {printable(damage)}")
     if not is_complete(manifest.name):
@@ -264,11 +303,7 @@ def create_backup(namespace: argparse.Namespace) -> int:
     elif upload.damages:
         print_remark("other copies have replaced all damage, so the backup is complete")
     previous = upload.previous
-    if (
-        previous
-        and previous.raft_index > manifest.raft_index
-        and previous.time_ms < manifest.time_ms
-    ):
+    if previous and previous.rank > manifest.rank and previous.time_ms < manifest.time_ms:
         print_error(
             f"the earlier backup {previous.name} has a higher raft index, so a prune would delete "
             "the new one first. If the nodes went back to older copies of their disks, back up to "
@@ -276,6 +311,26 @@ def create_backup(namespace: argparse.Namespace) -> int:
         )
         return 1
     return 0 if is_complete(manifest.name) else 1
+
+
+def _upload(
+    upload: Upload, runner: asyncio.Runner, routings: Mapping[int, Routing], timeout_s: float
+) -> tuple[Manifest, float]:
+    """Take the backup.  Return its manifest, and for how many seconds it has paused the writes."""
+    # Imported here, because they load gRPC.
+    from distlog.backup.common_instant import CommonInstant
+    from distlog.backup.node_stream import NodeCall, NodeStream
+
+    instant = CommonInstant(routings)
+
+    def connect(chosen: Mapping[int, str]) -> list[NodeStream]:
+        if len(routings) == 1:
+            return [NodeStream(runner, NodeCall(routings[0], chosen[0]))]
+        return [NodeStream(runner, call) for call in runner.run(instant.open(chosen))]
+
+    addresses = {shard: routing.read_order("") for shard, routing in routings.items()}
+    manifest = upload.from_any(addresses, connect, timeout_s, upload.repository.patience.retrying)
+    return manifest, instant.pause_s
 
 
 def list_backups(namespace: argparse.Namespace) -> int:
@@ -300,14 +355,18 @@ def list_backups(namespace: argparse.Namespace) -> int:
             which = "complete backup" if young else "backup"
             problems.append(f"no {which} is younger than {age_text(namespace.max_age)}")
     ages = {each: uptime_text(age_ms // 1000) for each, age_ms in ages_ms.items()}
+    columns = COLUMNS
     rows = [
-        (each.name, ages.get(each, "in the future"), str(each.topic_count), size_text(each.size))
+        [each.name, ages.get(each, "in the future"), str(each.topic_count), size_text(each.size)]
         for each in backups
     ]
+    if any(each.is_sharded for each in backups):
+        columns = (*COLUMNS, "SHARDS")
+        rows = [[*row, _shard_count(each)] for row, each in zip(rows, backups, strict=True)]
     print_result(
         namespace,
         {"backups": list(map(fields_of, backups)), "problems": problems},
-        table(COLUMNS, rows) if rows else "there are no backups",
+        table(columns, rows) if rows else "there are no backups",
     )
     for problem in problems:
         print_error(printable(problem))
@@ -329,7 +388,7 @@ def verify_backup(namespace: argparse.Namespace) -> int:
         )
     elif not is_complete(manifest.name):
         missing = _missing_in(repository, manifest)
-        problems = [f"MISSING: {each}" for each in missing]
+        problems = _missing_lines(manifest, missing)
         verdict = _incomplete_text(manifest, missing)
     fields = fields_of(manifest) | {"problems": problems, "missing": list(map(asdict, missing))}
     print_result(namespace, fields, *problems, verdict)
@@ -366,8 +425,8 @@ def prune_backups(namespace: argparse.Namespace) -> int:
 
 def put_history_back(namespace: argparse.Namespace) -> int:
     # Imported here, because they load gRPC and much of a node.
-    from distlog.backup.history import restore_history
-    from distlog.backup.node_stream import NodeFailed, NodeStream
+    from distlog.backup.history import HistoryResult, restore_history
+    from distlog.backup.node_stream import NodeCall, NodeFailed, NodeStream
 
     url = node_settings(namespace, ("object_store",)).object_store
     if not url:
@@ -377,21 +436,25 @@ def put_history_back(namespace: argparse.Namespace) -> int:
     repository = open_repository(namespace.url)
     history = open_store(url, OwnersDisk(), os.environ, patience=patience_of_commands())
 
-    def current_state(runner: asyncio.Runner, routing: Routing) -> CheckpointImage:
+    def current_state(runner: asyncio.Runner, routing: Routing, shard: int) -> CheckpointImage:
         for address in routing.read_order(""):
+            call = NodeCall(routing, address, shard)
             try:
-                with contextlib.closing(NodeStream(runner, routing, address)) as stream:
+                with contextlib.closing(NodeStream(runner, call)) as stream:
                     return decode_checkpoint(stream.checkpoint(repository.patience), address)
             except NodeFailed as failure:
                 error = failure.error
         raise error
 
-    with _cluster(namespace) as (runner, routing), ProgressBar("restored") as bar:
-        progress = bar.sized("history")
-        read_state = partial(current_state, runner, routing)
-        returned = restore_history(
-            repository, history, read_state, progress, warn_of_prunes, time.time
-        )
+    with _cluster(namespace) as (runner, routings), ProgressBar("restored") as bar:
+        returned = HistoryResult()
+        for shard, routing in _chosen(routings, namespace.shard).items():
+            read_state = partial(current_state, runner, routing, shard)
+            result = restore_history(
+                repository, history, read_state, bar.sized("history"), warn_of_prunes, time.time
+            )
+            returned.restored |= result.restored
+            returned.missing |= result.missing
     print_result(
         namespace,
         asdict(returned),
@@ -406,6 +469,14 @@ def put_history_back(namespace: argparse.Namespace) -> int:
             "`distlog topic trim`"
         )
     return 1 if returned.missing else 0
+
+
+def _chosen(routings: Mapping[int, Routing], shard: int | None) -> Mapping[int, Routing]:
+    if shard is None:
+        return routings
+    if shard not in routings:
+        raise ConfigurationInvalid("--shard", "names no shard: see `distlog shard list`")
+    return {shard: routings[shard]}
 
 
 ACTIONS: dict[str, Callable[[argparse.Namespace], int]] = {

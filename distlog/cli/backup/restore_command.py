@@ -1,6 +1,7 @@
 """Make the data directory of a new cluster from a backup.
 
-Start one node on it, and let the others join.
+Start one node on it, and let the others join. A cluster with shards needs one directory for each
+shard, all from the same backup.
 
 Consumer groups go on where they were, and users keep their passwords. Open transactions are
 aborted.
@@ -17,7 +18,8 @@ from dataclasses import asdict
 from random import SystemRandom
 
 from distlog.backup.leases import BACKUP, Lease
-from distlog.backup.restore import Loss, Restored, Target, restore
+from distlog.backup.repository import Contents
+from distlog.backup.restore import Loss, Restored, Target, restore, shard_to_restore
 from distlog.base.disk import RealDisk
 from distlog.base.display import count_text, printable, size_text
 from distlog.base.object_store.interface import is_damage
@@ -30,6 +32,7 @@ from distlog.cli.backup.command import (
     summary_of,
     warn_of_prunes,
 )
+from distlog.cli.common.arguments import count
 from distlog.cli.common.stores import URL_HELP, patience_of_commands
 from distlog.cli.common.terminal import ProgressBar
 from distlog.cli.offline.node_settings import (
@@ -39,6 +42,7 @@ from distlog.cli.offline.node_settings import (
     then_moving_journal,
 )
 from distlog.errors import ObjectStoreFailed
+from distlog.state.ids import shard_of
 
 EXAMPLES = (
     "distlog restore /mnt/backups --node-id n1 --data-dir data/n1",
@@ -52,6 +56,9 @@ NAMED_COUNT_MAX = 5
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("url", metavar="URL", help=URL_HELP)
     add_backup_argument(parser)
+    parser.add_argument(
+        "--shard", type=count, metavar="N", help="the shard to restore, if the backup has several"
+    )
     add_node_settings(parser, NEEDED)
     parser.add_argument(
         "--keep-old-records",
@@ -98,13 +105,14 @@ def run(namespace: argparse.Namespace) -> int:
     try:
         manifest = repository.choose(namespace.backup)
         which = f"the backup {manifest.name}"
+        shard = shard_to_restore(manifest, namespace.shard)
         lease = Lease(repository, manifest.cluster_id, BACKUP, time.time)
         with (
             then_moving_journal(config),
             lease.held_if_possible(warn_of_prunes),
             ProgressBar("restored") as bar,
         ):
-            contents = repository.contents(manifest)
+            contents = repository.contents(manifest, shard)
             remedy = (
                 "Restore other topics with --topic, or leave the damaged records out with "
                 "--skip-damaged"
@@ -118,15 +126,45 @@ def run(namespace: argparse.Namespace) -> int:
     start = [*start_command(config), "--bootstrap"]
     if config.object_store:
         start += ["--object-store", config.object_store]
+    if shard:
+        start += ["--shard", str(shard), "--first-shard", "ADDRESS_OF_THE_RESTORED_SHARD_0"]
+    fields = {"backup": fields_of(manifest), **asdict(restored)}
+    what = f"backup {manifest.name} ({summary_of(manifest)})"
+    notes = list(_notes(restored, target))
+    if manifest.is_sharded:
+        fields["shard"] = shard
+        what = f"shard {shard} of {what}"
+        notes += _shard_notes(contents, target)
     print_result(
         namespace,
-        {"backup": fields_of(manifest), **asdict(restored)},
-        f"restored backup {manifest.name} ({summary_of(manifest)}) as cluster "
-        f"{restored.cluster_id}",
-        *_notes(restored, target),
+        fields,
+        f"restored {what} as cluster {restored.cluster_id}",
+        *notes,
         f"start it with: {shlex.join(start)}",
     )
     return 0
+
+
+def _shard_notes(contents: Contents, target: Target) -> Iterator[str]:
+    """Say what the other shards need."""
+    manifest = contents.manifest
+    others = set(manifest.saved) - {contents.shard}
+    flags = ["--backup", manifest.name]
+    if target.topics:
+        chosen = [each for each in contents.image.partitions if each.name.topic in target.topics]
+        others &= {0, *(shard_of(each.partition_id) for each in chosen)}
+        flags += [f"--topic={each}" for each in sorted(target.topics)]
+    if target.keeps_old_records:
+        flags.append("--keep-old-records")
+    if target.skips_damage:
+        flags.append("--skip-damaged")
+    for shard in sorted(others):
+        yield f"shard {shard} needs a restore of its own, with: --shard {shard} {shlex.join(flags)}"
+    for number in (each.number for each in manifest.absent):
+        yield (
+            f"MISSING: all of shard {number}. Restore it from an older backup, and then run "
+            f"`distlog shard replace {number}`"
+        )
 
 
 def _notes(restored: Restored, target: Target) -> Iterator[str]:
@@ -159,9 +197,9 @@ def _loss_notes(loss: Loss) -> Iterator[str]:
     for first, last in loss.lost:
         yield f"LOST: {place}, offsets {first} to {last}"
     if loss.hidden:
-        count = count_text(sum(last - first + 1 for first, last in loss.hidden), "record")
+        records = count_text(sum(last - first + 1 for first, last in loss.hidden), "record")
         yield (
-            f"HIDDEN: {place}, all {count} of transactions in the offsets {loss.hidden[0][0]} to "
+            f"HIDDEN: {place}, all {records} of transactions in the offsets {loss.hidden[0][0]} to "
             f"{loss.hidden[-1][1]} count as aborted, because their outcome is lost (--json lists "
             "them)"
         )

@@ -104,6 +104,9 @@ class FrozenState:
         self.time_ms = time_ms
         self.raft_index = replica.state_machine.last_applied_index
         self.cluster_id = replica.configuration.cluster_id
+        shards = replica.state_machine.shards
+        self.shard = shards.number
+        self.shard_ids = {number: each.cluster_id for number, each in shards.by_number.items()}
         self.topics = [each.name for each in replica.state_machine.topics()]
         self.checkpoint = b""
         self.is_complete = False

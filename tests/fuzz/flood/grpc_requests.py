@@ -308,7 +308,8 @@ GRPC: dict[str, Callable[[Draw], Fields | list[Fields]]] = {
     },
     "log.v1.Cluster.Backup": lambda draw: draw.each(
         lambda number: {
-            "step": draw.signed(number % 5),
+            # The two steps of a pause come first.
+            "step": draw.signed(5 + number if number < 2 else number % 5),
             "segment": draw.unsigned(0, 64),
             "position": draw.unsigned(0, 64),
         },

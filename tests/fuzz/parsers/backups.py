@@ -8,14 +8,18 @@ import msgspec
 
 from distlog.backup.manifest import (
     NAME,
+    AbsentShard,
     Digest,
     Manifest,
+    SavedShard,
     decode_manifest,
     decode_remains,
+    decode_unchecked,
     encode_manifest,
     encode_remains,
     segment_key,
     state_key,
+    with_checksum,
 )
 from distlog.base.object_store.interface import KEY, MISSING
 from distlog.base.object_store.s3_errors import RequestFailed
@@ -30,30 +34,43 @@ SEGMENTS = encode_segments(
         LogSegment(5, SegmentListing(4, 9, 99, 1, 8, 4)),
     ]
 )
-MANIFEST = Manifest(
+SHARD = SavedShard(
+    number=0,
     cluster_id=CLUSTER_ID,
     raft_index=17,
-    time_ms=1_700_000_000_000,
-    topic_count=2,
     size=2000,
     checkpoint=Digest.of(b"checkpoint"),
     segments=Digest.of(SEGMENTS),
 )
 
 
+def manifest_of(*shards: SavedShard, absent: tuple[AbsentShard, ...] = ()) -> bytes:
+    manifest = Manifest(
+        cluster_id=CLUSTER_ID,
+        time_ms=1_700_000_000_000,
+        topic_count=2,
+        shards=shards,
+        absent=absent,
+    )
+    return encode_manifest(manifest)
+
+
 def read_manifest(data: bytes) -> None:
     manifest = decode_manifest(data)
     assert NAME.fullmatch(manifest.name)
-    for digest in (manifest.checkpoint, manifest.segments):
-        assert KEY.fullmatch(state_key(manifest.cluster_id, digest))
+    assert manifest.rank[0] == manifest.raft_indexes[0]
+    assert len(manifest.saved) == len(manifest.shards) > 0
+    for shard in manifest.shards:
+        for digest in (shard.checkpoint, shard.segments):
+            assert KEY.fullmatch(state_key(manifest.cluster_id, digest))
 
 
 def manifest_field(data: bytes, source: Random) -> bytes:
     """Change one value, and repair the checksum."""
     changed = json_field(data, source)
     try:
-        return encode_manifest(msgspec.json.decode(changed, type=Manifest))
-    except (ValueError, msgspec.DecodeError, RecursionError):
+        return with_checksum(decode_unchecked(changed))
+    except ValueError:
         return changed
 
 
@@ -89,8 +106,11 @@ def read_s3_error(data: bytes) -> None:
 def backup_parsers() -> list[Parser[bytes]]:
     segments = decode_segments(SEGMENTS)
     remains = encode_remains(dict.fromkeys(segments, Digest.of(b"remains")), segments)
-    incomplete = msgspec.structs.replace(MANIFEST, damaged=Digest.of(remains))
-    manifests = [encode_manifest(MANIFEST), encode_manifest(incomplete)]
+    manifests = [
+        manifest_of(SHARD),
+        manifest_of(msgspec.structs.replace(SHARD, damaged=Digest.of(remains))),
+        manifest_of(SHARD, msgspec.structs.replace(SHARD, number=2), absent=(AbsentShard(1, 9),)),
+    ]
     return [
         Parser("manifest of a backup", manifests, read_manifest, (ValueError,), manifest_field),
         Parser("segments of a backup", [SEGMENTS], read_segments, (ValueError,), changed_bytes),

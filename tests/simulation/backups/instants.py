@@ -30,6 +30,8 @@ class Instant:
     objects: dict = field(repr=False)
     # Why the node refuses a segment.  Its entry in `objects` is then what is left of it.
     damages: dict = field(default_factory=dict)
+    shard: int = 0
+    shard_ids: dict = field(default_factory=dict)
 
     @classmethod
     async def of_node(cls, log):
@@ -58,15 +60,18 @@ class Instant:
         cluster_id = manifest.cluster_id
         objects = {
             each: repository.store.get(segment_key(cluster_id, each), 0, each.size)
-            for each in repository.segments(manifest)
+            for each in repository.segments(manifest, 0)
         }
-        checkpoint = repository.read_state(cluster_id, manifest.checkpoint)
-        return cls(cluster_id, manifest.raft_index, manifest.time_ms + 1, checkpoint, objects)
+        checkpoint = repository.read_state(cluster_id, manifest.saved[0].checkpoint)
+        return cls(
+            cluster_id, manifest.saved[0].raft_index, manifest.time_ms + 1, checkpoint, objects
+        )
 
 
 class Replay(NodeStream):
     def __init__(self, instant, hook=ignore):
         self.address = "replay:1"
+        self.shard = instant.shard
         self._instant = instant
         self._hook = hook
         self.read_count = 0
@@ -98,6 +103,7 @@ class Replay(NodeStream):
             segment_count=len(instant.objects),
             data=(data or b"")[position:],
             is_deleted=data is None,
+            shard_ids=instant.shard_ids,
         )
 
     keep_alive = close = ignore
@@ -106,6 +112,11 @@ class Replay(NodeStream):
 def take(store, instant):
     """Back an instant up, and return the manifest."""
     return Upload(Repository(store), ignore).take(Replay(instant))
+
+
+def from_any(upload, addresses, connect, timeout_s, failed):
+    """Back a cluster without shards up.  `connect` returns the stream of an address."""
+    return upload.from_any({0: addresses}, lambda chosen: [connect(chosen[0])], timeout_s, failed)
 
 
 def objects_of(store):

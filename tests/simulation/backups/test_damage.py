@@ -26,7 +26,15 @@ from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
 from distlog.state.settings import TopicSettings
 from distlog.storage.segment_files import INDEX, STORE, SUFFIXES, TABLE, segment_path
-from tests.simulation.backups.instants import Instant, Replay, ignore, objects_of, records_in, take
+from tests.simulation.backups.instants import (
+    Instant,
+    Replay,
+    from_any,
+    ignore,
+    objects_of,
+    records_in,
+    take,
+)
 from tests.simulation.short_journals import LIMITS
 from tests.simulation.tiered import SETTINGS, keys
 from tests.support import stories
@@ -122,14 +130,14 @@ def back_up(repository, *nodes):
         return streams[-1]
 
     addresses = [str(number) for number in range(len(nodes))]
-    manifest = Upload(repository, ignore).from_any(addresses, connect, 0, ignore)
+    manifest = from_any(Upload(repository, ignore), addresses, connect, 0, ignore)
     assert any(each.is_completed for each in streams) == is_complete(manifest.name)
     return manifest
 
 
 def missing_after_restore(repository, manifest, path, start_offset=0):
     """Restore a backup.  Return the offsets that it lacks, which it must have named."""
-    contents = repository.contents(manifest)
+    contents = repository.contents(manifest, 0)
     assert repository.problems(manifest, ignore) == []
     named = [(each.first, each.last) for each in missing_offsets(repository.store, contents)]
     target = Target(RealDisk(), str(path), "n1", skips_damage=not is_complete(manifest.name))
@@ -249,7 +257,7 @@ def test_one_bad_transfer_is_not_blamed_on_the_node(damaged, operation):
         repository = Repository(FaultyStore())
         manifest = take(fault.in_store(repository.store), damaged[0])
         assert repository.problems(manifest, ignore) == []
-        return segment_key(manifest.cluster_id, repository.segments(manifest)[0])
+        return segment_key(manifest.cluster_id, repository.segments(manifest, 0)[0])
 
     counted = SingleFault()
     key = run(counted)
@@ -264,7 +272,7 @@ def test_one_bad_read_of_a_copy_makes_no_backup_incomplete():
     def run(fault):
         store = FaultyStore()
         take(store, earlier)
-        return Upload(Repository(fault.in_store(store)), ignore).take(Replay(later), mends=True)
+        return Upload(Repository(fault.in_store(store)), ignore).take(Replay(later), mended=[0])
 
     counted = SingleFault()
     run(counted)
@@ -285,7 +293,7 @@ def test_node_that_is_down_does_not_stop_the_backup(damaged):
         return Replay(damaged[1])
 
     upload = Upload(Repository(FaultyStore()), ignore)
-    assert not is_complete(upload.from_any(["up", "down"], connect, 0, ignore).name)
+    assert not is_complete(from_any(upload, ["up", "down"], connect, 0, ignore).name)
 
 
 FORMER_ID = "f" * 16
@@ -365,7 +373,7 @@ def test_commands_know_an_incomplete_backup(damaged, store_url, tmp_path, capsys
     assert not (tmp_path / "d").exists()
     assert main([*command, "--skip-damaged"]) == 0
     assert "LOST: topic events, partition 0, offsets 9 to 12" in capsys.readouterr().out
-    contents = repository.contents(repository.choose(None))
+    contents = repository.contents(repository.choose(None), 0)
     flip_object(repository.store, contents.key_of(max(contents.remains)))
     assert main(["backup", "verify", store_url]) == 1
     assert "its checksum is wrong (topic events" in capsys.readouterr().out

@@ -93,7 +93,7 @@ class World:
             # A backup without problems has the same bytes in every run.
             if manifest.name not in self._restored:
                 path = self._scratch / manifest.name
-                contents = self.repository.contents(manifest)
+                contents = self.repository.contents(manifest, 0)
                 restore(
                     self.repository,
                     contents,
@@ -101,7 +101,9 @@ class World:
                     Random(0),
                     ignore,
                 )
-                number = [each.raft_index for each in self.instants].index(manifest.raft_index)
+                number = [each.raft_index for each in self.instants].index(
+                    manifest.saved[0].raft_index
+                )
                 assert records_in(path)["events"] == dict.fromkeys(OFFSETS[number], VALUE)
                 self._restored.add(manifest.name)
 
@@ -155,7 +157,7 @@ def test_restore(world, level, skips_damage, step, seed):
     """With or without --skip-damaged, a passing fault must cost no record."""
 
     def restore_newest(repository, history):
-        contents = repository.contents(repository.choose(None))
+        contents = repository.contents(repository.choose(None), 0)
         target = Target(RealDisk(), str(world.data), "n1", history, skips_damage=skips_damage)
         return restore(repository, contents, target, Random(0), ignore)
 

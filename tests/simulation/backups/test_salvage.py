@@ -236,13 +236,13 @@ def test_each_missing_object_costs_few_requests(source, store, tmp_path):
     asked = []
     counting.hook = lambda _, key: asked.append(key)
     target = Target(RealDisk(), str(tmp_path / "d"), "n1", skips_damage=True)
-    restore(repository, repository.contents(repository.choose(None)), target, Random(0), ignore)
+    restore(repository, repository.contents(repository.choose(None), 0), target, Random(0), ignore)
     assert {asked.count(key) for key in missing} == {2}
 
 
 def test_vanished_backup_is_not_taken_for_damage(store, tmp_path):
     repository = Repository(store)
-    contents = repository.contents(repository.choose(None))
+    contents = repository.contents(repository.choose(None), 0)
     for key in objects_of(store):
         store.delete(key)
     target = Target(RealDisk(), str(tmp_path / "d"), "n1", skips_damage=True)
@@ -269,7 +269,7 @@ def test_second_run_downloads_only_what_is_missing(source, store, tmp_path):
     last = source.key_at("payments", 0)
     repository = Repository(counting)
     intact = objects_of(store)[last]
-    contents = repository.contents(repository.choose(None))
+    contents = repository.contents(repository.choose(None), 0)
     target = Target(RealDisk(), str(tmp_path / "d"), "n1")
     flip(store, last, -1)
     with pytest.raises(ObjectStoreFailed, match="damaged"):

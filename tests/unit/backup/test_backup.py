@@ -23,7 +23,7 @@ import pytest
 
 import distlog
 from distlog.api.log.v1 import log_pb2
-from distlog.backup import leases
+from distlog.backup import leases, node_choice
 from distlog.backup import upload as upload_module
 from distlog.backup.leases import BACKUP, HELD_S, LEASE_S, PRUNE, Busy, Lease
 from distlog.backup.manifest import (
@@ -55,7 +55,7 @@ from distlog.errors import (
     Unreachable,
 )
 from distlog.storage.data_directory import DataDirectory
-from tests.simulation.backups.instants import Instant, Replay, ignore, objects_of
+from tests.simulation.backups.instants import Instant, Replay, from_any, ignore, objects_of
 from tests.support.faulty_store import FaultyStore
 from tests.support.process_cluster import ProcessCluster, until
 from tests.support.released import RELEASES
@@ -120,7 +120,7 @@ def newest(repository: Repository) -> Manifest:
 
 def segment_keys(repository: Repository) -> list[str]:
     manifest = newest(repository)
-    return [segment_key(manifest.cluster_id, each) for each in repository.segments(manifest)]
+    return [segment_key(manifest.cluster_id, each) for each in repository.segments(manifest, 0)]
 
 
 def flip(store: ObjectStore, key: str, position: int) -> None:
@@ -205,8 +205,8 @@ def test_store_that_damages_a_write_gets_no_manifest(original: Repository, store
     repository = Repository(store)
     node_errors = []
     with pytest.raises(ObjectStoreFailed, match=f"{key} is damaged.*The store returns other"):
-        Upload(repository, ignore).from_any(
-            ["a"], lambda _: replay(original), 0, node_errors.append
+        from_any(
+            Upload(repository, ignore), ["a"], lambda _: replay(original), 0, node_errors.append
         )
     assert node_errors == []
     assert key not in objects_of(store.inner)
@@ -249,14 +249,14 @@ def test_overtaken_backup_takes_a_later_instant(original: Repository) -> None:
     streams = [Replay(whole), Replay(overtaken)]
     repository = Repository(store)
     last = streams[0]
-    Upload(repository, ignore).from_any(["a"], lambda _: streams.pop(), 0, ignore)
+    from_any(Upload(repository, ignore), ["a"], lambda _: streams.pop(), 0, ignore)
     assert last.read_count == 1
     # Each object was read back once.
     assert store.counts["get_size"] < 1.1 * store.counts["put_size"]
     assert repository.problems(newest(repository), ignore) == []
     with pytest.raises(ObjectStoreFailed, match="faster than the backup"):
-        Upload(Repository(FaultyStore()), ignore).from_any(
-            ["a"], lambda _: Replay(overtaken), 0, ignore
+        from_any(
+            Upload(Repository(FaultyStore()), ignore), ["a"], lambda _: Replay(overtaken), 0, ignore
         )
 
 
@@ -308,8 +308,8 @@ def test_every_node_is_tried_after_the_time_limit(
         raise NodeFailed(Unreachable("a", "down"))
 
     upload = Upload(Repository(FaultyStore()), ignore)
-    assert upload.from_any(
-        "abc", lambda each: replay(original, ignore if each == "c" else fail), 0, ignore
+    assert from_any(
+        upload, "abc", lambda each: replay(original, ignore if each == "c" else fail), 0, ignore
     )
 
 
@@ -344,11 +344,11 @@ def test_backup_goes_on_at_another_node(
         return replay(original, hook)
 
     upload = Upload(Repository(FaultyStore()), ignore)
-    upload.from_any(["a", "b"], connect, 60, ignore)
+    from_any(upload, ["a", "b"], connect, 60, ignore)
     assert tried == ["a", "b", "b"]
     errors["a"] = NotAuthorized("somebody", "administer", "*", "1")
     with pytest.raises(NotAuthorized):
-        Upload(Repository(FaultyStore()), ignore).from_any(["a", "b"], connect, 60, ignore)
+        from_any(Upload(Repository(FaultyStore()), ignore), ["a", "b"], connect, 60, ignore)
 
 
 def test_backup_outlives_its_tokens(original: Repository, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -356,7 +356,8 @@ def test_backup_outlives_its_tokens(original: Repository, monkeypatch: pytest.Mo
     # Each stream lasts an hour, which is far more than the time limit.
     clock = SimpleNamespace(monotonic=lambda: 3600 * len(streams), sleep=ignore)
     monkeypatch.setattr(upload_module, "time", clock)
-    monkeypatch.setattr(upload_module, "RENEWAL_COUNT_MAX", 0)
+    monkeypatch.setattr(node_choice, "time", clock)
+    monkeypatch.setattr(node_choice, "RENEWAL_COUNT_MAX", 0)
 
     def back_up(error: NotAuthenticated, read_count_max: int) -> Repository:
         def end_login(step: Any) -> None:
@@ -370,7 +371,7 @@ def test_backup_outlives_its_tokens(original: Repository, monkeypatch: pytest.Mo
 
         streams.clear()
         repository = Repository(FaultyStore())
-        Upload(repository, ignore).from_any(["a"], connect, 30, ignore)
+        from_any(Upload(repository, ignore), ["a"], connect, 30, ignore)
         return repository
 
     repository = back_up(LoginExpired("the token has expired"), 1)
@@ -406,7 +407,8 @@ def damages(repository: Repository) -> Iterator[tuple[str, Callable[[], None]]]:
     keys = segment_keys(repository)
     data = objects_of(store)
     state = [
-        state_key(manifest.cluster_id, each) for each in (manifest.checkpoint, manifest.segments)
+        state_key(manifest.cluster_id, each)
+        for each in (manifest.saved[0].checkpoint, manifest.saved[0].segments)
     ]
     # The first segment is local, and the last one only archived.
     for key in (*state, keys[0], keys[-1]):
@@ -466,10 +468,10 @@ def test_list_of_segments_must_match_the_checkpoint(original: Repository) -> Non
 
 
 def test_newer_manifest_is_refused(repository: Repository, store_url: str, capsys: Capture) -> None:
-    repository.store.put(manifest_key(newest(repository).name), [b'{"format": 2}'])
+    repository.store.put(manifest_key(newest(repository).name), [b'{"format": 3}'])
     before = objects_of(repository.store)
     assert main(["backup", "prune", store_url, "--keep", "1"]) == 1
-    assert "has format 2" in capsys.readouterr().err
+    assert "has format 3" in capsys.readouterr().err
     assert objects_of(repository.store) == before
 
 
@@ -525,7 +527,7 @@ def test_prune_keeps_all_if_a_kept_backup_is_broken(repository: Repository, lost
     if lost == "manifest":
         flip(store, manifest_key(manifest.name), 0)
     else:
-        list_key = state_key(manifest.cluster_id, manifest.segments)
+        list_key = state_key(manifest.cluster_id, manifest.saved[0].segments)
         store.delete(list_key if lost == "list" else segment_keys(repository)[0])
     before = objects_of(store)
     (problem,) = prune(repository, 1, now=time.time).problems
@@ -540,7 +542,7 @@ def test_broken_cluster_does_not_hold_up_another(
     older = min(backups_of(repository))
     broken = msgspec.structs.replace(newest(repository), cluster_id="0" * 16, time_ms=1)
     store.put(manifest_key(broken.name), [encode_manifest(broken)])
-    store.put(manifest_key(broken.name.replace("0" * 16, "1" * 16)), [b'{"format": 2}'])
+    store.put(manifest_key(broken.name.replace("0" * 16, "1" * 16)), [b'{"format": 3}'])
     assert main(["backup", "prune", store_url, "--keep", "1", "--json"]) == 1
     pruned = json.loads(capsys.readouterr().out)
     assert (pruned["removed"], len(pruned["problems"])) == ([older], 2)

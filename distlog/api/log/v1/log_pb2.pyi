@@ -22,6 +22,8 @@ class BackupStep(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     BACKUP_STEP_LIST: _ClassVar[BackupStep]
     BACKUP_STEP_READ: _ClassVar[BackupStep]
     BACKUP_STEP_COMPLETE: _ClassVar[BackupStep]
+    BACKUP_STEP_PREPARE: _ClassVar[BackupStep]
+    BACKUP_STEP_PAUSE: _ClassVar[BackupStep]
 
 class JobAction(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -38,6 +40,8 @@ BACKUP_STEP_CHECKPOINT: BackupStep
 BACKUP_STEP_LIST: BackupStep
 BACKUP_STEP_READ: BackupStep
 BACKUP_STEP_COMPLETE: BackupStep
+BACKUP_STEP_PREPARE: BackupStep
+BACKUP_STEP_PAUSE: BackupStep
 JOB_ACTION_UNSPECIFIED: JobAction
 JOB_ACTION_ACCEPT: JobAction
 JOB_ACTION_RETRY: JobAction
@@ -1296,7 +1300,7 @@ class ShardSummary(_message.Message):
     def __init__(self, number: _Optional[int] = ..., cluster_id: _Optional[str] = ..., state: _Optional[str] = ..., problem: _Optional[str] = ..., leader_id: _Optional[str] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., partition_count: _Optional[int] = ..., size: _Optional[int] = ..., orders_behind: _Optional[int] = ...) -> None: ...
 
 class BackupRequest(_message.Message):
-    __slots__ = ("step", "segment", "position", "skipped", "keeps_open", "reports_damage", "as_is")
+    __slots__ = ("step", "segment", "position", "skipped", "keeps_open", "reports_damage", "as_is", "shard")
     STEP_FIELD_NUMBER: _ClassVar[int]
     SEGMENT_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
@@ -1304,6 +1308,7 @@ class BackupRequest(_message.Message):
     KEEPS_OPEN_FIELD_NUMBER: _ClassVar[int]
     REPORTS_DAMAGE_FIELD_NUMBER: _ClassVar[int]
     AS_IS_FIELD_NUMBER: _ClassVar[int]
+    SHARD_FIELD_NUMBER: _ClassVar[int]
     step: BackupStep
     segment: int
     position: int
@@ -1311,10 +1316,18 @@ class BackupRequest(_message.Message):
     keeps_open: bool
     reports_damage: bool
     as_is: bool
-    def __init__(self, step: _Optional[_Union[BackupStep, str]] = ..., segment: _Optional[int] = ..., position: _Optional[int] = ..., skipped: _Optional[_Iterable[int]] = ..., keeps_open: _Optional[bool] = ..., reports_damage: _Optional[bool] = ..., as_is: _Optional[bool] = ...) -> None: ...
+    shard: int
+    def __init__(self, step: _Optional[_Union[BackupStep, str]] = ..., segment: _Optional[int] = ..., position: _Optional[int] = ..., skipped: _Optional[_Iterable[int]] = ..., keeps_open: _Optional[bool] = ..., reports_damage: _Optional[bool] = ..., as_is: _Optional[bool] = ..., shard: _Optional[int] = ...) -> None: ...
 
 class BackupResponse(_message.Message):
-    __slots__ = ("cluster_id", "raft_index", "time_ms", "checkpoint_size", "segment_count", "data", "is_deleted", "store_problem", "damage")
+    __slots__ = ("cluster_id", "raft_index", "time_ms", "checkpoint_size", "segment_count", "data", "is_deleted", "store_problem", "damage", "shard_ids")
+    class ShardIdsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: str
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[str] = ...) -> None: ...
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     RAFT_INDEX_FIELD_NUMBER: _ClassVar[int]
     TIME_MS_FIELD_NUMBER: _ClassVar[int]
@@ -1324,6 +1337,7 @@ class BackupResponse(_message.Message):
     IS_DELETED_FIELD_NUMBER: _ClassVar[int]
     STORE_PROBLEM_FIELD_NUMBER: _ClassVar[int]
     DAMAGE_FIELD_NUMBER: _ClassVar[int]
+    SHARD_IDS_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     raft_index: int
     time_ms: int
@@ -1333,7 +1347,8 @@ class BackupResponse(_message.Message):
     is_deleted: bool
     store_problem: str
     damage: str
-    def __init__(self, cluster_id: _Optional[str] = ..., raft_index: _Optional[int] = ..., time_ms: _Optional[int] = ..., checkpoint_size: _Optional[int] = ..., segment_count: _Optional[int] = ..., data: _Optional[bytes] = ..., is_deleted: _Optional[bool] = ..., store_problem: _Optional[str] = ..., damage: _Optional[str] = ...) -> None: ...
+    shard_ids: _containers.ScalarMap[int, str]
+    def __init__(self, cluster_id: _Optional[str] = ..., raft_index: _Optional[int] = ..., time_ms: _Optional[int] = ..., checkpoint_size: _Optional[int] = ..., segment_count: _Optional[int] = ..., data: _Optional[bytes] = ..., is_deleted: _Optional[bool] = ..., store_problem: _Optional[str] = ..., damage: _Optional[str] = ..., shard_ids: _Optional[_Mapping[int, str]] = ...) -> None: ...
 
 class CommitOffsetsResponse(_message.Message):
     __slots__ = ("refused",)

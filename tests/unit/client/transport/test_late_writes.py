@@ -18,7 +18,7 @@ import pytest
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.api.status import status_of
-from distlog.backup.node_stream import NodeFailed, NodeStream
+from distlog.backup.node_stream import NodeCall, NodeFailed, NodeStream
 from distlog.client.transport.routing import RemoteNode
 from distlog.client.transport.streams import ProduceStream
 from distlog.errors import LoginExpired, NotAuthenticated
@@ -99,7 +99,9 @@ def test_backup_gets_the_refusal(error: type[NotAuthenticated]) -> None:
         routing: Any = SimpleNamespace(verified_node=lambda _: asyncio.sleep(0, node))
         try:
             for _ in range(ROUND_COUNT):
-                with contextlib.closing(NodeStream(runner, routing, node.address)) as stream:
+                with contextlib.closing(
+                    NodeStream(runner, NodeCall(routing, node.address))
+                ) as stream:
                     stream.ask(log_pb2.BACKUP_STEP_DESCRIBE)
                     end_stream()
                     with pytest.raises(NodeFailed) as failure:
