@@ -17,6 +17,7 @@ from distlog.base.disk import Disk
 from distlog.base.display import count_text, size_text, time_text
 from distlog.cluster.replica.checkpoints import misfit
 from distlog.errors import CorruptJournal, DiskFailed, EntryCorrupt, EntryUnknown
+from distlog.offline.shard_state import OrderReplay
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
 from distlog.state.checkpoint import CheckpointImage
@@ -36,14 +37,19 @@ from distlog.state.configuration import (
     Configuration,
     decode_configuration_entry,
 )
+from distlog.state.ids import PARTITION_ID_SHIFT, placed
+from distlog.state.kinds.shards import Obey
 from distlog.state.kinds.topics import PARTITION_COUNT_MAX
-from distlog.state.machine import PARTITION_ID_SHIFT
 from distlog.state.settings import TopicSettings
+from distlog.state.shards.orders import PutTopic
 from distlog.storage.invariants import Fault, Invariant, unreadable
 from distlog.storage.journal.format import Operation, OperationKind, decode_vote, file_path
 from distlog.storage.journal.journal import JournalEntry
 from distlog.storage.journal.recovery import OperationReader
 from distlog.storage.segment_scan import Provenance, Rows
+
+# Topic id -> the id and the name of each of its partitions, in order.
+KnownTopics = dict[int, list[tuple[int, TopicPartition]]]
 
 
 @dataclass(slots=True)
@@ -65,7 +71,7 @@ class JournalSurvey:
     durable_sequence: int = 0
     # Base names and sizes of the files, oldest first.
     files: list[tuple[str, int]] = field(default_factory=list)
-    # The commands that take ids for new logs, by raft index; only if `deep`.
+    # The commands that take ids for new logs, and the orders, by raft index; only if `deep`.
     created: dict[int, list[Command]] = field(default_factory=dict)
     faults: list[Fault] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
@@ -83,31 +89,25 @@ class JournalSurvey:
             return self.terms[raft_index - self.first_index]
         return None
 
-    def add_created(self, topics: dict[int, list[tuple[int, TopicPartition]]], after: int) -> None:
-        """Add the partitions that the entries after the raft index `after` create.
-
-        Args:
-            topics: Topic id -> the id and the name of each of its partitions, in order.
-        """
+    def add_created(self, topics: KnownTopics, image: CheckpointImage | None) -> None:
+        """Add the partitions that the entries after a checkpoint create."""
+        orders = OrderReplay(image)
         for raft_index, commands in self.created.items():
-            if raft_index <= after:
+            if image is not None and raft_index <= image.raft_index:
                 continue
-            # The ids in the order in which the state machine assigns them.
+            # The ids in the order in which shard 0 assigns them.  Other shards get them in orders.
             ids = itertools.count(raft_index, 1 << PARTITION_ID_SHIFT)
             for command in commands:
-                if not isinstance(command, CreateTopic | AddPartitions):
+                if isinstance(command, CreateTopic | AddPartitions):
+                    _add_assigned(topics, command, ids)
+                elif kind_of(command).takes_ids:
                     next(ids)
-                    continue
-                if isinstance(command, CreateTopic):
-                    topic_id = next(ids)
-                    topics[topic_id] = [(topic_id, TopicPartition(command.name, 0))]
-                else:
-                    topic_id = command.topic_id
-                if partitions := topics.get(topic_id):
-                    name = partitions[0][1].topic
-                    count = min(command.partition_count, PARTITION_COUNT_MAX)
-                    for number in range(len(partitions), count):
-                        partitions.append((next(ids), TopicPartition(name, number)))
+                for order in orders.effects_of(command):
+                    if isinstance(order, PutTopic):
+                        topics[order.topic_id] = [
+                            (partition_id, TopicPartition(order.name, number))
+                            for number, partition_id in enumerate(order.partition_ids)
+                        ]
 
     def provenance(self, last_applied: int, *, has_entry_terms: bool = True) -> Provenance:
         """Return a function that finds the rows that came from no entry of the journal.
@@ -131,6 +131,22 @@ class JournalSurvey:
             return np.flatnonzero(wrong)
 
         return wrong_rows
+
+
+def _add_assigned(
+    topics: KnownTopics, command: CreateTopic | AddPartitions, ids: Iterator[int]
+) -> None:
+    ids = map(placed, ids, itertools.cycle(command.shards or (0,)))
+    if isinstance(command, CreateTopic):
+        topic_id = next(ids)
+        topics[topic_id] = [(topic_id, TopicPartition(command.name, 0))]
+    else:
+        topic_id = command.topic_id
+    if partitions := topics.get(topic_id):
+        name = partitions[0][1].topic
+        count = min(command.partition_count, PARTITION_COUNT_MAX)
+        for number in range(len(partitions), count):
+            partitions.append((next(ids), TopicPartition(name, number)))
 
 
 def survey_journal(
@@ -213,7 +229,8 @@ def _check_entry(journal: JournalSurvey, operation: Operation) -> None:
         fault = Fault(path, operation.position, None, problem, Invariant.ENTRY_READABLE)
         journal.faults.append(fault)
         return
-    if created := [each for each in entry.commands if kind_of(each).takes_ids]:
+    created = [each for each in entry.commands if kind_of(each).takes_ids or isinstance(each, Obey)]
+    if created:
         journal.created[operation.raft_index] = created
 
 
@@ -298,6 +315,8 @@ def command_json(command: Command) -> dict[str, Any]:
     assert dataclasses.is_dataclass(command)
     for each in dataclasses.fields(command):
         value = getattr(command, each.name)
+        if each.name == "shards" and not value:
+            continue
         if isinstance(value, Block):
             fields |= {"record_count": value.record_count, "size": value.size}
         elif isinstance(value, TopicSettings):

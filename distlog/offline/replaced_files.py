@@ -21,6 +21,7 @@ from distlog.records.kafka import KafkaRecord
 from distlog.records.kafka.header import ATTRIBUTES_POSITION, TRANSACTIONAL
 from distlog.records.partitions import TopicPartition
 from distlog.state.checkpoint import Role, read_checkpoint
+from distlog.state.ids import shard_of
 from distlog.state.topics import LOG_NAME
 from distlog.state.transactions.aborted import ATTRIBUTES_AND_PRODUCER
 from distlog.storage.log_mark import MarkFile
@@ -57,9 +58,15 @@ def has_replaced_files(disk: Disk, path: str) -> bool:
 
 def kept_logs(disk: Disk, path: str) -> list[KeptLog]:
     """Return the logs among the replaced files in `path`, each partition's oldest part first."""
+    logs, _ = logs_and_placement(disk, path)
+    return logs
+
+
+def logs_and_placement(disk: Disk, path: str) -> tuple[list[KeptLog], dict[TopicPartition, int]]:
+    """Like `kept_logs`, but also return the shard of each known partition."""
     topics_path = f"{path}/topics"
     if not disk.is_directory(topics_path):
-        return []
+        return [], {}
     image = None
     with suppress(CorruptCheckpoint, DiskFailed):
         image = read_checkpoint(disk, f"{path}/checkpoint")
@@ -77,7 +84,8 @@ def kept_logs(disk: Disk, path: str) -> list[KeptLog]:
         start_offset = marks.mark.start_offset if marks and marks.mark else 0
         log = KeptLog(log_path, log_id, names.get(partition_id), start_offset)
         places.append((partition_id, log_id not in hidden, log))
-    return [log for _, _, log in sorted(places)]
+    placement = {name: shard_of(partition_id) for partition_id, name in names.items()}
+    return [log for _, _, log in sorted(places)], placement
 
 
 def kept_records(disk: Disk, log: KeptLog, first: int = 0) -> Iterator[KeptRecord | range]:

@@ -19,13 +19,16 @@ from distlog.errors import (
     DiskFailed,
     JournalDirectoryUnusable,
 )
-from distlog.offline.journal_survey import JournalSurvey, survey_journal
+from distlog.offline.journal_survey import JournalSurvey, KnownTopics, survey_journal
+from distlog.offline.shard_state import shard_table
 from distlog.offline.stored_records import batches_of
 from distlog.records.partitions import TopicPartition, log_name
 from distlog.state.archive import Archive, decode_archives
 from distlog.state.checkpoint import CheckpointImage, Role, read_checkpoint
 from distlog.state.configuration import Configuration
+from distlog.state.ids import shard_of
 from distlog.state.machine import DEFAULT_TOPIC, FIRST_INDEX
+from distlog.state.shards.table import ShardTable
 from distlog.state.tables import ARCHIVES
 from distlog.state.topics import LOG_NAME, synced_log
 from distlog.storage.data_directory import IS_JOURNAL_DIRECTORY, DataDirectory
@@ -100,9 +103,21 @@ class DirectorySurvey:
     journal: JournalSurvey | None = None
     # The partitions that have files.  Those of one topic are adjacent and in order.
     partitions: list[PartitionSurvey] = field(default_factory=list)
+    # The shard of each known partition, with or without files here.
+    placement: dict[TopicPartition, int] = field(default_factory=dict)
+    # As of the checkpoint.
+    shards: ShardTable = field(default_factory=ShardTable)
     # Faults outside the logs and the journal, which have lists of their own.
     faults: list[Fault] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
+
+    @property
+    def shard(self) -> int:
+        return self.directory.shard if self.directory else 0
+
+    @property
+    def is_sharded(self) -> bool:
+        return bool(self.shard or self.shards.lists or any(self.placement.values()))
 
     def all_faults(self) -> list[Fault]:
         journal = self.journal.faults if self.journal else []
@@ -243,6 +258,13 @@ def _check_checkpoint(
     compared: list[tuple[str, object, object]] = [
         ("cluster id", configuration.cluster_id, directory.cluster_id)
     ]
+    try:
+        directory_survey.shards = shard_table(image)
+    except ValueError as error:
+        fault = Fault(path, 0, None, str(error), Invariant.CHECKPOINT_READABLE)
+        directory_survey.faults.append(fault)
+    if directory_survey.shards.by_number:
+        compared.append(("shard numbers", directory_survey.shards.number, directory.shard))
     if configuration.raft_index == FIRST_INDEX:
         # node.json has the first voters, so compare them only with the first configuration.
         compared.insert(0, ("voters", dict(configuration.voters), directory.voters))
@@ -341,6 +363,11 @@ def _check_partitions(
     hidden = {each.log_id: each for each in checkpoint.hidden_logs} if checkpoint else {}
     on_disk = {int(name) for name in _log_directories(disk, directory)}
     names = partition_names(checkpoint, directory_survey.journal)
+    directory_survey.placement = {name: shard_of(each) for each, (name, _) in names.items()}
+    if directory_survey.is_sharded:
+        directory_survey.notes.append(
+            f"{directory.path} belongs to shard {directory.shard}: it has only its own partitions"
+        )
     archives = _archives(directory_survey, directory)
     checked = 0
     places = {partition_id: place for place, partition_id in enumerate(names)}
@@ -403,7 +430,7 @@ def partition_names(
 
     The partitions of one topic are adjacent and in order.
     """
-    topics: dict[int, list[tuple[int, TopicPartition]]] = {}
+    topics: KnownTopics = {}
     topic_ids: dict[str, int] = {}
     if checkpoint is None:
         topics[FIRST_INDEX] = [(FIRST_INDEX, TopicPartition(DEFAULT_TOPIC, 0))]
@@ -412,7 +439,7 @@ def partition_names(
             topic_id = topic_ids.setdefault(each.name.topic, each.partition_id)
             topics.setdefault(topic_id, []).append((each.partition_id, each.name))
     if journal is not None:
-        journal.add_created(topics, checkpoint.raft_index if checkpoint else 0)
+        journal.add_created(topics, checkpoint)
     return {
         partition_id: (name, len(partitions))
         for partitions in topics.values()

@@ -229,10 +229,20 @@ def _cluster(
             opening = connected(namespace, timeout_s=namespace.timeout)
             client = runner.run(stack.enter_async_context(opening))
             routing = routing_of(client)
-            runner.run(routing.discover())
-            yield runner, {0: routing}
+            runner.run(_meet(routing, namespace.timeout))
+            shards = sorted(routing.shards.by_number) or [0]
+            yield runner, {shard: routing.of_shard(shard) for shard in shards}
         finally:
             runner.run(stack.aclose())
+
+
+async def _meet(routing: Routing, timeout_s: float) -> None:
+    """Learn the shards and their nodes."""
+    # Imported here, because it loads gRPC.
+    from distlog.client.transport.attempts import Deadline
+
+    await routing.discover()
+    await routing.meet(Deadline(timeout_s))
 
 
 def _missing_in(repository: Repository, manifest: Manifest) -> list[Offsets]:

@@ -127,7 +127,7 @@ def run(namespace: argparse.Namespace) -> int:
     if config.object_store:
         start += ["--object-store", config.object_store]
     if shard:
-        start += ["--shard", str(shard), "--first-shard", "ADDRESS_OF_THE_RESTORED_SHARD_0"]
+        start += ["--shard", str(shard), "--first-shard", "PEER_ADDRESS_OF_RESTORED_SHARD_0"]
     fields = {"backup": fields_of(manifest), **asdict(restored)}
     what = f"backup {manifest.name} ({summary_of(manifest)})"
     notes = list(_notes(restored, target))

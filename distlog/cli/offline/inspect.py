@@ -29,7 +29,7 @@ from distlog.cli.offline.inspect_lines import (
     survey_lines,
     title,
 )
-from distlog.cli.offline.inspect_records import print_records, summary_lines
+from distlog.cli.offline.inspect_records import check_shard, print_records, shards_of, summary_lines
 from distlog.cli.offline.move_journal import add_journal_dir_argument
 from distlog.errors import (
     ConfigurationInvalid,
@@ -132,7 +132,7 @@ def _print_records(disk: Disk, path: str, namespace: argparse.Namespace) -> int:
         problem = "--records needs a data directory, or its replaced files"
         raise DataDirectoryUnusable(path=path, problem=problem)
     with closing(DataDirectory.open_offline(disk, path)) as directory:
-        return print_records(disk, directory.group_path, *choice)
+        return print_records(disk, directory.group_path, *choice, shard=directory.shard)
 
 
 def _print_summary(disk: Disk, path: str, namespace: argparse.Namespace) -> int:
@@ -228,13 +228,21 @@ def chosen(
     """Return the logs of the partitions that `--topic` and `--partition` name.
 
     Without `--topic`, that is the only log, or else the topic `default`.  A partition without files
-    has no log.  Raises TopicNotFound and PartitionNotFound.
+    has no log.  Raises TopicNotFound, PartitionNotFound and DataDirectoryUnusable.
     """
     found = [each for each in directory_survey.partitions if each.role is not Role.CLEANING]
     if topic is not None or len(found) != 1:
         topic = topic or DEFAULT_TOPIC
         # `--topic` also takes a name from the JSON output, such as orders:3.
         found = [each for each in found if each.name and topic in (each.name.topic, each.log_name)]
+    if directory_survey.is_sharded:
+        name = found[0].name if found and topic is None else None
+        topic = name.topic if name else topic
+        shards = shards_of(directory_survey.placement, topic, number)
+        check_shard(directory_survey.path, directory_survey.shard, shards)
+        if shards and not found:
+            # On a further shard, even partition 0 has no files before its first record.
+            return []
     if not found:
         raise TopicNotFound(topic or DEFAULT_TOPIC)
     if number is None:

@@ -6,11 +6,14 @@ import dataclasses
 from typing import Any
 
 from distlog.offline.journal_survey import configuration_json
+from distlog.offline.shard_state import shards_json
 from distlog.offline.stopped_node import DirectorySurvey, PartitionSurvey
 from distlog.offline.stored_records import ShownBatch, ShownRecord, producer_of
 from distlog.records.json_lines import text_fields
 from distlog.records.partitions import log_name
 from distlog.state.checkpoint import CheckpointImage, PartitionImage
+from distlog.state.ids import shard_of
+from distlog.state.image import ForeignImage
 from distlog.state.kafka_producers import is_kafka_row
 from distlog.state.tables import COMMITTED_OFFSETS, GROUPS, USERS
 from distlog.storage.invariants import Fault
@@ -26,7 +29,7 @@ def survey_json(directory_survey: DirectorySurvey) -> dict[str, Any]:
         "node": _node_json(directory_survey),
         "checkpoint": None
         if directory_survey.checkpoint is None
-        else _checkpoint_json(directory_survey.checkpoint),
+        else _checkpoint_json(directory_survey.checkpoint) | shards_json(directory_survey.shards),
         "journal": _journal_json(directory_survey),
         "topics": [partition_json(partition) for partition in directory_survey.partitions],
         "faults": [fault_json(fault) for fault in directory_survey.all_faults()],
@@ -49,11 +52,13 @@ def _node_json(directory_survey: DirectorySurvey) -> dict[str, Any] | None:
     directory = directory_survey.directory
     if directory is None:
         return None
+    shard = {"shard": directory.shard} if directory_survey.is_sharded else {}
     return {
         "node_id": directory.node_id,
         "directory_id": directory.directory_id,
         "cluster_id": directory.cluster_id,
         "voters": directory.voters,
+        **shard,
     }
 
 
@@ -88,14 +93,16 @@ def _entry_json(entry: JournalEntry) -> dict[str, Any]:
     return {"raft_index": entry.raft_index, "term": entry.term, "size": len(entry.payload)}
 
 
-def _partition_image_json(partition: PartitionImage) -> dict[str, Any]:
-    return {
+def _partition_image_json(partition: PartitionImage | ForeignImage) -> dict[str, Any]:
+    fields: dict[str, Any] = {
         "topic_id": partition.partition_id,
         "name": log_name(*partition.name),
         "limits": dataclasses.asdict(partition.limits),
         "retention": dataclasses.asdict(partition.retention),
-        "mark": partition.mark._asdict(),
     }
+    if isinstance(partition, ForeignImage):
+        return fields | {"mark": None, "shard": shard_of(partition.partition_id)}
+    return fields | {"mark": partition.mark._asdict()}
 
 
 def _journal_json(directory_survey: DirectorySurvey) -> dict[str, Any] | None:

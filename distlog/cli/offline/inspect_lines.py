@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from distlog.base.display import count_text, size_text, time_text
 from distlog.errors import EntryUnknown
 from distlog.offline.journal_survey import member_lines
+from distlog.offline.shard_state import shard_lines
 from distlog.offline.stopped_node import (
     DirectorySurvey,
     PartitionSurvey,
@@ -23,6 +24,8 @@ from distlog.offline.stored_records import (
 )
 from distlog.records.block import ATTRIBUTE_STRUCTURED
 from distlog.state.checkpoint import CheckpointImage, PartitionImage, Role
+from distlog.state.ids import shard_of
+from distlog.state.image import ForeignImage
 from distlog.state.kafka_producers import ORPHAN_BIT, is_kafka_row
 from distlog.state.settings import NO_SETTINGS, decode_settings_rows
 from distlog.state.tables import (
@@ -129,10 +132,15 @@ def total_lines(directory_survey: DirectorySurvey) -> list[str]:
     for each in directory_survey.partitions:
         if each.name is not None and each.partition_count > 1:
             totals[each.name.topic, each.partition_count] += each.record_count
-    return [
-        f"topic {topic}: {count_text(record_count, 'record')} in {partition_count} partitions"
-        for (topic, partition_count), record_count in totals.items()
-    ]
+    placement = directory_survey.placement.items()
+    foreign = Counter(name.topic for name, shard in placement if shard != directory_survey.shard)
+    lines = []
+    for (topic, count), record_count in totals.items():
+        own = f"this shard's {count - foreign[topic]} of " if foreign[topic] else ""
+        lines.append(
+            f"topic {topic}: {count_text(record_count, 'record')} in {own}{count} partitions"
+        )
+    return lines
 
 
 def extent_text(partition: PartitionSurvey) -> str:
@@ -225,6 +233,7 @@ def checkpoint_lines(directory_survey: DirectorySurvey) -> list[str]:
         f"cluster {configuration.cluster_id}",
     ]
     lines += member_lines(configuration)
+    lines += shard_lines(directory_survey.shards)
     names = partition_names(image)
     for partition in image.partitions:
         lines += _image_lines(partition, partition_text(*names[partition.partition_id]))
@@ -284,7 +293,9 @@ def _config_lines(image: CheckpointImage) -> list[str]:
     ]
 
 
-def _image_lines(partition: PartitionImage, name: str) -> list[str]:
+def _image_lines(partition: PartitionImage | ForeignImage, name: str) -> list[str]:
+    if isinstance(partition, ForeignImage):
+        return [f"{name}, id {partition.partition_id}: on shard {shard_of(partition.partition_id)}"]
     mark = partition.mark
     limits = partition.limits
     kept = partition.retention

@@ -4,24 +4,68 @@ from __future__ import annotations
 
 import shlex
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from distlog.base.disk import Disk
 from distlog.base.display import count_text
-from distlog.cli.common.terminal import write_line
+from distlog.cli.common.terminal import print_remark, write_line
 from distlog.cli.records.json_records import json_bytes
-from distlog.errors import TopicNotFound
-from distlog.offline.replaced_files import KeptLog, KeptRecord, kept_logs, kept_records
+from distlog.errors import DataDirectoryUnusable, TopicNotFound
+from distlog.offline.replaced_files import (
+    KeptLog,
+    KeptRecord,
+    kept_logs,
+    kept_records,
+    logs_and_placement,
+)
 from distlog.offline.stored_records import UNKNOWN_OUTCOME
 from distlog.records.json_lines import record_fields, text_fields
+from distlog.records.partitions import TopicPartition, log_name
+from distlog.state.ids import shard_of
+
+
+def shards_of(
+    placement: Mapping[TopicPartition, int], topic: str | None, partition: int | None
+) -> set[int]:
+    """Return the shards of the partitions that `--topic` and `--partition` name."""
+    return {
+        shard
+        for name, shard in placement.items()
+        if topic in (None, name.topic, log_name(*name)) and partition in (None, name.partition)
+    }
+
+
+def check_shard(path: str, own: int, shards: set[int]) -> None:
+    """Fail if other shards have all the chosen partitions, and warn if they have some."""
+    others = " and ".join(f"shard {each}" for each in sorted(shards - {own}))
+    if others and own not in shards:
+        problem = f"it belongs to shard {own}, and these records are on {others}: look there"
+        raise DataDirectoryUnusable(path, problem)
+    if others:
+        print_remark(f"this shows only the partitions of shard {own}; others are on {others}")
 
 
 def print_records(
-    disk: Disk, path: str, topic: str | None, partition: int | None, offsets: range
+    disk: Disk,
+    path: str,
+    topic: str | None,
+    partition: int | None,
+    offsets: range,
+    *,
+    shard: int | None = None,
 ) -> int:
-    """Print the chosen records in `path` as lines of JSON.  Return 1 if some are unreadable."""
-    logs = [each for each in kept_logs(disk, path) if topic in (None, _topic_of(each))]
-    if topic is not None and not logs:
+    """Print the chosen records in `path` as lines of JSON.  Return 1 if some are unreadable.
+
+    Args:
+        shard: The shard of the files; None to tell it by their logs.
+    """
+    logs, placement = logs_and_placement(disk, path)
+    if shard is None:
+        shard = max((shard_of(each.log_id) for each in logs), default=0)
+    check_shard(path, shard, shards_of(placement, topic, partition))
+    logs = [each for each in logs if topic in (None, _topic_of(each))]
+    # A topic on further shards may have no files here yet.
+    if topic is not None and not logs and not any(shards_of(placement, topic, None)):
         raise TopicNotFound(topic)
     status = 0
     for log in logs:

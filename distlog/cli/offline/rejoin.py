@@ -97,11 +97,13 @@ def report(path: str, done: Rejoining) -> list[str]:
             "the old journal was not found: start the node with an empty --journal-dir on a "
             "mounted disk, or without the flag"
         )
+    # Without the flag, the command would remove the node of that name from shard 0.
+    member = f"{done.node_id} --shard {done.shard}" if done.shard else done.node_id
     return [
         *lines,
         f"the replaced files are in {done.backup_path}: remove them when the node has caught up",
         "keep them if the cluster may lack records, as after a recovery or a restore. "
         f"Print their records with: {records_command(done.backup_path)}",
-        f"on a running node: distlog cluster remove {done.node_id}, then start this one again "
+        f"on a running node: distlog cluster remove {member}, then start this one again "
         "with --join, as a new member",
     ]

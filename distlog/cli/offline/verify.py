@@ -94,6 +94,12 @@ def compare(disk: Disk, one: DirectorySurvey, other: DirectorySurvey) -> Compari
     if (one.directory is None) != (other.directory is None):
         problem = f"{one.path} and {other.path} are directories of different kinds"
         raise DataDirectoryUnusable(path=other.path, problem=problem)
+    if one.shard != other.shard:
+        problem = (
+            f"it belongs to shard {other.shard}, and {one.path} to shard {one.shard}: compare two "
+            "nodes of one shard"
+        )
+        raise DataDirectoryUnusable(path=other.path, problem=problem)
     comparison = Comparison()
     others = {partition.partition_id: partition for partition in other.partitions}
     for partition in one.partitions:

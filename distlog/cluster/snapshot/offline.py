@@ -67,6 +67,7 @@ class Rejoining:
     was_split: bool = False
     # The backup in the journal directory; None if that directory was not found.
     journal_backup_path: str | None = None
+    shard: int = 0
 
 
 def rejoin(
@@ -111,7 +112,7 @@ def rejoin(
         move(disk, directory.topics_path, f"{backup}/topics")
         shard = identity.shard if identity is not None else 0
         directory.become(DirectoryIdentity(name, random.randbytes(16).hex(), shard=shard))
-    return Rejoining(name, backup, *staged, was_split, journal_backup)
+    return Rejoining(name, backup, *staged, was_split, journal_backup, shard)
 
 
 def move_journal(
