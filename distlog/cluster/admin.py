@@ -37,6 +37,7 @@ from distlog.state.commands import (
     CreateTopic,
     DeleteTopic,
     SetTopicSettings,
+    StartOnShards,
     StartQueue,
     TrimTopic,
     encode_entry,
@@ -327,11 +328,12 @@ class ClusterAdmin:
         """
         queue = self._attachment.state.queues.by_name.get(name)
         versions = [each.version for each in queue.positions.values()] if queue else []
+        versions.append(queue.started_index if queue else 0)
         is_starting = any(
-            isinstance(each.command, StartQueue) and each.command.queue == name
+            isinstance(each.command, StartQueue | StartOnShards) and each.command.queue == name
             for each in self._writes.proposals.pending()
         )
-        if is_starting or max(versions, default=0) > applied_index:
+        if is_starting or max(versions) > applied_index:
             raise no_leader("the topics of the queue have just changed")
 
     # --- Members -------------------------------------------------------------------------------

@@ -9,6 +9,7 @@
     policy, users          access control
     queues                 hands out and settles jobs
     queue_admin            describes and changes queues
+    whole_queues           describes queues across their shards
     schemas                judges new schemas
     decoder                decodes records by their schemas
     shards                 the other shards, and their orders
@@ -39,6 +40,7 @@ from distlog.cluster.queues.capacity import Capacity
 from distlog.cluster.queues.coordinator import QueueCoordinator
 from distlog.cluster.queues.queue_admin import QueueAdmin
 from distlog.cluster.queues.redrive import Redrive
+from distlog.cluster.queues.whole_queues import WholeQueues
 from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.reads.read_replicas import ReadReplicas
 from distlog.cluster.reads.remote_reads import RemoteReads
@@ -68,6 +70,7 @@ from distlog.cluster.shards.first_shard import FirstShard
 from distlog.cluster.shards.links import Links
 from distlog.cluster.shards.shards import Shards
 from distlog.cluster.shards.transactions import ShardTransactions
+from distlog.cluster.shards.trim_limits import TrimLimits
 from distlog.cluster.writes import Writes
 from distlog.errors import (
     ShuttingDown,
@@ -160,10 +163,13 @@ class ReplicatedLog:
             attachment, self.shards, self.groups, lambda: self.status(with_topics=False)
         )
         self.queues: QueueCoordinator = QueueCoordinator(
-            attachment, reads, writes, self.clock, read_worker, capacity
+            attachment, reads, writes, self.clock, read_worker, capacity, self.shards
         )
-        self.queue_admin = QueueAdmin(attachment, writes, self.queues, self.clock)
-        self.redrive = Redrive(attachment, writes, self.queues, self.clock)
+        self.queue_admin = QueueAdmin(attachment, writes, self.queues, self.clock, self.shards)
+        self.whole_queues = WholeQueues(
+            attachment, reads, self.shards, self.queues, self.queue_admin
+        )
+        self.redrive = Redrive(attachment, writes, self.queues, self.clock, self.shards)
         self.schemas = SchemaRegistry(attachment, make_jobs("schemas to judge"))
         self.decoder = SchemaDecoder(attachment, make_jobs("records to decode"))
 
@@ -174,7 +180,12 @@ class ReplicatedLog:
             propose=writes.propose_as_leader,
             interval_s=interval_s,
         )
-        self._finished_trimmer = FinishedTrimmer(self.clock, writes.propose_as_leader, interval_s)
+        self._finished_trimmer = FinishedTrimmer(
+            self.clock,
+            writes.propose_as_leader,
+            interval_s,
+            TrimLimits(attachment, self.shards).find,
+        )
         self.archiver = Archiver(
             archive, self.clock, writes.propose_as_leader, interval_s, settings.sweep_interval_s
         )

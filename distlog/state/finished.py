@@ -72,7 +72,8 @@ def needed_by_groups(state: State, next_offsets: Mapping[int, int]) -> dict[int,
     by_topic: dict[int, list[ForeignPartition]] = {}
     for partition in filter(None, map(state.topic_table.foreign.get, next_offsets)):
         by_topic.setdefault(partition.topic.topic_id, []).append(partition)
-    needed: dict[int, int] = {}
+    # If shard 0 has lost a topic with a part of its history, it has lost the groups, too.
+    needed = {each: 0 for each in next_offsets if each not in state.topic_table.foreign}
     for group, topic_id in _groups(state, [state.topic_table.by_id[each] for each in by_topic]):
         for each in by_topic[topic_id]:
             offset = _first_of_group(state, group, each, next_offsets[each.partition_id])

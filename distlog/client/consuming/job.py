@@ -237,10 +237,12 @@ class Job:
         "interrupt",
         "is_late",
         "is_taken",
+        "is_trial",
         "key",
         "offset",
         "partition",
         "seen",
+        "shard",
         "timestamp_ms",
         "topic",
         "value",
@@ -248,7 +250,13 @@ class Job:
     )
 
     def __init__(
-        self, session: Settler, topic: str, partition: int, partition_id: int, message: log_pb2.Job
+        self,
+        session: Settler,
+        topic: str,
+        partition: int,
+        partition_id: int,
+        message: log_pb2.Job,
+        shard: int = 0,
     ) -> None:
         self.topic = topic
         self.partition = partition
@@ -265,8 +273,11 @@ class Job:
         # The remaining attributes are for the session.
         self._session = session
         self.id = partition_id, self.offset
+        self.shard = shard
         # Whether a worker was lost while it had this job.  The session then announces the job.
         self.was_lost = message.was_lost
+        # Whether the job must not run beside such a job of another shard.
+        self.is_trial = self.was_lost and message.is_trial
         # Whether the program has received the job.
         self.is_taken = False
         # Whether the session has sent the job back, at its time limit or because it waited too

@@ -1,4 +1,4 @@
-"""One worker's membership in a queue: its stream to the leader, its jobs, and their outcomes.
+"""One worker's membership in a queue: its streams to the leaders, its jobs, and their outcomes.
 
     the program's threads  <-- two deques -->  the session's event loop
     take, settle                               _receive, _send, _tick
@@ -7,8 +7,8 @@ The program's side takes no lock and never waits for the loop.  So a job costs l
 handlers may use that side.
 
 Invariants
-- `_held` has every job whose lock the leader should renew.  A new stream names these jobs, and
-  repeats the unconfirmed outcomes.
+- There is a stream for each shard (queue_streams.py).  Its `held` has every job whose lock the
+  leader should renew.  A new call names these jobs, and repeats the unconfirmed outcomes.
 - Only the program accepts a job.  Every other end of a job gives the job back to the queue.
 - If a worker crashes, the leader counts an attempt only for the jobs whose start it knows.  The
   session reports a start after the job has begun, which costs no time.
@@ -21,9 +21,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, NamedTuple
+from typing import Any
 
 import grpc.aio
 
@@ -39,9 +40,11 @@ from distlog.client.consuming.job import (
     WorkerSettings,
     retry_of,
 )
+from distlog.client.consuming.queue_streams import QueueStream, Sent, Turns
 from distlog.client.delays import DELAY_MAX_S
 from distlog.client.responses import leader_of
 from distlog.client.transport.attempts import Deadline, is_retried, read_error
+from distlog.client.transport.placement import placement_of
 from distlog.client.transport.routing import RemoteNode, Routing
 from distlog.client.transport.streams import write_request
 from distlog.errors import (
@@ -50,6 +53,7 @@ from distlog.errors import (
     GroupMemberUnknown,
     InvalidRequest,
     JobLockLost,
+    NoLeader,
     OutcomeUnknown,
     TopicExists,
     TopicNotFound,
@@ -70,6 +74,8 @@ IDLE_RENEW_INTERVAL_S = 5.0
 SILENCE_MAX_S = 4.0
 # The same limit for a join, which may have to create the queue.
 JOIN_TIMEOUT_S = 12.0
+# How long the creation of a dead-letter topic waits for further shards.
+SPREAD_TIMEOUT_S = 3.0
 # How long a connected worker waits to leave if it has only jobs to give back.
 LEAVE_TIMEOUT_S = 2.0
 # After this silence, a worker with jobs repeatedly asks the other nodes for the leader.  It must
@@ -88,13 +94,6 @@ HELD_COUNT_MAX = 8000
 OUTCOME_COUNT_MAX = 5000
 # The most different outcomes of a request, because their reasons make the request large.
 REASON_COUNT_MAX = 200
-
-
-class Sent(NamedTuple):
-    """A request that waits for its confirmation."""
-
-    outcomes: list[tuple[Job, Confirmation]]
-    announced: list[Job]
 
 
 class QueueSession:
@@ -122,12 +121,14 @@ class QueueSession:
         self._on_change = on_change
         # Jobs that wait for the program.
         self._ready: deque[Job] = deque()
-        # Outcomes that wait for the next request.
-        self._outcomes: deque[tuple[Job, Confirmation]] = deque()
-        # Jobs whose start the next request reports.
-        self._started: deque[Job] = deque()
-        # Jobs of lost workers that wait for a free caller before they are announced.
-        self._unannounced: deque[Job] = deque()
+        # By shard.  Streams are added, and never removed.
+        self._streams = {0: QueueStream(0, routing)}
+        # The shards with partitions of the worker's topics, and whether they are several.
+        self._job_shards: Sequence[int] = (0,)
+        self._is_spread = False
+        self._turns = Turns()
+        # The jobs of lost workers that this worker may still have; only while it is spread.
+        self._lost_jobs: list[Job] = []
         # The number of announced jobs that wait for the leader's confirmation.
         self._announced_count = 0
         # Added to the retry delay of a job that exceeds its time limit.
@@ -136,12 +137,6 @@ class QueueSession:
         self.blocking_job: Job | None = None
         # One element for each job that a caller waits for.
         self.waiters: list[None] = []
-        self._held: dict[tuple[int, int], Job] = {}
-        self._sent: deque[Sent] = deque()
-        # The number of jobs that have arrived on the current stream.
-        self._received_count = 0
-        # The number of jobs that the leader may send on the current stream in total.
-        self._asked_count = 0
         # The number of jobs that took less than a tick: in this tick, and in the last one.
         self._quick_count = 0
         self._last_quick_count = 0
@@ -149,30 +144,18 @@ class QueueSession:
         self._job_size = 0
         # The session's clock.  It adds up ticks, so it stands still while the loop is blocked.
         self._now_s = 0.0
-        # When the last renewal was sent, on that clock.
-        self._renewed_s = 0.0
-        # When the leader's current silence began, on that clock.
-        self._heard_s = 0.0
         self._lock_s = settings.lock_s
         self._loop: asyncio.AbstractEventLoop | None = None
         self._task: asyncio.Task[None] | None = None
-        # Wakes `_send`.
-        self._work = asyncio.Event()
-        # Whether `wake` has already scheduled that wake-up.
+        # Runs the streams to further shards.
+        self._further_tasks = asyncio.TaskGroup()
+        # Whether `wake` has already scheduled a wake-up of the senders.
         self._is_woken = False
         # Wakes the callers of `_until`.
         self._progress = asyncio.Event()
-        # Whether a leader has confirmed a request: ever, and on the current stream.
-        self._has_joined = False
-        self._is_connected = False
         self._is_leaving = False
-        self._has_sent_leave = False
         # Whether the program has dropped the worker without closing it.
         self._is_abandoned = False
-        # The node and the gRPC call of the latest stream; None before the first stream.
-        self._latest_stream: tuple[RemoteNode, Any] | None = None
-        # Set while the node of the current stream may be frozen.
-        self._doubt = asyncio.Event()
         # Whether the program has stopped taking jobs for now, so that none are prefetched.
         self._is_stalled = False
         # Whether the program gets no more jobs.
@@ -198,7 +181,7 @@ class QueueSession:
         job.is_taken = True
         self._is_stalled = False
         if not job.was_lost:
-            self._started.append(job)
+            self._streams[job.shard].started.append(job)
         self.wake()
         return job
 
@@ -242,7 +225,7 @@ class QueueSession:
             raise InvalidRequest("job", problem)
         confirmation = Confirmation(outcome)
         job.confirmation = confirmation
-        self._outcomes.append((job, confirmation))
+        self._streams[job.shard].outcomes.append((job, confirmation))
         if self.has_left:
             confirmation.end(OutcomeUnknown("the worker was closed meanwhile"))
         self.wake()
@@ -268,7 +251,12 @@ class QueueSession:
         """Make the session send its new outcomes, starts and demand."""
         if not self._is_woken:
             self._is_woken = True
-            self._call_soon(self._work.set)
+            self._call_soon(self._wake_senders)
+
+    def _wake_senders(self) -> None:
+        self._is_woken = False
+        for stream in self._streams.values():
+            stream.work.set()
 
     def abandon(self) -> None:
         """Leave in the background, because the program has dropped the worker.
@@ -293,14 +281,14 @@ class QueueSession:
             self._task = asyncio.create_task(self._run(), name=f"queue {self.settings.group}")
             # A task that is cancelled before its first step never runs the `finally` of `_run`.
             self._task.add_done_callback(lambda _: self._end())
-        await self._until(lambda: self._has_joined)
+        await self._until(lambda: self._streams[0].has_joined)
 
     async def flush(self) -> None:
         """Wait until all outcomes so far are confirmed.
 
         Raises OutcomeUnknown after the client's timeout, and the session's failure.
         """
-        waiting = [each for _, each in self._unconfirmed()]
+        waiting = self._unconfirmed()
         try:
             async with asyncio.timeout(self.settings.timeout_s):
                 await self._until(lambda: all(each.is_done for each in reversed(waiting)))
@@ -340,26 +328,26 @@ class QueueSession:
         self.is_stopped = True
         self._is_leaving = True
         self._ready.clear()
-        self._unannounced.clear()
-        for job in self._held.values():
+        for job in self._held_jobs():
             if job.confirmation is None and not job.is_late:
                 if job.is_taken and error is not None:
                     self._add(job, retry_of(self.settings, job, None, error))
                 else:
                     self._add(job, RETURNED)
-        if self._task is not None:
-            assert self._loop is not None, "a task has a loop"
-            timer = self._loop.call_later(self._leave_timeout_s(), self._task.cancel)
-            self._task.add_done_callback(lambda _: timer.cancel())
-        self._work.set()
+        for stream in self._streams.values():
+            stream.unannounced.clear()
+            if stream.timeout is not None:
+                assert self._loop is not None, "a running stream has a loop"
+                stream.timeout.reschedule(self._loop.time() + self._leave_timeout_s(stream))
+        self._wake_senders()
         self._changed()
 
-    def _leave_timeout_s(self) -> float:
-        """Return how long a leaving worker waits for the leader."""
-        if any(each.outcome.action != RETURN for _, each in self._unconfirmed()):
+    def _leave_timeout_s(self, stream: QueueStream) -> float:
+        """Return how long a leaving worker waits for the leader of a shard."""
+        if any(each.outcome.action != RETURN for each in stream.unconfirmed()):
             return self.settings.timeout_s
         # There are only jobs to give back, so a cluster that does not answer is not worth the wait.
-        return LEAVE_TIMEOUT_S if self._is_connected else 0.0
+        return LEAVE_TIMEOUT_S if stream.is_connected else 0.0
 
     async def _until(self, is_done: Callable[[], bool]) -> None:
         while not is_done() and not self.has_left:
@@ -375,9 +363,10 @@ class QueueSession:
     async def _run(self) -> None:
         ticking = asyncio.create_task(self._tick_for_ever())
         try:
-            await self._stay_connected()
-        except Exception as error:
-            self.failure = error
+            async with self._further_tasks:
+                await self._run_stream(self._streams[0])
+        except ExceptionGroup as errors:
+            self.failure = errors.exceptions[0]
         finally:
             ticking.cancel()
             self._end()
@@ -385,13 +374,10 @@ class QueueSession:
     def _end(self) -> None:
         self.is_stopped = True
         self.has_left = True
-        unknown = [each for _, each in self._unconfirmed()]
-        self._sent.clear()
-        self._outcomes.clear()
+        unknown = self._unconfirmed()
         self._ready.clear()
-        self._unannounced.clear()
-        self._started.clear()
-        self._held.clear()
+        for stream in self._streams.values():
+            stream.clear()
         for each in unknown:
             each.end(OutcomeUnknown(f"the worker ended first: {self.failure or 'it was closed'}"))
         at_risk = [each for each in unknown if each.outcome.action != RETURN]
@@ -404,21 +390,42 @@ class QueueSession:
             )
         self._changed()
 
-    async def _stay_connected(self) -> None:
-        """Open one stream after the other, until the worker has left.  Raises a final error."""
+    def _follow_shards(self, shards: Sequence[int]) -> None:
+        """Open a stream to each of the shards that has none."""
+        self._job_shards = tuple(shards)
+        self._is_spread = len(shards) > 1
+        for shard in shards:
+            if shard not in self._streams:
+                stream = QueueStream(shard, self._routing.of_shard(shard))
+                self._streams[shard] = stream
+                self._further_tasks.create_task(self._run_stream(stream))
+
+    async def _run_stream(self, stream: QueueStream) -> None:
+        """Keep a stream connected until the worker has left, or the time for leaving is up."""
+        if self._is_leaving:
+            return
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(None) as stream.timeout:
+                    await self._stay_connected(stream)
+        finally:
+            stream.timeout = None
+
+    async def _stay_connected(self, stream: QueueStream) -> None:
+        """Make one call after the other, until the worker has left.  Raises a final error."""
         settings = self.settings
-        pauses = self._routing.retry_pauses()
+        pauses = stream.routing.retry_pauses()
         connected_s = self._now_s
         may_create = True
         while True:
             try:
-                await self._stream(await self._routing.leader())
+                await self._call(stream, await stream.routing.leader())
             except DistlogError as failure:
                 error = failure
             else:
                 return
-            if self._is_connected:
-                self._is_connected = False
+            if stream.is_connected:
+                stream.is_connected = False
                 connected_s = self._now_s
                 pauses.reset()
             if (
@@ -429,33 +436,65 @@ class QueueSession:
                 may_create = False
                 await self._create_dead_letters(error.topic)
                 continue
-            self._routing.note_failure(error)
-            timeout_s = settings.outage_timeout_s if self._has_joined else settings.timeout_s
-            is_final = not (is_retried(error) or isinstance(error, GroupMemberUnknown))
-            if is_final or self._now_s - connected_s >= timeout_s:
+            stream.routing.note_failure(error)
+            if self._gives_up(stream, error, self._now_s - connected_s):
                 raise error
             await asyncio.sleep(pauses.next_pause_s(error))
 
+    def _gives_up(self, stream: QueueStream, error: DistlogError, outage_s: float) -> bool:
+        """Tell whether the error of one stream ends the worker."""
+        if stream.shard and stream.shard not in self._job_shards:
+            # The topic was deleted, so the shard may have been removed.
+            return False
+        if not (is_retried(error) or isinstance(error, GroupMemberUnknown)):
+            return True
+        if not self._streams[0].has_joined:
+            return outage_s >= self.settings.timeout_s
+        can_work = any(self._streams[each].is_connected for each in self._job_shards)
+        needs_stream = self.settings.until_empty or not can_work
+        return needs_stream and outage_s >= self.settings.outage_timeout_s
+
     async def _create_dead_letters(self, topic: str) -> None:
+        """Create the topic, with a partition on each shard of the jobs."""
+        deadline = Deadline(self.settings.timeout_s)
+        shards: set[int] = set()
+        if self._routing.shards.by_number:
+            for each in self.settings.topics:
+                shards.update((await placement_of(self._routing, each, deadline)).shards)
+        if any(shards):
+            with contextlib.suppress(NoLeader, OutcomeUnknown, Unreachable):
+                await self._create_topic(topic, shards, Deadline(SPREAD_TIMEOUT_S))
+                return
+            # A shard is down.  Each shard gets its partition with its first dead letter instead.
+            with contextlib.suppress(TopicNotFound):
+                await placement_of(self._routing, topic, deadline, age_max_s=0)
+                return
+            shards = {0}
+        await self._create_topic(topic, shards, deadline)
+
+    async def _create_topic(self, topic: str, shards: set[int], deadline: Deadline) -> None:
         configs = {"errors.deadletterqueue.group.enable": "true"}
-        request = log_pb2.CreateTopicRequest(topic=topic, partition_count=1, configs=configs)
+        if shards:
+            configs["distlog.shards"] = ",".join(map(str, sorted(shards)))
+        count = max(1, len(shards))
+        request = log_pb2.CreateTopicRequest(topic=topic, partition_count=count, configs=configs)
         with contextlib.suppress(TopicExists):
             await self._routing.change(
                 lambda node, timeout_s: node.cluster.CreateTopic(request, timeout=timeout_s),
-                Deadline(self.settings.timeout_s),
+                deadline,
                 done=TopicExists,
             )
 
-    # --- One stream ---
+    # --- One call of a stream ---
 
-    async def _stream(self, node: RemoteNode) -> None:
-        """Use one stream until the worker has left.  If the stream breaks, raise the reason."""
+    async def _call(self, stream: QueueStream, node: RemoteNode) -> None:
+        """Use one call until the worker has left.  If the call breaks, raise the reason."""
         call = node.work()
-        self._latest_stream = node, call
-        sending = asyncio.create_task(self._send(call))
-        checking = asyncio.create_task(self._check_leader(node))
+        stream.latest_call = node, call
+        sending = asyncio.create_task(self._send(stream, call))
+        checking = asyncio.create_task(self._check_leader(stream, node))
         try:
-            await self._receive(call, node)
+            await self._receive(stream, call, node)
         except grpc.aio.AioRpcError as failure:
             node.connections.learn_from(call, failure)
             error = read_error(failure, node.title)
@@ -463,47 +502,49 @@ class QueueSession:
                 error = UpgradeNeeded("Queues", f"{node.title} (an older version)")
             raise error from None
         except asyncio.CancelledError:
-            # Unless the session's own task was cancelled, `_cut_stream` has cancelled the call.
-            if self._task is None or self._task.cancelling():
+            # Unless the stream's own task was cancelled, `_cut_call` has cancelled the call.
+            task = asyncio.current_task()
+            if task is None or task.cancelling():
                 raise
             raise Unreachable(node.title, "it does not confirm the worker's requests") from None
         finally:
             sending.cancel()
             checking.cancel()
             call.cancel()
-            # The next stream does not name these jobs, so the leader takes them back.
-            for job in self._drain_ready():
-                self._release(job)
-            while self._sent:
-                outcomes, announced = self._sent.pop()
-                self._outcomes.extendleft(reversed(outcomes))
+            # The next call does not name these jobs, so the leader takes them back.
+            for job in self._drain_ready(stream):
+                stream.release(job)
+            while stream.sent:
+                outcomes, announced = stream.sent.pop()
+                stream.outcomes.extendleft(reversed(outcomes))
+                self._announced_count -= len(announced)
                 for job in announced:
-                    self._release(job)
-            self._announced_count = 0
+                    stream.release(job)
 
-    def _cut_stream(self) -> None:
-        """End the current stream, because its node is silent."""
-        assert self._latest_stream is not None, "only a stream can be silent"
-        node, call = self._latest_stream
+    @staticmethod
+    def _cut_call(stream: QueueStream) -> None:
+        """End the current call, because its node is silent."""
+        assert stream.latest_call is not None, "only a call can be silent"
+        node, call = stream.latest_call
         node.connections.doubt(call, SILENCE_MAX_S)
         call.cancel()
 
-    async def _check_leader(self, node: RemoteNode) -> None:
+    async def _check_leader(self, stream: QueueStream, node: RemoteNode) -> None:
         """End the stream to a silent node as soon as the other nodes name another leader."""
         while True:
-            self._doubt.clear()
-            await self._doubt.wait()
+            stream.doubt.clear()
+            await stream.doubt.wait()
             with contextlib.suppress(DistlogError):
-                if leader_of(await self._routing.ask_all()) not in ("", node.address):
-                    self._cut_stream()
+                if leader_of(await stream.routing.ask_all()) not in ("", node.address):
+                    self._cut_call(stream)
             await asyncio.sleep(DOUBT_S / 2)
 
-    async def _send(self, call: Any) -> None:
+    async def _send(self, stream: QueueStream, call: Any) -> None:
         settings = self.settings
-        self._received_count = 0
-        self._asked_count = 0
-        self._heard_s = self._now_s
-        self._has_sent_leave = False
+        stream.received_count = 0
+        stream.asked_count = 0
+        stream.heard_s = self._now_s
+        stream.has_sent_leave = False
         request = log_pb2.WorkRequest(renews=True)
         request.join.MergeFrom(
             log_pb2.JoinQueue(
@@ -511,65 +552,74 @@ class QueueSession:
                 member_id=self._member_id,
                 topics=settings.topics,
                 configs=settings.queue_configs(),
-                is_rejoin=self._has_joined,
-                held=_ids(self._held),
-                reports_empty=settings.until_empty,
+                is_rejoin=stream.has_joined,
+                held=_ids(stream.held),
+                reports_empty=settings.until_empty and stream.shard == 0,
                 reports_starts=True,
+                shard=stream.shard,
             )
         )
         # Report all starts again, because a new leader does not know them.
-        self._started += [job for job in self._held.values() if job.is_taken]
+        stream.started += [job for job in stream.held.values() if job.is_taken]
         # `_receive` reports the end of the call.
         with contextlib.suppress(grpc.aio.AioRpcError):
             await call.wait_for_connection()
             while True:
-                self._work.clear()
-                self._is_woken = False
-                if self._fill(request):
+                stream.work.clear()
+                if self._fill(stream, request):
                     is_sent = await write_request(call, request.SerializeToString())
                     if request.leaves or not is_sent:
                         return
-                if not self._outcomes:
-                    await self._work.wait()
+                if not stream.outcomes:
+                    await stream.work.wait()
                 request = log_pb2.WorkRequest()
 
-    def _fill(self, request: log_pb2.WorkRequest) -> bool:
+    def _fill(self, stream: QueueStream, request: log_pb2.WorkRequest) -> bool:
         """Add the pending outcomes, starts and demand to a request; return whether to send it."""
-        settled = self._fill_outcomes(request)
-        announced = self._announce()
-        request.started.extend(_ids({job.id: None for job in (*self._new_starts(), *announced)}))
-        interval_s = RENEW_INTERVAL_S if self._held else IDLE_RENEW_INTERVAL_S
-        if announced or self._now_s - self._renewed_s >= min(interval_s, self._lock_s / 4):
+        settled = self._fill_outcomes(stream, request)
+        announced = self._announce(stream)
+        started = self._new_starts(stream) + announced
+        request.started.extend(_ids({job.id: None for job in started}))
+        interval_s = RENEW_INTERVAL_S if stream.held else IDLE_RENEW_INTERVAL_S
+        if announced or self._now_s - stream.renewed_s >= min(interval_s, self._lock_s / 4):
             request.renews = True
-            self._renewed_s = self._now_s
-        request.leaves = self._is_leaving and not self._outcomes
-        old_asked_count = self._asked_count
-        self._asked_count = self._received_count + self._wanted_count()
-        request.job_count_max = self._asked_count
+            stream.renewed_s = self._now_s
+        request.leaves = self._is_leaving and not stream.outcomes
+        old_asked_count = stream.asked_count
+        stream.asked_count = stream.received_count + self._wanted_count(stream)
+        request.job_count_max = stream.asked_count
+        old_company = stream.company
+        if self._lost_jobs:
+            others = self._lost_elsewhere(stream)
+            request.has_lost_job = bool(others)
+            request.has_trial_job = any(job.is_trial for job in others)
+        stream.company = request.has_lost_job, request.has_trial_job
         # The leader confirms only requests with outcomes, a renewal, or the leave.
         if not (settled or request.renews or request.leaves):
-            has_new_demand = self._asked_count != max(old_asked_count, self._received_count)
-            return has_new_demand or bool(request.started)
-        if not self._sent:
-            self._heard_s = self._now_s
-        self._sent.append(Sent(settled, announced))
-        self._has_sent_leave = request.leaves
+            has_new_demand = stream.asked_count != max(old_asked_count, stream.received_count)
+            return has_new_demand or bool(request.started) or stream.company != old_company
+        if not stream.sent:
+            stream.heard_s = self._now_s
+        stream.sent.append(Sent(settled, announced))
+        stream.has_sent_leave = request.leaves
         return True
 
-    def _fill_outcomes(self, request: log_pb2.WorkRequest) -> list[tuple[Job, Confirmation]]:
+    def _fill_outcomes(
+        self, stream: QueueStream, request: log_pb2.WorkRequest
+    ) -> list[tuple[Job, Confirmation]]:
         """Move as many waiting outcomes as fit into a request, and return them."""
         settled: list[tuple[Job, Confirmation]] = []
         by_outcome: dict[Outcome, list[tuple[int, int]]] = {}
         while (
-            self._outcomes
+            stream.outcomes
             and len(settled) < OUTCOME_COUNT_MAX
             and len(by_outcome) < REASON_COUNT_MAX
         ):
-            job, confirmation = self._outcomes.popleft()
+            job, confirmation = stream.outcomes.popleft()
             # Another delivery of the record may have the lock by now.  Only an acceptance counts
             # without the lock.
             is_too_late = job.is_late and confirmation is job.confirmation
-            is_held = self._held.get(job.id) is job and not is_too_late
+            is_held = stream.held.get(job.id) is job and not is_too_late
             if not is_held and confirmation.outcome.action != ACCEPT:
                 self._lose(job, confirmation)
                 continue
@@ -583,62 +633,117 @@ class QueueSession:
                 request.outcomes.add(jobs=jobs, action=action, delay_ms=delay_ms, reason=reason)
         return settled
 
-    def _new_starts(self) -> list[Job]:
+    def _new_starts(self, stream: QueueStream) -> list[Job]:
         """Return the jobs that the program has begun since the last request, and still works on."""
-        jobs = [self._started.popleft() for _ in range(len(self._started))]
-        return [job for job in jobs if job.confirmation is None and self._held.get(job.id) is job]
+        jobs = [stream.started.popleft() for _ in range(len(stream.started))]
+        return [job for job in jobs if job.confirmation is None and stream.held.get(job.id) is job]
 
-    def _announce(self) -> list[Job]:
+    def _announce(self, stream: QueueStream) -> list[Job]:
         """Return the jobs to announce now: one for each waiting caller that has no other job."""
         free_count = len(self.waiters) - len(self._ready) - self._announced_count
-        count = 0 if self.is_stopped else min(free_count, len(self._unannounced))
-        jobs = [self._unannounced.popleft() for _ in range(count)]
+        count = 0 if self.is_stopped else min(free_count, len(stream.unannounced))
+        jobs = [stream.unannounced.popleft() for _ in range(count)]
         self._announced_count += len(jobs)
         return jobs
 
-    def _wanted_count(self) -> int:
+    def _wanted_count(self, stream: QueueStream) -> int:
         """Return how many more jobs the leader should send now."""
         if self.is_stopped or (self._is_stalled and not self.waiters):
             return 0
-        if self._unannounced or self._announced_count:
-            # A new job would take the caller that an announced job is counting on.
+        room = HELD_COUNT_MAX
+        for each in self._streams.values():
+            if each.unannounced or self._announced_count:
+                # A new job would take the caller that an announced job is counting on.
+                return 0
+            room -= len(each.held)
+        prefetch = self._prefetch_count()
+        wanted_count = max(0, min(len(self.waiters) + prefetch - len(self._ready), room))
+        if not (self._is_spread and wanted_count):
+            return wanted_count
+        if not self._turns.may_ask(stream.shard, asyncio.get_running_loop().time()):
             return 0
+        share = math.ceil(prefetch / len(self._job_shards))
+        return min(wanted_count, len(self.waiters) + share)
+
+    def _prefetch_count(self) -> int:
         prefetch = self.settings.prefetch
         if prefetch is None:
             prefetch = min(max(self._quick_count, self._last_quick_count), PREFETCH_AUTO_MAX)
-        prefetch = min(prefetch, PREFETCH_SIZE_MAX // (self._job_size + 1))
-        wanted_count = len(self.waiters) + prefetch - len(self._ready)
-        return max(0, min(wanted_count, HELD_COUNT_MAX - len(self._held)))
+        return min(prefetch, PREFETCH_SIZE_MAX // (self._job_size + 1))
 
-    async def _receive(self, call: Any, node: RemoteNode) -> None:
+    async def _receive(self, stream: QueueStream, call: Any, node: RemoteNode) -> None:
         while (response := await call.read()) is not grpc.aio.EOF:
             node.connections.heard(call)
-            if response.HasField("confirmation") and self._sent:
-                self._confirmed(response.confirmation)
-                if self._has_sent_leave and not self._sent:
+            if response.HasField("confirmation") and stream.sent:
+                self._confirmed(stream, response.confirmation)
+                if stream.has_sent_leave and not stream.sent:
                     return
             for each in response.jobs:
                 place = each.topic, each.partition, each.partition_id
-                jobs = [Job(self, *place, message) for message in each.jobs]
-                self._received_count += len(jobs)
+                jobs = [Job(self, *place, message, stream.shard) for message in each.jobs]
+                stream.received_count += len(jobs)
                 self._job_size = each.ByteSize() // max(1, len(jobs))
                 if not self._is_leaving:
-                    self._held.update({job.id: job for job in jobs})
+                    stream.held.update({job.id: job for job in jobs})
+                    if self._is_spread:
+                        jobs = self._keep(stream, jobs)
                     self._ready += [job for job in jobs if not job.was_lost]
-                    self._unannounced += [job for job in jobs if job.was_lost]
-            if self._unannounced:
-                self._work.set()
+                    stream.unannounced += [job for job in jobs if job.was_lost]
+            if stream.unannounced:
+                stream.work.set()
             if response.is_empty:
                 self.is_stopped = True
             if response.jobs or response.is_empty:
                 self._changed()
         raise Unreachable(node.title, "it ended the stream")
 
-    def _confirmed(self, message: log_pb2.WorkConfirmation) -> None:
-        self._heard_s = self._now_s
+    def _keep(self, stream: QueueStream, jobs: Sequence[Job]) -> list[Job]:
+        """Return the new jobs that fit beside those of other shards, and give back the rest."""
+        prefetch = self._prefetch_count()
+        if self.settings.prefetch is None:
+            # A quick worker finishes a small surplus sooner than another worker could get it.
+            prefetch *= 2
+        room = len(self.waiters) + prefetch - len(self._ready) - self._announced_count
+        room -= sum(len(each.unannounced) for each in self._streams.values())
+        others = self._lost_elsewhere(stream)
+        kept: list[Job] = []
+        for job in jobs:
+            spoils_trial = job.was_lost and any(job.is_trial or each.is_trial for each in others)
+            if len(kept) < room and not spoils_trial:
+                kept.append(job)
+            else:
+                self._return_early(job)
+        if kept:
+            self._turns.kept(stream.shard)
+            self._lost_jobs += [job for job in kept if job.was_lost]
+        self._wake_senders()
+        return kept
+
+    def _lost_elsewhere(self, stream: QueueStream) -> list[Job]:
+        """Return the jobs of lost workers that this worker has from other shards.
+
+        A leader keeps a job on trial apart from such jobs, but it sees only its own shard.
+        """
+        self._lost_jobs = [
+            job
+            for job in self._lost_jobs
+            if job.confirmation is None and self._streams[job.shard].held.get(job.id) is job
+        ]
+        return [job for job in self._lost_jobs if job.shard != stream.shard]
+
+    def _return_early(self, job: Job) -> None:
+        """Give back a job that the program has not seen."""
+        job.is_late = True
+        self._turns.returned(job.shard)
+        self._add(job, RETURNED)
+
+    def _confirmed(self, stream: QueueStream, message: log_pb2.WorkConfirmation) -> None:
+        stream.heard_s = self._now_s
         self._lock_s = message.lock_ms / 1000
-        self._has_joined = True
-        self._is_connected = True
+        stream.has_joined = True
+        stream.is_connected = True
+        if message.shards:
+            self._follow_shards(message.shards)
         if message.warning:
             logger.warning(
                 "options of a worker do not apply, because its queue also reads other topics "
@@ -647,13 +752,13 @@ class QueueSession:
                 message.warning,
             )
         lost = {(each.partition_id, offset) for each in message.lost for offset in each.offsets}
-        outcomes, announced = self._sent.popleft()
+        outcomes, announced = stream.sent.popleft()
         self._announced_count -= len(announced)
         if announced and self.is_open:
             self._ready.extendleft(reversed(announced))
             self._on_change()
         for job, confirmation in outcomes:
-            self._release(job)
+            stream.release(job)
             if job.id in lost:
                 self._lose(job, confirmation)
             else:
@@ -661,10 +766,6 @@ class QueueSession:
                     self.confirmed_count += 1
                 confirmation.end()
         self._progress.set()
-
-    def _release(self, job: Job) -> None:
-        if self._held.get(job.id) is job:
-            del self._held[job.id]
 
     def _lose(self, job: Job, confirmation: Confirmation) -> None:
         """Report that an outcome did not count, because the job's lock was lost."""
@@ -678,20 +779,26 @@ class QueueSession:
                 job,
             )
 
-    def _unconfirmed(self) -> list[tuple[Job, Confirmation]]:
-        return [*(each for sent in self._sent for each in sent.outcomes), *self._outcomes.copy()]
+    def _unconfirmed(self) -> list[Confirmation]:
+        return [each for stream in self._streams.values() for each in stream.unconfirmed()]
+
+    def _held_jobs(self) -> list[Job]:
+        return [job for stream in self._streams.values() for job in stream.held.values()]
 
     def _add(self, job: Job, outcome: Outcome) -> None:
         """Queue an outcome that the session has decided, not the program."""
-        self._outcomes.append((job, Confirmation(outcome)))
+        self._streams[job.shard].outcomes.append((job, Confirmation(outcome)))
 
-    def _drain_ready(self) -> Iterable[Job]:
-        """Remove and yield the prefetched jobs."""
-        while self._unannounced:
-            yield self._unannounced.popleft()
-        with contextlib.suppress(IndexError):
-            while True:
-                yield self._ready.popleft()
+    def _drain_ready(self, stream: QueueStream) -> Iterable[Job]:
+        """Remove and yield the prefetched jobs of a stream."""
+        while stream.unannounced:
+            yield stream.unannounced.popleft()
+        for job in self._ready.copy():
+            if job.shard == stream.shard:
+                # A thread of the program may have taken the job meanwhile.
+                with contextlib.suppress(ValueError):
+                    self._ready.remove(job)
+                    yield job
 
     # --- Time ---
 
@@ -699,7 +806,8 @@ class QueueSession:
         now = asyncio.get_running_loop().time
         while True:
             before_s = now()
-            tick_s = TICK_S if self._held else IDLE_TICK_S
+            has_jobs = any(each.held for each in self._streams.values())
+            tick_s = TICK_S if has_jobs else IDLE_TICK_S
             await asyncio.sleep(tick_s)
             self._tick(min(now() - before_s, 4 * tick_s))
 
@@ -709,7 +817,8 @@ class QueueSession:
         self._last_quick_count = self._quick_count
         self._quick_count = 0
         returns_prefetched = self.is_stopped
-        for job in self._held.values():
+        held = self._held_jobs()
+        for job in held:
             if job.seen is None or job.seen.is_taken != job.is_taken:
                 job.seen = SeenState(job.is_taken, self._now_s)
             elif job.is_taken and self.blocking_job not in (None, job):
@@ -721,20 +830,23 @@ class QueueSession:
                     returns_prefetched = True
                 if job.is_taken and age_s >= self.settings.time_limit_s:
                     self._time_out(job)
-        if returns_prefetched:
-            for job in self._drain_ready():
-                job.is_late = True
-                self._is_stalled = True
-                self._add(job, RETURNED)
-        if self._is_abandoned and not self._held:
+        for stream in self._streams.values():
+            if returns_prefetched:
+                for job in self._drain_ready(stream):
+                    self._is_stalled = True
+                    self._return_early(job)
+            self._check_silence(stream)
+        if self._is_abandoned and not held:
             self._begin_leaving()
-        silence_max_s = SILENCE_MAX_S if self._is_connected else JOIN_TIMEOUT_S
-        silent_s = self._now_s - self._heard_s
-        if self._sent and silent_s > silence_max_s:
-            self._cut_stream()
-        elif self._held and (self._sent or not self._is_connected) and silent_s > DOUBT_S:
-            self._doubt.set()
-        self._work.set()
+        self._wake_senders()
+
+    def _check_silence(self, stream: QueueStream) -> None:
+        silence_max_s = SILENCE_MAX_S if stream.is_connected else JOIN_TIMEOUT_S
+        silent_s = self._now_s - stream.heard_s
+        if stream.sent and silent_s > silence_max_s:
+            self._cut_call(stream)
+        elif stream.held and (stream.sent or not stream.is_connected) and silent_s > DOUBT_S:
+            stream.doubt.set()
 
     def _time_out(self, job: Job) -> None:
         reason = f"The job exceeded its time limit of {self.settings.time_limit_s:g} s."

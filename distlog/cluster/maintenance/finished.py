@@ -11,13 +11,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 from distlog.base.runtime import Clock
 from distlog.cluster.maintenance.job import Job
 from distlog.errors import DistlogError
-from distlog.state.commands import Command, TrimFinished, TrimTopic
+from distlog.state.commands import Command, TrimFinished, TrimFinishedUpTo, TrimTopic
 from distlog.state.finished import finished_ends, reader_counts
 from distlog.state.machine import StateMachine
 from distlog.state.topics import Partition
@@ -36,9 +36,19 @@ class FinishedTrimmer:
     """Proposes trims while this node leads, one step at a time.  It lives as long as the node."""
 
     def __init__(
-        self, clock: Clock, propose: Callable[[Command], asyncio.Future[Any]], interval_s: float
+        self,
+        clock: Clock,
+        propose: Callable[[Command], asyncio.Future[Any]],
+        interval_s: float,
+        find_limits: Callable[[Sequence[Partition]], Awaitable[dict[int, int]]],
     ) -> None:
-        """Schedule a round for every `interval_s`.  `propose` returns a future, or raises."""
+        """Schedule a round for every `interval_s`.
+
+        Args:
+            propose: Returns a future, or raises.
+            find_limits: On a further shard, returns the limits for `TrimFinishedUpTo`, or raises.
+        """
+        self._find_limits = find_limits
         self._propose = propose
         self._job = Job(clock, interval_s)
 
@@ -61,7 +71,10 @@ class FinishedTrimmer:
             await asyncio.sleep(0)
 
     async def _trim(self, state: StateMachine, partitions: Sequence[Partition]) -> None:
-        if ends := finished_ends(state, partitions):
+        if state.shards.number:
+            if limits := await self._find_limits(partitions):
+                await self._propose(TrimFinishedUpTo(tuple(limits.items())))
+        elif ends := finished_ends(state, partitions):
             await self._propose(TrimFinished(tuple(each.partition_id for each in ends)))
         for each in partitions:
             if state.partition_by_id(each.partition_id) is each and _is_worth_sealing(each):
@@ -79,7 +92,7 @@ def plan_steps(state: StateMachine) -> list[list[int]]:
     room = 0
     for topic in topics:
         cost = max(counts[topic.topic_id], LOOKUPS_PER_STEP // PARTITIONS_PER_STEP)
-        for partition in topic.partitions:
+        for partition in topic.own_partitions:
             if cost > room:
                 steps.append([])
                 room = LOOKUPS_PER_STEP

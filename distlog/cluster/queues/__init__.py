@@ -4,9 +4,11 @@ Python workers, Kafka's share groups and the HTTP API all use this engine.
 
     coordinator   the entry point: members join, take records and settle them; the timers
     queue_admin   creates, describes, resets and deletes queues
+    whole_queues  joins the parts of queues that several shards have; visits: the calls to them
+    starts        decides where a queue begins in a topic
     changes       orders the changes of topics and settings, so that permission checks stay valid
     redrive       sends dead letters back
-    settling      proposes outcomes and dead letters
+    settling      proposes outcomes and dead letters; dead_letter_places: where these go
     wakeups       knows which partitions have work, and wakes one waiting member
     folding       folds the delayed jobs beyond a queue's limit into few rows
     read_ahead    reads delayed jobs shortly before they are due
@@ -23,6 +25,9 @@ Outcomes are replicated (state/queues/).
 Locks and members are not replicated, so handing out a record proposes nothing.
 The exception is an embedded log, which dies with its workers.  For each lock, it stores in advance
 the row that the record would have after a crash.
+
+With shards, each leader runs the engine for its own partitions.  Only shard 0 creates queues and
+adds topics to them (state/queue_catalogue.py), and every worker is a member there, too.
 
 Invariants
 - The replicated state alone says whether a record is unfinished, and when the record is due.  The

@@ -10,15 +10,26 @@ partition.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 
+from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.writes import Writes
 from distlog.errors import DistlogError
-from distlog.state.commands import Command, ConfigureQueue, DeleteQueue, StartQueue, TrimFinished
-from distlog.state.kinds.queues import check_start
+from distlog.state.commands import (
+    Command,
+    ConfigureQueue,
+    DeleteQueue,
+    StartOnShards,
+    StartQueue,
+    TrimFinished,
+)
+from distlog.state.kinds.queues import check_on_shards, check_start
+from distlog.state.queue_catalogue import topics_of
 from distlog.state.queues.settings import DEAD_LETTER_TOPIC
+from distlog.state.tables import State
+from distlog.state.topics import Topic
 
 # Takes the name of a topic, and the name of the queue's dead-letter topic ("" if there is none).
 # Raises if the queue must not begin to read the topic.
@@ -29,11 +40,16 @@ def allow_new_topic(_topic: str, _dead_letter_topic: str) -> None:
     """Allow every topic: the `CheckNewTopic` of a caller that needs no permissions."""
 
 
+def refuse_new_topic(topic: str, _dead_letter_topic: str) -> None:
+    """Allow no topic: the `CheckNewTopic` of work for which the queue had the topic already."""
+    raise no_leader(f"the queue's progress in {topic} has just been deleted")
+
+
 async def await_changes(writes: Writes, name: str) -> None:
     """Wait until no change of a queue is in flight.  A loss of leadership ends all changes."""
 
     def is_change(command: Command) -> bool:
-        if isinstance(command, ConfigureQueue | StartQueue | DeleteQueue):
+        if isinstance(command, ConfigureQueue | StartQueue | StartOnShards | DeleteQueue):
             return command.queue == name
         return isinstance(command, TrimFinished)
 
@@ -62,12 +78,35 @@ async def start_queue(
         partition_id: max(offset, partitions[partition_id].start_offset)
         for partition_id, offset in command.cursors
     }
-    known_topics = {partitions[each].name.topic for each in queue.positions}
-    new_topics = {partitions[each].name.topic for each in cursors} - known_topics
-    for topic in sorted(new_topics):
-        check(topic, queue.configs.get(DEAD_LETTER_TOPIC, ""))
+    _check_new_topics(state, command.queue, [partitions[each].topic for each in cursors], check)
     # Members that start together all ask for the same cursors, which need only one command.
     has_new_cursor = any(each not in queue.positions for each in cursors)
     if command.is_reset or has_new_cursor:
         await writes.execute(lambda: replace(command, cursors=tuple(cursors.items())))
     return list(cursors.values())
+
+
+async def start_on_shards(
+    attachment: Attachment, writes: Writes, command: StartOnShards, check: CheckNewTopic
+) -> None:
+    """As `start_queue`, for topics on further shards.  These shards need not be in reach."""
+    await await_changes(writes, command.queue)
+    attachment.require_leadership()
+    state = attachment.state
+    if refused := check_on_shards(state, command):
+        raise await writes.confirmed_refusal(refused)
+    topics = [state.topic_table.by_id[topic_id] for topic_id, _ in command.topics]
+    has_new_topic = _check_new_topics(state, command.queue, topics, check)
+    if command.is_reset or has_new_topic:
+        await writes.execute(lambda: command)
+
+
+def _check_new_topics(
+    state: State, name: str, topics: Iterable[Topic], check: CheckNewTopic
+) -> bool:
+    """Check those of the topics that a queue does not read yet.  Tell whether there are any."""
+    queue = state.queues.by_name[name]
+    new_topics = {each.name for each in topics} - {each.name for each in topics_of(state, queue)}
+    for topic in sorted(new_topics):
+        check(topic, queue.configs.get(DEAD_LETTER_TOPIC, ""))
+    return bool(new_topics)

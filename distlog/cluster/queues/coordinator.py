@@ -21,17 +21,20 @@ from distlog.base.stalls import Stalls
 from distlog.base.throttle import Throttle
 from distlog.cluster.maintenance.job import Job, paced
 from distlog.cluster.queues.capacity import Capacity, kept_ms
-from distlog.cluster.queues.changes import CheckNewTopic, allow_new_topic, start_queue
+from distlog.cluster.queues.changes import CheckNewTopic, allow_new_topic
+from distlog.cluster.queues.dead_letter_places import DeadLetterPlaces
 from distlog.cluster.queues.dispatch import Delivery, Dispatcher, Lock, Member, Take, Wanted
 from distlog.cluster.queues.folding import Folding
 from distlog.cluster.queues.read_ahead import read_ahead
 from distlog.cluster.queues.record_cache import CACHE_SIZE_MAX, Chunk, RecordCache
 from distlog.cluster.queues.settling import WARN_INTERVAL_S, Settling
+from distlog.cluster.queues.starts import Starts, appended_ms
 from distlog.cluster.queues.wakeups import Feed, Waiter, Wakeups
 from distlog.cluster.reads.remote_reads import Downloading
 from distlog.cluster.reads.topic_reads import TopicReads
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.replica.leader_clock import LeaderClock
+from distlog.cluster.shards.shards import Shards
 from distlog.cluster.writes import Writes
 from distlog.errors import (
     DistlogError,
@@ -42,9 +45,9 @@ from distlog.errors import (
     QueueNotFound,
 )
 from distlog.records.delays import DELAY_MS_MAX
-from distlog.state.commands import ConfigureQueue, StartQueue
+from distlog.state.commands import ConfigureQueue
 from distlog.state.queues.rows import Row, Status
-from distlog.state.queues.settings import EARLIEST, LATEST, QueueSettings, parse_settings
+from distlog.state.queues.settings import QueueSettings, parse_settings
 from distlog.state.queues.table import StoredQueue
 from distlog.state.topics import Partition, Topic
 
@@ -140,13 +143,17 @@ class QueueCoordinator:
         clock: LeaderClock,
         worker: Worker,
         capacity: Capacity,
+        shards: Shards,
     ) -> None:
         self._attachment = attachment
         self._reads = reads
         self._writes = writes
         self._clock = clock
         self.records = RecordCache(reads, worker)
-        self.settling = Settling(attachment, writes, self.records, clock, self._update)
+        self._shards = shards
+        self.starts = Starts(attachment, reads, writes, clock, shards.owners)
+        places = DeadLetterPlaces(attachment, writes, shards)
+        self.settling = Settling(attachment, writes, self.records, places, clock, self._update)
         self.capacity = capacity
         self._folding = Folding(writes, self.records, clock)
         self.running: dict[str, RunningQueue] = {}
@@ -191,6 +198,7 @@ class QueueCoordinator:
         """Add a member, or change the topics of an existing member.
 
         A missing queue is created.  On return, the queue has stored its cursors in the topics.
+        A further shard instead raises GroupMemberUnknown unless the queue reads these topics.
 
         Args:
             session_s: The member is removed after this long without a call; None: the queue's
@@ -207,9 +215,14 @@ class QueueCoordinator:
                 f"needs an id of 1 to {ID_LENGTH_MAX} characters, and at most {TOPIC_COUNT_MAX} "
                 "topics",
             )
-        if name not in self._attachment.state.queues.by_name:
+        if self._shards.number:
+            # A member goes on after one of its topics was deleted.
+            admitted = [self.admits(name, each.name) for each in self.find_topics(topics)]
+            if not (admitted and all(admitted)):
+                raise GroupMemberUnknown(name[:ID_LENGTH_MAX], member_id)
+        elif name not in self._attachment.state.queues.by_name:
             await self._writes.execute(lambda: ConfigureQueue(name))
-        await self._start(name, topics, check_new_topic)
+        await self.start(name, topics, check_new_topic)
         queue = self.queue(name)
         if session_s is None:
             session_s = queue.settings.session_ms / 1000
@@ -234,6 +247,24 @@ class QueueCoordinator:
         member.check_new_topic = check_new_topic
         queue.wakeups.wake(member)
         return member
+
+    def admits(self, name: str, topic: str) -> bool:
+        """On a further shard: tell whether shard 0 has added a topic to a queue."""
+        queue = self._attachment.state.queues.by_name.get(name)
+        found = self._attachment.state.topic_by_name(topic)
+        return queue is not None and found is not None and found.topic_id in queue.starts
+
+    def find_topics(self, names: Iterable[str]) -> list[Topic]:
+        """Return those of the topics that exist."""
+        return list(filter(None, map(self._attachment.state.topic_by_name, names)))
+
+    def note_foreign_jobs(self, member: Member, *, has_lost: bool, has_trial: bool) -> None:
+        """Note which records of lost workers a member has from other shards (crashes.py)."""
+        isolation = member.isolation
+        if (isolation.has_foreign_lost, isolation.has_foreign_trial) != (has_lost, has_trial):
+            isolation.has_foreign_lost = has_lost
+            isolation.has_foreign_trial = has_trial
+            self._queue_of(member).wakeups.offer(member)
 
     def member(self, name: str, member_id: str, subject: str) -> Member:
         """Return a member, and restart its session.
@@ -325,40 +356,15 @@ class QueueCoordinator:
         member.heard_s = self._now_s
         return queue
 
-    async def _start(self, name: str, topics: Iterable[str], check: CheckNewTopic) -> None:
+    async def start(self, name: str, topics: Iterable[str], check: CheckNewTopic) -> None:
         """Store a cursor for each partition of these topics in which the queue has none yet."""
         for each in topics:
             queue = self.queue(name)
             topic = self._attachment.state.topic_by_name(each)
-            positions = queue.stored.positions
             feed = queue.wakeups.feeds.get(each)
             if topic is None or (feed is not None and feed.stamp == _stamp(queue, topic)):
                 continue
-            if any(partition.partition_id not in positions for partition in topic.partitions):
-                command = StartQueue(name, await self._cursors(queue, topic))
-                await start_queue(self._attachment, self._writes, command, check)
-
-    async def _cursors(self, queue: RunningQueue, topic: Topic) -> tuple[tuple[int, int], ...]:
-        """Return (partition id, first offset) for each partition that has no cursor yet."""
-        positions = queue.stored.positions
-        age_ms = queue.settings.start_age_ms
-        if any(each.partition_id in positions for each in topic.partitions):
-            # The queue already reads this topic.  The remaining partitions were added later, or a
-            # reset has left them out, so the queue needs all their records.
-            age_ms = EARLIEST
-        new_partitions = [each for each in topic.partitions if each.partition_id not in positions]
-        cursors = []
-        for partition in new_partitions:
-            if age_ms == EARLIEST:
-                cursor = partition.start_offset
-            elif age_ms == LATEST:
-                cursor = self._end(queue, partition)
-            else:
-                since_ms = self._clock.wall_ms() - age_ms
-                found = await self._reads.offset_for_time(partition.name, since_ms)
-                cursor = found.offset
-            cursors.append((partition.partition_id, cursor))
-        return tuple(cursors)
+            await self.starts.begin(name, queue.stored, queue.settings, topic, check)
 
     def _end(self, queue: RunningQueue, partition: Partition) -> int:
         committed = queue.settings.reads_committed
@@ -432,6 +438,17 @@ class QueueCoordinator:
         self.delivered_count += len(deliveries)
         return deliveries
 
+    async def has_work(self, member: Member, wait_s: float) -> bool:
+        """Wait up to `wait_s` until a member could take a record, but leave that record free."""
+        queue = self._queue_of(member)
+        deadline_s = self._clock.monotonic() + wait_s
+        take = Take(member, queue.settings, count=1, size=1)
+        try:
+            await self._collect(queue.wakeups, take, Waiter(member, None), deadline_s)
+        finally:
+            self._return([lock for lock, _ in take.taken if lock in member.locks])
+        return bool(take.taken)
+
     async def _collect(
         self, wakeups: Wakeups, take: Take, waiter: Waiter, deadline_s: float
     ) -> None:
@@ -441,7 +458,7 @@ class QueueCoordinator:
         try:
             while True:
                 waiter.watch.take()
-                await self._start(member.queue, member.topics, member.check_new_topic)
+                await self.start(member.queue, member.topics, member.check_new_topic)
                 waiter.feeds = self._feeds_of(member)
                 news_count = waiter.news_count
                 take.now_s = self._now_s
@@ -473,11 +490,14 @@ class QueueCoordinator:
             feed = queue.wakeups.feed(name)
             topic = self._attachment.state.topic_by_name(name)
             if feed.stamp != _stamp(queue, topic):
-                partitions = () if topic is None else topic.partitions
+                partitions = () if topic is None else topic.own_partitions
                 found = [
                     self._dispatcher(member.queue, queue, each.partition_id) for each in partitions
                 ]
-                feed.stamp = _stamp(queue, topic) if all(found) else None
+                has_begun = all(found)
+                if topic is not None and not found:
+                    has_begun = topic.topic_id in queue.stored.starts
+                feed.stamp = _stamp(queue, topic) if has_begun else None
                 feed.partition_count = len(found)
             feeds.append(feed)
         member.take_count += 1
@@ -620,17 +640,18 @@ class QueueCoordinator:
             queue.wakeups.update(dispatcher)
 
     def is_empty(self, member: Member) -> bool:
-        """Tell whether all records in the topics of a member are finished."""
+        """Tell whether all records that this shard has in the topics of a member are finished."""
         queue = self._queue_of(member)
-        state = self._attachment.state
-        for topic in filter(None, map(state.topic_by_name, member.topics)):
-            for each in topic.partitions:
-                position = queue.stored.positions.get(each.partition_id)
-                if position is None:
-                    return False
-                if any(position.unfinished(each.start_offset, self._end(queue, each))):
-                    return False
-        return True
+        topics = self.find_topics(member.topics)
+        return all(
+            self.is_finished(queue, each) for topic in topics for each in topic.own_partitions
+        )
+
+    def is_finished(self, queue: RunningQueue, partition: Partition) -> bool:
+        position = queue.stored.positions.get(partition.partition_id)
+        if position is None:
+            return False
+        return not any(position.unfinished(partition.start_offset, self._end(queue, partition)))
 
     def resume(self, member: Member, records: Iterable[tuple[int, int]]) -> list[bool]:
         """Lock records that a member got earlier, each given as (partition id, offset).
@@ -888,6 +909,9 @@ class QueueCoordinator:
         """Return how much longer members of an earlier leader may need to rejoin a queue."""
         queue = self.queue(name)
         is_old = any(each.version <= self._first_index for each in queue.stored.positions.values())
+        if starts := queue.stored.starts:
+            # Only the newest start has an index.
+            is_old = is_old or len(starts) > 1 or queue.stored.started_index <= self._first_index
         if self.is_embedded or not is_old:
             return 0.0
         rejoin_s = max(REJOIN_S, queue.settings.heartbeat_ms / 1000 + HOLD_BACK_S)
@@ -984,7 +1008,7 @@ class QueueCoordinator:
     async def _sweep(self) -> None:
         """Finish and report the unfinished records that were trimmed.
 
-        Also drop the locks of deleted topics.
+        Also drop the locks of deleted topics, and store the cursors that orders have left open.
         """
         self.settling.clear_problems()
         self.capacity.sweep()
@@ -1000,6 +1024,10 @@ class QueueCoordinator:
             with contextlib.suppress(DistlogError):
                 while await self._finish_trimmed(name, partition_id):
                     pass
+        ordered = [name for name, queue in state.queues.by_name.items() if queue.starts]
+        async for name in paced(ordered, SWEPT_PER_STEP):
+            with contextlib.suppress(DistlogError):
+                await self.starts.complete(name)
 
     async def _finish_trimmed(self, name: str, partition_id: int) -> bool:
         """Finish the first trimmed records of a position.  Tell whether there were any."""
@@ -1033,17 +1061,3 @@ def _retention_left_ms(partition: Partition, offset: int, now_ms: int) -> int:
         return DELAY_MS_MAX + 1
     written_ms = appended_ms(partition, offset) or now_ms
     return written_ms + age_ms - now_ms
-
-
-def appended_ms(partition: Partition, offset: int) -> int | None:
-    """Return when the leader appended a record; None if that time is unreadable.
-
-    For a record that only the object store has, return the time of its segment's last batch.
-    """
-    archive = partition.archive
-    if archive is not None and partition.is_remote(offset):
-        return archive.segments[archive.number_at(offset)].last_ms
-    try:
-        return partition.log_at(offset).batch_of(offset).timestamp_ms
-    except DistlogError:
-        return None

@@ -16,6 +16,9 @@ Invariants, for a member that reports starts
 - A lost lock makes a dead letter only if it was the member's only lock, or at the record's second
   trial.  A bad record can spoil at most one trial of a neighbour, because the bad record then
   counts as lost, too.
+
+A member of several shards is never known to have only one lock.  It tells each leader about its
+lost records of the other shards, so that trials stay apart.
 """
 
 from __future__ import annotations
@@ -91,6 +94,11 @@ class Isolation:
     lost_count: int = 0
     # How many of the locked records are on trial.
     trial_count: int = 0
+    # Whether the member takes records from other shards, too.
+    is_spread: bool = False
+    # Whether it has a record from there that was lost before, and one that is on trial.
+    has_foreign_lost: bool = False
+    has_foreign_trial: bool = False
     # When the member got its newest record.
     delivered_s: float = -math.inf
     # Whether that newest record is a suspect.
@@ -122,8 +130,8 @@ class Isolation:
     def admits(self, *, is_trial: bool) -> bool:
         """Tell whether a record that was lost before may join the member's other records."""
         if is_trial:
-            return self.lost_count == 0
-        return self.trial_count == 0
+            return self.lost_count == 0 and not self.has_foreign_lost
+        return self.trial_count == 0 and not self.has_foreign_trial
 
     def count_lost(self, difference: int, *, is_trial: bool) -> None:
         """Count a new lock (1) or an ended lock (-1) of a record that was lost before."""

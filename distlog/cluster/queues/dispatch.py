@@ -50,6 +50,8 @@ class Delivery(NamedTuple):
     # A lock of the record was lost before, so a member that reports starts must announce the
     # record.
     was_lost: bool = False
+    # The record is on trial, and its member must keep lost records of other shards away from it.
+    is_trial: bool = False
 
 
 @dataclass(slots=True, eq=False)
@@ -104,7 +106,7 @@ class Lock:
             self.row,
             settings,
             has_begun=self.has_begun,
-            is_alone=len(self.member.locks) == 1,
+            is_alone=len(self.member.locks) == 1 and not self.member.isolation.is_spread,
             reports_starts=self.member.reports_starts,
         )
 
@@ -463,6 +465,7 @@ class Dispatcher:
                     unmarked(record) if record.headers else record,
                     row.delivery_count + 1,
                     row.lost_count > 0,
+                    lock.is_trial and member.isolation.is_spread,
                 )
                 take.taken.append((lock, delivery))
                 take.count = 0 if is_last else take.count - 1

@@ -12,21 +12,37 @@ from distlog.cluster.queues.changes import (
     CheckNewTopic,
     allow_new_topic,
     await_changes,
+    start_on_shards,
     start_queue,
 )
-from distlog.cluster.queues.coordinator import QueueCoordinator, appended_ms
-from distlog.cluster.queues.dispatch import Member
-from distlog.cluster.queues.settling import check_dead_letter_topic
-from distlog.cluster.replica.attachment import Attachment
+from distlog.cluster.queues.coordinator import QueueCoordinator
+from distlog.cluster.queues.dead_letter_places import check_dead_letter_topic
+from distlog.cluster.queues.starts import appended_ms
+from distlog.cluster.queues.visits import visit_all
+from distlog.cluster.replica.attachment import Attachment, not_found
 from distlog.cluster.replica.leader_clock import LeaderClock
+from distlog.cluster.shards.links import Method, Origin
+from distlog.cluster.shards.shards import Shards
 from distlog.cluster.writes import Writes
 from distlog.errors import GroupNotEmpty, InvalidRequest, NoLeader
 from distlog.records.partitions import TopicPartition
-from distlog.state.commands import ConfigureQueue, DeleteQueue, StartQueue
+from distlog.state.commands import ConfigureQueue, DeleteQueue, StartOnShards, StartQueue
+from distlog.state.queue_catalogue import FROM_BEGINNING, progress_key, shards_of, topics_of
 from distlog.state.queues.rows import job_counts
 from distlog.state.queues.settings import CONFIGS, QueueSettings, parse_settings
 from distlog.state.queues.table import Position
-from distlog.state.topics import Partition
+from distlog.state.topics import Partition, Topic
+
+# Takes the name of a queue.  Returns the number of its members that have locks on a shard.
+COUNT_BUSY = Method("CountBusyMembers", str, int)
+
+
+@dataclass(frozen=True, slots=True)
+class MemberView:
+    member_id: str
+    client_id: str
+    client_host: str
+    locked_count: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +72,7 @@ class QueueView:
     configs: Mapping[str, str]
     # All settings, parsed.
     settings: QueueSettings
-    members: Sequence[Member]
+    members: Sequence[MemberView]
     partitions: Sequence[PartitionView]
     # The used shares of the limits of retries and of delayed jobs (capacity.py).
     fullness: float
@@ -77,11 +93,14 @@ class QueueAdmin:
         writes: Writes,
         coordinator: QueueCoordinator,
         clock: LeaderClock,
+        shards: Shards,
     ) -> None:
         self._attachment = attachment
         self._writes = writes
         self._coordinator = coordinator
         self._clock = clock
+        self._shards = shards
+        shards.links.serve(COUNT_BUSY, self._count_busy)
 
     def names(self) -> list[str]:
         """Return the names of all queues as this node has applied them, sorted.
@@ -103,10 +122,19 @@ class QueueAdmin:
 
         Works on any node.
         """
+        return [each.name for each in self.read_topics(name)]
+
+    def read_topics(self, name: str) -> list[Topic]:
+        """As `topics`, but return the topics themselves."""
         state = self._attachment.state
         stored = state.queues.by_name.get(name)
-        partitions = state.topic_table.partitions
-        return sorted({partitions[each].name.topic for each in stored.positions}) if stored else []
+        return topics_of(state, stored) if stored else []
+
+    def further_shards(self, name: str) -> list[int]:
+        """Return the shards beside shard 0 that have partitions of a queue."""
+        if not self._shards.is_sharded:
+            return []
+        return list(filter(None, shards_of(self.read_topics(name))))
 
     def check(self, name: str, configs: Mapping[str, str]) -> ConfigureQueue:
         """Return the command for `configure`.  Raises InvalidRequest.  Works on any node."""
@@ -142,23 +170,38 @@ class QueueAdmin:
     ) -> list[int]:
         """Make all records from these offsets on unfinished, and all earlier records finished.
 
-        Returns the offsets in their order, each raised to the start of its partition.
+        Returns the offsets in their order, each raised to the start of its partition.  With topics
+        on further shards, the caller checks the offsets, and gets them back unchanged.
         Raises GroupNotEmpty, InvalidRequest, and the errors of `check_new_topic`.
         """
-        self.require_empty(name)
-        cursors = tuple(
-            (self._attachment.partition(each).partition_id, offset)
-            for each, offset in offsets.items()
-        )
-        command = StartQueue(name, cursors, is_reset=True)
-        return await start_queue(self._attachment, self._writes, command, check_new_topic)
+        await self.require_empty(name)
+        cursors = []
+        topics = {}
+        for each, offset in offsets.items():
+            if (partition := self._attachment.state.partition_by_name(each)) is None:
+                raise not_found(each)
+            cursors.append((partition.partition_id, offset))
+            topics[partition.topic.topic_id] = partition.topic
+        if not any(shards_of(topics.values())):
+            local = StartQueue(name, tuple(cursors), is_reset=True)
+            return await start_queue(self._attachment, self._writes, local, check_new_topic)
+        # A shard that the queue has not used yet must know the queue, too.
+        await self._require_idle(name, shards_of(topics.values()))
+        starts = tuple((topic_id, FROM_BEGINNING) for topic_id in topics)
+        command = StartOnShards(name, starts, tuple(cursors), is_reset=True)
+        await start_on_shards(self._attachment, self._writes, command, check_new_topic)
+        await self._shards.obeyed(progress_key(name))
+        return list(offsets.values())
 
     async def delete(self, name: str, topic: str | None = None) -> None:
         """Delete a queue, or only its progress in a topic.
 
         Raises GroupNotEmpty and TopicNotFound.
         """
-        self.require_empty(name)
+        if self._shards.is_sharded:
+            # A client that repeats a deletion takes "not found" for success.
+            await self._shards.obeyed(progress_key(name))
+        await self.require_empty(name)
         partitions = () if topic is None else self._attachment.topic(topic).partitions
         await self._writes.execute(
             lambda: DeleteQueue(name, tuple(each.partition_id for each in partitions))
@@ -166,19 +209,30 @@ class QueueAdmin:
         if topic is None:
             self._coordinator.forget(name)
 
-    def require_empty(self, name: str) -> None:
-        """Raise GroupNotEmpty if a queue has members.
+    async def require_empty(self, name: str) -> None:
+        """Raise GroupNotEmpty if a queue has members, and ShardUnavailable if a shard cannot say.
 
         Members are not replicated, so a new leader cannot tell at first whether there are any.
         Until it can, this method raises NoLeader, which clients retry.
         """
-        if members := self._coordinator.queue(name).members:
-            raise GroupNotEmpty(name, len(members))
+        await self._require_idle(name, self.further_shards(name))
+
+    async def _require_idle(self, name: str, shards: Sequence[int]) -> None:
+        # Every worker is a member at shard 0.  Only the takes of the HTTP API are not.
+        requests = dict.fromkeys(filter(None, shards), name)
+        busy_count = sum(await visit_all(self._shards.links, COUNT_BUSY, requests))
+        if count := len(self._coordinator.queue(name).members) or busy_count:
+            raise GroupNotEmpty(name, count)
         if left_s := self._coordinator.rejoin_left_s(name):
             problem = f"the new leader waits {left_s:.1f} s more for the queue's workers to rejoin"
             raise NoLeader(problem=problem, retry_delay_s=min(left_s, 1.0))
 
+    async def _count_busy(self, _origin: Origin, name: str) -> int:
+        await self._shards.catch_up()
+        return sum(1 for each in self._coordinator.queue(name).members.values() if each.locks)
+
     def describe(self, name: str) -> QueueView:
+        """Describe this shard's part of a queue.  `WholeQueues` describes all of it."""
         queue = self._coordinator.queue(name)
         state = self._attachment.state
         views = []
@@ -203,7 +257,10 @@ class QueueAdmin:
             name,
             queue.configs,
             queue.settings,
-            tuple(queue.members.values()),
+            tuple(
+                MemberView(each.member_id, each.client_id, each.client_host, len(each.locks))
+                for each in queue.members.values()
+            ),
             sorted(views, key=lambda each: each.partition),
             self._coordinator.capacity.retry_fullness(queue.stored),
             self._coordinator.capacity.delay_fullness(queue.stored),

@@ -5,6 +5,9 @@ Each record is appended again, with a header that marks it for its own queue onl
 `StoredQueue.dead_letters` has the remaining range of dead letters in each partition.
 One command appends records and shortens that range, or does neither.
 So a redrive can stop anywhere, and two redrives can run at once.
+
+A dead letter is on the shard of its job.  Shard 0's leader has that shard take the step, and checks
+the caller's rights for it.
 """
 
 from __future__ import annotations
@@ -18,13 +21,17 @@ from distlog.cluster.queues.coordinator import QueueCoordinator
 from distlog.cluster.queues.dispatch import ONLY_FOR
 from distlog.cluster.queues.record_cache import Chunk
 from distlog.cluster.queues.settling import DEAD_LETTER_HEADER, own_headers
+from distlog.cluster.queues.visits import VISIT_TIMEOUT_S, visit_all
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.replica.leader_clock import LeaderClock
+from distlog.cluster.shards.links import Method, Origin
+from distlog.cluster.shards.shards import Shards
 from distlog.cluster.writes import Writes
 from distlog.records.block import Block
 from distlog.records.kafka import KafkaRecord
 from distlog.records.kafka.encoding import encode_batch, encode_fields, encode_placed
 from distlog.state.commands import RedriveDeadLetters
+from distlog.state.queue_catalogue import shards_of, topics_of
 from distlog.state.queues.settings import COPIES_RECORDS
 from distlog.state.topics import Partition
 
@@ -54,6 +61,27 @@ class Rights:
     produce: Callable[[str], None]
 
 
+@dataclass(frozen=True, slots=True)
+class StepRequest:
+    """Asks a further shard for a step in one partition, which the caller may read."""
+
+    queue: str
+    ends: dict[int, int]
+    skips: bool
+    # The topics to which the caller may write.
+    checked_topics: list[str]
+
+
+class _UncheckedTopic(Exception):
+    """A step would write to a topic that shard 0 has not checked."""
+
+
+# Takes the name of a queue, and returns `RedriveStep.ends`.
+FIND_ENDS = Method("FindDeadLetters", str, dict[int, int])
+# Returns the step, and "".  Or does nothing, and returns a topic to check first.
+TAKE_STEP = Method("RedriveStep", StepRequest, tuple[RedriveStep, str])
+
+
 class Redrive:
     """Sends the dead letters of queues back, in steps."""
 
@@ -63,11 +91,15 @@ class Redrive:
         writes: Writes,
         coordinator: QueueCoordinator,
         clock: LeaderClock,
+        shards: Shards,
     ) -> None:
         self._attachment = attachment
         self._writes = writes
         self._coordinator = coordinator
         self._clock = clock
+        self._shards = shards
+        shards.links.serve(FIND_ENDS, self._serve_ends)
+        shards.links.serve(TAKE_STEP, self._serve_step)
 
     async def step(
         self, name: str, ends: Mapping[int, int], rights: Rights, *, skips: bool = False
@@ -80,11 +112,66 @@ class Redrive:
             ends: The offset at which to stop, by partition id.
             skips: Pass over the dead letters that cannot go back, instead of stopping at the first.
 
-        Raises GroupNotFound, and the errors of a write.
+        Raises GroupNotFound, ShardUnavailable, and the errors of a write.
         """
-        ranges = self._coordinator.queue(name).stored.dead_letters
         if not ends:
-            return RedriveStep({each: remaining.stop for each, remaining in ranges.items()})
+            return RedriveStep(await self._ends(name))
+        foreign = self._attachment.state.topic_table.foreign
+        later = {each: end for each, end in ends.items() if each in foreign}
+        if len(later) < len(ends):
+            step = await self._step_here(name, ends, rights, skips)
+        else:
+            source = foreign[min(later)]
+            rights.consume(source.name.topic)
+            end = later.pop(source.partition_id)
+            request = StepRequest(name, {source.partition_id: end}, skips, [])
+            step = await self._step_at(source.shard, request, rights)
+        if skips or not step.refusal:
+            step.ends |= later
+        return step
+
+    async def _ends(self, name: str) -> dict[int, int]:
+        ends = self._own_ends(name)
+        if self._shards.is_sharded:
+            topics = topics_of(self._attachment.state, self._coordinator.queue(name).stored)
+            requests = dict.fromkeys(filter(None, shards_of(topics)), name)
+            for each in await visit_all(self._shards.links, FIND_ENDS, requests):
+                ends |= each
+        return ends
+
+    def _own_ends(self, name: str) -> dict[int, int]:
+        ranges = self._coordinator.queue(name).stored.dead_letters
+        return {each: remaining.stop for each, remaining in ranges.items()}
+
+    async def _step_at(self, shard: int, request: StepRequest, rights: Rights) -> RedriveStep:
+        # Each round checks another of the queue's topics.
+        while True:
+            step, topic = await self._shards.links.call(shard, TAKE_STEP, request, VISIT_TIMEOUT_S)
+            if not topic:
+                return step
+            rights.produce(topic)
+            request.checked_topics.append(topic)
+
+    async def _serve_ends(self, _origin: Origin, name: str) -> dict[int, int]:
+        await self._shards.catch_up()
+        await self._attachment.replica.reads.wait()
+        return self._own_ends(name)
+
+    async def _serve_step(self, _origin: Origin, request: StepRequest) -> tuple[RedriveStep, str]:
+        def produce(topic: str) -> None:
+            if topic not in request.checked_topics:
+                raise _UncheckedTopic(topic)
+
+        rights = Rights(consume=lambda _topic: None, produce=produce)
+        try:
+            return await self._step_here(request.queue, request.ends, rights, request.skips), ""
+        except _UncheckedTopic as unchecked:
+            return RedriveStep(), str(unchecked)
+
+    async def _step_here(
+        self, name: str, ends: Mapping[int, int], rights: Rights, skips: bool
+    ) -> RedriveStep:
+        ranges = self._coordinator.queue(name).stored.dead_letters
         unreached_ends = {
             each: ends[each]
             for each, remaining in ranges.items()
@@ -159,6 +246,8 @@ class Redrive:
         if topic is None or not number.isdigit():
             return "its topic no longer exists"
         target = topic.partitions[int(number) % topic.partition_count]
+        if not isinstance(target, Partition):
+            return f"its topic was created again, and the partition is now on shard {target.shard}"
         if state.queues.position(name, target.partition_id) is None:
             return "the queue no longer reads its topic"
         if topic.settings.compaction is not None:

@@ -10,20 +10,20 @@ from functools import partial
 from typing import Any
 
 from distlog.base.throttle import Throttle
+from distlog.cluster.queues.dead_letter_places import DeadLetterPlaces
 from distlog.cluster.queues.dispatch import ONLY_FOR, Dispatcher
 from distlog.cluster.queues.record_cache import RecordCache
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.cluster.writes import Writes
-from distlog.errors import DistlogError, InvalidRequest
+from distlog.errors import DistlogError
 from distlog.records.block import Block
 from distlog.records.kafka import KafkaRecord
 from distlog.records.kafka.encoding import encode_batch, encode_fields, encode_placed
 from distlog.state.commands import Command, SettleRecords, WriteDeadLetter
-from distlog.state.configs import TAKES_DEAD_LETTERS
 from distlog.state.queues.rows import Row, Status
 from distlog.state.queues.settings import QueueSettings
-from distlog.state.topics import Partition, Topic
+from distlog.state.topics import Partition
 
 logger = logging.getLogger("distlog.consensus.queues")
 
@@ -55,6 +55,7 @@ class Settling:
         attachment: Attachment,
         writes: Writes,
         records: RecordCache,
+        places: DeadLetterPlaces,
         clock: LeaderClock,
         changed: Callable[[Dispatcher], None],
     ) -> None:
@@ -66,6 +67,7 @@ class Settling:
         self._attachment = attachment
         self._writes = writes
         self._records = records
+        self._places = places
         self._clock = clock
         self._changed = changed
         self._throttle = Throttle(WARN_INTERVAL_S)
@@ -255,10 +257,7 @@ class Settling:
     ) -> bool:
         source = dispatcher.partition
         offset = row.first
-        topic = self._attachment.topic(settings.dead_letter_topic)
-        check_dead_letter_topic(topic)
-        if topic is source.topic:
-            raise InvalidRequest("dead letters", f"{topic.name} must not be the topic of the jobs")
+        target = await self._places.target(source, settings.dead_letter_topic)
         # A placeholder, in case the record was trimmed or compacted away.
         gone = KafkaRecord(offset, None, None, (), 0)
         record = gone
@@ -292,7 +291,6 @@ class Settling:
         key = record.key if settings.copies_records else None
         letter = encode_placed(0, encode_fields(value, key, headers))
         batch = encode_batch(letter, 1, 0, -1, self._clock.wall_ms())
-        target = topic.partitions[source.name.partition % topic.partition_count]
         command = WriteDeadLetter(
             dispatcher.queue,
             source.partition_id,
@@ -336,15 +334,6 @@ def own_headers(record: KafkaRecord) -> list[tuple[str, bytes | None]]:
         for name, value in record.headers
         if not name.startswith(DEAD_LETTER_HEADER) and name != ONLY_FOR
     ]
-
-
-def check_dead_letter_topic(topic: Topic) -> None:
-    """Raise InvalidRequest unless the topic takes dead letters."""
-    if topic.settings.configs.get(TAKES_DEAD_LETTERS) != "true":
-        problem = f"set {TAKES_DEAD_LETTERS}=true on the topic {topic.name}"
-        raise InvalidRequest("dead letters", problem)
-    if topic.settings.compaction is not None:
-        raise InvalidRequest("dead letters", f"{topic.name} must not be compacted")
 
 
 def _merged(rows: Sequence[Row]) -> list[Row]:

@@ -8,6 +8,7 @@
     placement.py   chooses the shards of new partitions
     owners.py      asks other shards about their partitions
     transactions.py, first_shard.py   serve Kafka's transactions, and its tools
+    trim_limits.py asks shard 0 which finished records the consumer groups still need
     links.py       carries all calls, on the peer port
 
 Invariants:

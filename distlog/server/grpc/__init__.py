@@ -25,7 +25,7 @@
       group_service     the service log.v1.Groups
       queue_service     the service log.v1.Queues; queue_admin_calls: its administrative calls
         work_call       the stream of one worker
-        job_calls       the calls for workers without a stream
+        job_calls       the calls for workers without a stream; job_locks: their part on a shard
       schema_service    the service log.v1.Schemas
       health            grpc.health.v1, computed for each request
       reflection        lists the services for tools

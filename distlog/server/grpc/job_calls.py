@@ -1,42 +1,55 @@
 """The calls of `log.v1.Queues` for workers without a stream, such as those of the HTTP API.
 
-Each TakeJobs call creates a member of the queue, which lives as long as its locks.  A receipt names
-that member and one lock.  So the caller keeps no session, and the receipt of an earlier delivery
-never matches a later lock.
+Shard 0's leader answers them for all shards (job_locks.py).  The jobs of one take come from one
+shard.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
 from distlog.api.log.v1 import log_pb2
-from distlog.cluster.queues.coordinator import Action, Outcome
-from distlog.cluster.queues.dispatch import Delivery, Member
-from distlog.cluster.queues.record_cache import size_of
+from distlog.cluster.queues.coordinator import Action
+from distlog.cluster.queues.visits import VISIT_TIMEOUT_S, visit, visit_all
 from distlog.cluster.replicated_log import ReplicatedLog
-from distlog.errors import GroupMemberUnknown, InvalidRequest, JobLockUnknown
+from distlog.errors import InvalidRequest, JobLockUnknown, ShardUnavailable
 from distlog.security.operations import Operation
-from distlog.server.common.deadlines import confirm_leadership, read_deadline, write_deadline
+from distlog.server.common.deadlines import (
+    after_change,
+    confirm_leadership,
+    read_deadline,
+    write_deadline,
+)
 from distlog.server.common.gate import DEFAULT_TOPIC, Access
 from distlog.server.common.limits import ServerLimits
 from distlog.server.common.queue_rights import check_new_topic
-from distlog.server.grpc.consume import READ_SIZE
+from distlog.server.grpc.job_locks import (
+    CHECK,
+    HAS_JOB,
+    JOB_ACTIONS,
+    SETTLE,
+    TAKE,
+    JobLocks,
+    Receipt,
+    Settlement,
+    Taking,
+)
 from distlog.server.grpc.read_budget import ReadBudget
 from distlog.server.grpc.requests import check_topic
-from distlog.server.grpc.work_call import ACTIONS, response_with
+from distlog.state.ids import shard_of
+from distlog.state.queue_catalogue import shards_of
 
 JOB_COUNT_MAX = 100
 WAIT_MAX_MS = 10_000
-MEMBER_ID_SIZE = 12
-# The member, the partition's id, and the offset.
-RECEIPT = re.compile(r"(take-[0-9a-f]{1,24})\.([0-9]{1,20})\.([0-9]{1,20})")
-# A member outlives its locks by this time.
-SESSION_MARGIN_S = 2.0
+# How long a take waits for the shard whose turn it is, before it asks all shards.
+TURN_TIMEOUT_S = 0.25
+# A shard goes on waiting after another shard has found a job, so it waits only this long at a time.
+WAIT_SLICE_S = 1.0
 
 
 class JobCalls:
@@ -53,6 +66,9 @@ class JobCalls:
         self._limits = limits
         self._read_budget = read_budget
         self._random_bytes = random_bytes
+        self._locks = JobLocks(log, random_bytes)
+
+    # --- Taking ---
 
     async def take_jobs(
         self, request: log_pb2.TakeJobsRequest, access: Access | None, context: Any
@@ -73,37 +89,83 @@ class JobCalls:
             raise InvalidRequest(
                 "topic", "has the dead letters of this queue: use another queue for them"
             )
-        async with read_deadline(request.wait_ms / 1000 + self._limits.read_timeout_s):
-            member = await queues.join(
-                request.group,
-                f"take-{self._random_bytes(MEMBER_ID_SIZE).hex()}",
-                [topic],
-                subject=access.subject if access else "",
-                session_s=settings.lock_ms / 1000 + SESSION_MARGIN_S,
-                check_new_topic=partial(check_new_topic, access),
-            )
-            wait_s = request.wait_ms / 1000
-            if access is not None and (left_s := access.left_s) is not None:
-                wait_s = min(wait_s, left_s)
-            try:
-                taken = await queues.take(
-                    member, count_max=request.count_max, size_max=READ_SIZE, wait_s=wait_s
-                )
-                # Only calls over gRPC need room.  The HTTP API has one response under way on each
-                # connection, and an embedded log has no connections.
-                if taken and hasattr(context, "add_done_callback"):
-                    self._hold_room(member, taken, context)
-            finally:
-                self._end_if_idle(member)
-        return log_pb2.TakeJobsResponse(
-            jobs=response_with(taken).jobs,
-            receipts=[
-                f"{member.member_id}.{each.partition_id}.{each.record.offset}" for each in taken
-            ],
-            lock_ms=settings.lock_ms,
-        )
+        wait_s = request.wait_ms / 1000
+        if access is not None and (left_s := access.left_s) is not None:
+            wait_s = min(wait_s, left_s)
+        subject = access.subject if access else ""
+        taking = Taking(request.group, topic, subject, request.count_max, wait_s)
+        check = partial(check_new_topic, access)
+        async with read_deadline(wait_s + self._limits.read_timeout_s):
+            if self._log.shards.is_sharded and any(
+                shards := shards_of(queues.find_topics([topic]))
+            ):
+                await queues.start(request.group, [topic], check)
+                response = await self._take_from_any(shards, taking)
+            else:
+                response = await self._locks.take(taking, check)
+        response.lock_ms = settings.lock_ms
+        # Only calls over gRPC need room.  The HTTP API has one response under way on each
+        # connection, and an embedded log has no connections.
+        if response.receipts and hasattr(context, "add_done_callback"):
+            await self._hold_room(taking, response, context)
+        return response
 
-    def _hold_room(self, member: Member, taken: Sequence[Delivery], context: Any) -> None:
+    async def _take_from_any(
+        self, shards: Sequence[int], taking: Taking
+    ) -> log_pb2.TakeJobsResponse:
+        deadline_s = self._log.clock.monotonic() + taking.wait_s
+        at_once = replace(taking, wait_s=0.0)
+        while (shard := await self._shard_with_job(shards, at_once, deadline_s)) is not None:
+            encoded = await self._log.links.call(shard, TAKE, at_once, VISIT_TIMEOUT_S)
+            response: log_pb2.TakeJobsResponse = log_pb2.TakeJobsResponse.FromString(encoded)
+            if response.receipts or self._log.clock.monotonic() >= deadline_s:
+                return response
+        return log_pb2.TakeJobsResponse()
+
+    async def _shard_with_job(
+        self, shards: Sequence[int], taking: Taking, deadline_s: float
+    ) -> int | None:
+        """Return a shard that has a job; None at the deadline.
+
+        Raises ShardUnavailable if none of the shards answers.
+        """
+        links = self._log.links
+        shards = [each for each in shards if links.view(each).leader_id] or shards
+        if len(shards) > 1:
+            # Without turns, the nearest shard would always win.
+            turn = shards[self._random_bytes(1)[0] % len(shards)]
+            with contextlib.suppress(ShardUnavailable):
+                if await visit(links, turn, HAS_JOB, taking, TURN_TIMEOUT_S):
+                    return turn
+        tasks = [asyncio.create_task(self._await_job(each, taking, deadline_s)) for each in shards]
+        failures = []
+        try:
+            for task in asyncio.as_completed(tasks):
+                try:
+                    if (shard := await task) is not None:
+                        return shard
+                except ShardUnavailable as error:
+                    failures.append(error)
+        finally:
+            for each in tasks:
+                each.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+        if len(failures) == len(shards):
+            raise failures[0]
+        return None
+
+    async def _await_job(self, shard: int, taking: Taking, deadline_s: float) -> int | None:
+        """Return the shard once it has a job; None at the deadline."""
+        while not await visit(self._log.links, shard, HAS_JOB, taking):
+            left_s = deadline_s - self._log.clock.monotonic()
+            if left_s <= 0:
+                return None
+            taking = replace(taking, wait_s=min(left_s, WAIT_SLICE_S))
+        return shard
+
+    async def _hold_room(
+        self, taking: Taking, response: log_pb2.TakeJobsResponse, context: Any
+    ) -> None:
         """Count the jobs in the read budget until gRPC has sent them.
 
         If there is no room, return the jobs to the queue, and raise Overloaded.
@@ -111,64 +173,71 @@ class JobCalls:
         held = contextlib.ExitStack()
         reader = held.enter_context(self._read_budget.reader(context.peer()))
         context.add_done_callback(lambda _: held.close())
-        if not reader.has_read(sum(size_of(each.record) for each in taken)):
-            returned = [
-                Outcome(each.partition_id, each.record.offset, Action.RETURN) for each in taken
-            ]
-            self._log.queues.settle(member, returned)
+        if not reader.has_read(response.ByteSize()):
+            receipts = list(response.receipts)
+            returned = Settlement(taking.queue, taking.subject, receipts, log_pb2.JOB_ACTION_RETURN)
+            await self._settle(returned, None)
             raise self._read_budget.refusal()
+
+    # --- Settling ---
 
     async def settle_jobs(
         self, request: log_pb2.SettleJobsRequest, access: Access | None
     ) -> log_pb2.SettleJobsResponse:
-        """Give jobs one outcome, or renew their locks.  Either all jobs are settled, or none."""
-        action = (
-            Action.RENEW
-            if request.action == log_pb2.JOB_ACTION_RENEW
-            else ACTIONS.get(request.action)
-        )
+        """Give jobs one outcome, or renew their locks.  Either all jobs are settled, or none.
+
+        For jobs of several shards, OutcomeUnknown may mean that some are settled.
+        """
+        action = JOB_ACTIONS.get(request.action)
         if action is None or not 0 < len(request.receipts) <= JOB_COUNT_MAX:
             raise InvalidRequest("request", f"needs an action, and 1 to {JOB_COUNT_MAX} receipts")
         if request.delay_ms and action is not Action.RETRY:
             raise InvalidRequest("delay_ms", "only a retry has a delay")
         await confirm_leadership(self._log, self._limits.read_timeout_s)
-        queues = self._log.queues
-        settings = queues.queue(request.group).settings
+        settings = self._log.queues.queue(request.group).settings
         if action is Action.RENEW and not settings.may_renew:
             raise InvalidRequest("action", "the queue has share.renew.acknowledge.enable=false")
-        locks = [
-            self._lock(request.group, each, access) for each in dict.fromkeys(request.receipts)
-        ]
-        outcomes: dict[Member, list[Outcome]] = {}
-        for member, partition_id, offset in locks:
-            outcomes.setdefault(member, []).append(
-                Outcome(partition_id, offset, action, request.delay_ms, request.reason)
-            )
-        pending: list[asyncio.Future[Any]] = []
-        for member, own in outcomes.items():
-            member.session_s = max(member.session_s, settings.lock_ms / 1000 + SESSION_MARGIN_S)
-            _, futures = queues.settle(member, own)
-            pending += futures
-            self._end_if_idle(member)
-        async with write_deadline(self._limits.write_timeout_s):
-            await queues.stored(pending)
+        settlement = Settlement(
+            queue=request.group,
+            subject=access.subject if access else "",
+            receipts=list(dict.fromkeys(request.receipts)),
+            action=request.action,
+            delay_ms=request.delay_ms,
+            reason=request.reason,
+        )
+        await self._settle(settlement, access)
         return log_pb2.SettleJobsResponse()
 
-    def _lock(self, name: str, receipt: str, access: Access | None) -> tuple[Member, int, int]:
-        """Return the member, the partition's id and the offset of a lock that still holds."""
-        if (found := RECEIPT.fullmatch(receipt)) is None:
-            raise InvalidRequest("receipts", "must be those that came with the jobs")
-        queues = self._log.queues
-        partition_id = int(found[2])
-        offset = int(found[3])
-        with contextlib.suppress(GroupMemberUnknown):
-            member = queues.member(name, found[1], access.subject if access else "")
+    async def _settle(self, settlement: Settlement, access: Access | None) -> None:
+        async with write_deadline(self._limits.write_timeout_s):
+            if self._log.shards.is_sharded and any(parts := self._by_shard(settlement)):
+                await self._settle_parts(parts, access)
+                return
             if access is not None:
-                access.for_operation(Operation.WORK).check(member.topics[0])
-            if queues.has_lock(member, partition_id, offset):
-                return member, partition_id, offset
-        raise JobLockUnknown(receipt)
+                _check_topics(access, self._locks.topics_of(settlement))
+            await self._locks.settle(settlement)
 
-    def _end_if_idle(self, member: Member) -> None:
-        if not member.locks:
-            self._log.queues.leave(member)
+    def _by_shard(self, settlement: Settlement) -> dict[int, Settlement]:
+        known = (0, *self._log.queue_admin.further_shards(settlement.queue))
+        receipts: dict[int, list[str]] = {}
+        for text in settlement.receipts:
+            shard = shard_of(Receipt.parse(text).partition_id)
+            if shard not in known:
+                raise JobLockUnknown(text)
+            receipts.setdefault(shard, []).append(text)
+        return {shard: replace(settlement, receipts=own) for shard, own in receipts.items()}
+
+    async def _settle_parts(self, parts: Mapping[int, Settlement], access: Access | None) -> None:
+        links = self._log.links
+        for topics in await visit_all(links, CHECK, parts):
+            if access is not None:
+                _check_topics(access, topics)
+        first, *others = parts
+        await links.call(first, SETTLE, parts[first], VISIT_TIMEOUT_S)
+        with after_change(f"the jobs of shard {first} were settled"):
+            await visit_all(links, SETTLE, {shard: parts[shard] for shard in others})
+
+
+def _check_topics(access: Access, topics: Iterable[str]) -> None:
+    for topic in topics:
+        access.for_operation(Operation.WORK).check(topic)

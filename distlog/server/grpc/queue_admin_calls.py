@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
@@ -12,7 +11,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.cluster.queues.queue_admin import PartitionView, QueueView
 from distlog.cluster.queues.redrive import Rights
 from distlog.cluster.replicated_log import ReplicatedLog
-from distlog.errors import GroupNotFound, InvalidRequest
+from distlog.errors import InvalidRequest
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import confirm_leadership, write_deadline
 from distlog.server.common.gate import Access
@@ -49,12 +48,11 @@ class QueueAdminCalls:
         """List the queues, each in its own step of the event loop: there may be thousands."""
         await self._confirm()
         response = log_pb2.ListQueuesResponse()
-        for name in self._log.queue_admin.names():
-            # Queues that are deleted meanwhile are left out.
-            with contextlib.suppress(GroupNotFound):
-                if access is None or access.allows_group(name):
-                    view = self._log.queue_admin.describe(name)
-                    response.queues.append(_summary(view, await _visible(view, access)))
+        names = self._log.queue_admin.names()
+        if access is not None:
+            names = sorted(await access.allowed(access.allows_group, names))
+        async for view in self._log.whole_queues.describe_all(names):
+            response.queues.append(_summary(view, await _visible(view, access)))
             await asyncio.sleep(0)
         return response
 
@@ -63,7 +61,7 @@ class QueueAdminCalls:
     ) -> log_pb2.DescribeQueueResponse:
         """Describe the settings, the workers and the partitions of a queue."""
         await self._confirm()
-        view = self._log.queue_admin.describe(request.group)
+        view = await self._log.whole_queues.describe(request.group)
         partitions = await _visible(view, access)
         response = log_pb2.DescribeQueueResponse(
             queue=_summary(view, partitions),
@@ -74,7 +72,7 @@ class QueueAdminCalls:
                 member_id=member.member_id,
                 client_id=member.client_id,
                 host=member.client_host.removeprefix("/"),
-                locked_count=len(member.locks),
+                locked_count=member.locked_count,
             )
         for each in partitions:
             fields = {
@@ -113,9 +111,9 @@ class QueueAdminCalls:
         check_topic(request.topic)
         check_count("partitions", request.partitions)
         await self._confirm()
-        view = self._log.queue_admin.describe(request.group)
+        view = await self._log.whole_queues.describe(request.group)
         response = log_pb2.ResetOffsetsResponse()
-        self._log.queue_admin.require_empty(request.group)
+        await self._log.queue_admin.require_empty(request.group)
         topics = [request.topic] if request.topic else _topics(view.partitions)
         await check_hidden(access, Operation.CHANGE_OFFSETS, topics)
         chosen = list(named_partitions(self._log, topics, request))

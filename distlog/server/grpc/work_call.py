@@ -5,6 +5,9 @@
 
 A member outlives its broken stream by `LINGER_S`.  The member's next stream names the jobs that the
 worker has received, and the node returns its other locked jobs to the queue.
+
+A worker joins at shard 0, whose confirmations name the shards of its topics.  The worker keeps a
+further stream to each of these.
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.cluster.queues.coordinator import TOPIC_COUNT_MAX, Action, Outcome
 from distlog.cluster.queues.dispatch import Delivery, Member
 from distlog.cluster.queues.record_cache import size_of
+from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import GroupMemberUnknown, InvalidRequest
 from distlog.security.operations import Operation
@@ -36,7 +40,9 @@ from distlog.server.grpc.requests import check_topic, parse
 from distlog.server.grpc.throttling import MESSAGE_S, stream_meter
 from distlog.server.grpc.worker_configs import offer_configs, warn_of_conflicts
 from distlog.state.groups.stored import NAME_SIZE_MAX, check_group_name, is_group_name
+from distlog.state.queue_catalogue import shards_of
 from distlog.state.queues.settings import CONFIGS, DEAD_LETTER_TOPIC
+from distlog.state.topics import ForeignPartition
 
 LINGER_S = 3.0
 # A stream ends if no request comes for this time, plus the time of a lock.
@@ -102,6 +108,9 @@ class WorkCall:
         # Set by each request.
         self._heard = asyncio.Event()
         self._lock_s = 0.0
+        # Whether the worker opens streams to further shards, and the shards of its topics.
+        self._knows_shards = False
+        self._shards: Sequence[int] = ()
         # A warning about the worker's settings, which the first confirmation carries.
         self._warning = ""
 
@@ -150,11 +159,23 @@ class WorkCall:
 
     async def _join(self, join: log_pb2.JoinQueue, topics: Sequence[str]) -> Member:
         log = self._log
+        self._knows_shards = join.HasField("shard")
+        if join.shard != log.shards.number:
+            if join.shard == 0:
+                log.shards.require_first()
+            raise no_leader(f"this node is of shard {log.shards.number}, not of {join.shard}")
         await confirm_leadership(log, self._limits.read_timeout_s)
-        for each in topics:
-            # Raises TopicNotFound.
-            log.reads.partition_count(each)
-        offers_configs = not join.is_rejoin or log.queue_admin.configs(join.group) is None
+        offers_configs = False
+        if join.shard == 0:
+            for each in topics:
+                # Raises TopicNotFound.
+                log.reads.partition_count(each)
+            offers_configs = not join.is_rejoin or log.queue_admin.configs(join.group) is None
+        elif not join.is_rejoin:
+            # The worker has just given its settings to shard 0.  No job may run under older ones.
+            await log.shards.catch_up()
+        if log.shards.is_sharded:
+            self._find_shards(topics)
         if offers_configs:
             await offer_configs(log, self._access, join.group, topics, join.configs)
         member = await log.queues.join(
@@ -172,6 +193,14 @@ class WorkCall:
             # time.
             self._warning = warn_of_conflicts(log, join.group, topics, join.configs)
         return member
+
+    def _find_shards(self, names: Sequence[str]) -> None:
+        """Note the shards of the topics.  Raises WrongShard if the worker would miss jobs."""
+        topics = self._log.queues.find_topics(names)
+        self._shards = shards_of(topics)
+        if any(self._shards) and not self._knows_shards:
+            partitions = (each for topic in topics for each in topic.partitions)
+            raise next(each for each in partitions if isinstance(each, ForeignPartition)).refusal()
 
     async def _serve(self, first: log_pb2.WorkRequest, held: Sequence[tuple[int, int]]) -> None:
         queues = self._log.queues
@@ -240,6 +269,14 @@ class WorkCall:
             pending = [*pending, *queues.begin(member, started)]
         self._lock_s = queues.queue(member.queue).settings.lock_ms / 1000
         member.session_s = self._lock_s + SILENCE_S + LINGER_S
+        if self._log.shards.is_sharded:
+            if request.renews:
+                # A topic may have gained partitions on another shard.
+                self._find_shards(member.topics)
+            member.isolation.is_spread = len(self._shards) > 1
+            queues.note_foreign_jobs(
+                member, has_lost=request.has_lost_job, has_trial=request.has_trial_job
+            )
         if request.renews:
             queues.renew(member)
         self._delivered_count_max = request.job_count_max
@@ -267,6 +304,8 @@ class WorkCall:
             response.confirmation.lock_ms = int(self._lock_s * 1000)
             response.confirmation.warning = self._warning
             self._warning = ""
+            if self._shards and not self._log.shards.number:
+                response.confirmation.shards.extend(self._shards)
             for each in lost:
                 response.confirmation.lost.add(
                     partition_id=each.partition_id, offsets=[each.offset]
@@ -312,7 +351,10 @@ class WorkCall:
                     await self._send(taken)
                 elif reports_empty and queues.is_empty(member):
                     await confirm(self._log, self._limits.read_timeout_s)
-                    await self._write(log_pb2.WorkResponse(is_empty=queues.is_empty(member)))
+                    is_empty = queues.is_empty(member)
+                    if is_empty and self._log.shards.is_sharded:
+                        is_empty = await self._log.whole_queues.is_empty(member)
+                    await self._write(log_pb2.WorkResponse(is_empty=is_empty))
                 del taken
         # The member has left.
         # Wait until its last confirmation ends the stream, or its next request fails.
@@ -379,7 +421,7 @@ def response_with(deliveries: Sequence[Delivery]) -> log_pb2.WorkResponse:
     """Return a response with jobs.  Consecutive jobs of one partition share one entry."""
     response = log_pb2.WorkResponse()
     last_id = None
-    for (topic, partition), partition_id, record, delivery_count, was_lost in deliveries:
+    for (topic, partition), partition_id, record, delivery_count, was_lost, is_trial in deliveries:
         if partition_id != last_id:
             last_id = partition_id
             entry = response.jobs.add(topic=topic, partition=partition, partition_id=partition_id)
@@ -393,5 +435,6 @@ def response_with(deliveries: Sequence[Delivery]) -> log_pb2.WorkResponse:
             is_null=record.value is None,
             delivery_count=delivery_count,
             was_lost=was_lost,
+            is_trial=is_trial,
         )
     return response

@@ -100,7 +100,7 @@ def apply_configure(state: State, command: ConfigureQueue) -> None:
     queue_catalogue.announce_settings(state, command.queue)
 
 
-def configure_key(_state: State, command: ConfigureQueue) -> str:
+def configure_key(_state: State, command: ConfigureQueue | StartOnShards) -> str:
     return queue_catalogue.queue_key(command.queue)
 
 

@@ -6,11 +6,15 @@ The acknowledgements come first, and count even if the client has gone.  So thes
 set `Api.waits`: the end of the connection only ends their wait for records.
 
 A response has exactly the locked records, in new uncompressed batches, and no gaps.
+
+Only shard 0 gets heartbeats.  A further shard admits a member at its first fetch, to the topics
+that shard 0 has added to the queue.  The member then lives as long as its share session.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
@@ -21,7 +25,7 @@ from typing import Any
 
 from distlog.cluster.queues.coordinator import ID_LENGTH_MAX, Action, Outcome
 from distlog.cluster.queues.dispatch import Delivery, Member
-from distlog.errors import DistlogError, GroupMemberUnknown, NotAuthorized
+from distlog.errors import DistlogError, GroupMemberUnknown, NotAuthorized, WrongShard
 from distlog.records.kafka import KafkaRecord
 from distlog.records.kafka.encoding import encode_batch, encode_fields, encode_placed
 from distlog.records.kafka.header import HEADER_SIZE, LOG_APPEND_TIME
@@ -50,6 +54,7 @@ from distlog.server.kafka.steps.permission import check_group
 from distlog.server.kafka.steps.topic_ids import resolve
 from distlog.server.kafka.wire.error_codes import Code, TopicRefused, code_of
 from distlog.state.groups.stored import is_group_name
+from distlog.state.queue_catalogue import shards_of
 
 # The action for each of Kafka's acknowledge types.  With type 0, a client calls a record a gap.
 # distlog never locks gaps, so that client could not read the record.  Rejecting the record keeps it
@@ -155,6 +160,8 @@ class Part:
     partition_id: int = 0
     code: int = 0
     acknowledge_code: int = 0
+    # Another shard has the partition, so this shard's leader is no hint for the client.
+    is_foreign: bool = False
     acknowledge_problem: str | None = None
     # The outcomes that are being stored.
     pending: Sequence[asyncio.Future[Any]] = ()
@@ -214,6 +221,8 @@ class ShareRequest:
         body = self._body
         session = self._session
         await self._resolve()
+        if self._context.log.shards.number:
+            await self._admit()
         member = self._member()
         is_released = self._acknowledge(member)
         if member is not None and member.epoch == LEAVING and not member.locks:
@@ -247,6 +256,36 @@ class ShareRequest:
                     part.partition_id = extent.partition_id
                 except DistlogError as error:
                     part.code = code_of(error)
+                    part.is_foreign = isinstance(error, WrongShard)
+
+    async def _admit(self) -> None:
+        """On a further shard: let the member join with the topics that it fetches."""
+        session = self._session
+        subject, group, member_id = session.key
+        named = {each.topic for each in self.parts.values() if each.is_fetched and not each.code}
+        topics = tuple(sorted(each for each in named if self._queues.admits(group, each)))
+        known = session.member
+        if not topics or (known is not None and not known.has_left and known.topics == topics):
+            return
+        try:
+            async with write_deadline(self._context.limits.write_timeout_s):
+                member = await self._queues.join(
+                    group,
+                    member_id,
+                    topics,
+                    subject=subject,
+                    client_id=self._request.client_id.decode(errors="replace"),
+                    client_host="/" + self._request.caller.address.rpartition(":")[0],
+                    session_s=math.inf,
+                )
+        except DistlogError as error:
+            self._fail(error)
+            return
+        # The session does not show the member's topics on other shards, so assume all.
+        shards = shards_of(self._context.log.queue_admin.read_topics(group))
+        member.isolation.is_spread = len(shards) > 1
+        if session.is_closed:
+            self._queues.leave(member)
 
     def _member(self) -> Member | None:
         """Return the member; None if it has not joined at this node, or this node does not lead."""
@@ -419,7 +458,7 @@ class ShareRequest:
     def leader_of(self, part: Part, endpoints: Sequence[Mapping[str, Any]]) -> dict[str, int]:
         if Code.NOT_LEADER_OR_FOLLOWER not in (part.code, part.acknowledge_code):
             return {"leader_id": 0, "leader_epoch": 0}
-        if not endpoints:
+        if not endpoints or part.is_foreign:
             return {"leader_id": -1, "leader_epoch": -1}
         return {"leader_id": endpoints[0]["node_id"], "leader_epoch": self.leader_epoch}
 

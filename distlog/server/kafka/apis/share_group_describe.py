@@ -10,7 +10,6 @@ from dataclasses import dataclass
 
 from distlog.errors import DistlogError
 from distlog.security.operations import Operation
-from distlog.server.common.deadlines import confirm_leadership
 from distlog.server.kafka.handling.context import KafkaContext
 from distlog.server.kafka.handling.pacing import paced
 from distlog.server.kafka.handling.request import Api, Request
@@ -24,6 +23,7 @@ from distlog.server.kafka.messages.share_group_describe import (
     TopicPartitions,
 )
 from distlog.server.kafka.steps.authorized_operations import OMITTED, group_operations
+from distlog.server.kafka.steps.leadership import confirm_coordinator
 from distlog.server.kafka.steps.permission import check_group
 from distlog.server.kafka.steps.share_groups import assigned_topics, members_of, state_of
 from distlog.server.kafka.wire.error_codes import Code, group_code_of
@@ -51,7 +51,7 @@ async def share_group_describe(
 ) -> ShareGroupDescribeResponse:
     names = dict.fromkeys(body.group_ids)
     try:
-        await confirm_leadership(context.log, context.limits.read_timeout_s)
+        await confirm_coordinator(context)
     except DistlogError as error:
         return ShareGroupDescribeResponse(groups=[_absent(request, each, error) for each in names])
     groups = []

@@ -39,6 +39,7 @@ from distlog.server.kafka.steps.share_groups import assigned_topics, share_refus
 from distlog.server.kafka.wire.error_codes import Code, TopicRefused
 from distlog.state.groups.epochs import JOINING
 from distlog.state.groups.stored import NAME_SIZE_MAX, is_group_name
+from distlog.state.queue_catalogue import shards_of
 
 # While a subscribed topic does not exist, its member sends heartbeats at least this often.  So the
 # member gets the topic soon after its creation.
@@ -97,6 +98,8 @@ def _check(body: ShareGroupHeartbeatRequest) -> None:
 async def _heartbeat(
     context: KafkaContext, request: Request, body: ShareGroupHeartbeatRequest, access: Access | None
 ) -> ShareGroupHeartbeatResponse:
+    if context.log.shards.number:
+        context.log.shards.require_first()
     queues = context.log.queues
     subject = request.caller.subject
     names = body.subscribed_topic_names
@@ -126,6 +129,8 @@ async def _heartbeat(
     except NotAuthorized as error:
         raise TopicRefused(Code.TOPIC_AUTHORIZATION_FAILED, str(error)) from None
     member.rack = body.rack_id or member.rack
+    if context.log.shards.is_sharded:
+        member.isolation.is_spread = len(shards_of(queues.find_topics(topics))) > 1
     return _assign(context, body, member)
 
 

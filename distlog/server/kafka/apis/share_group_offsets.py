@@ -10,10 +10,11 @@ from functools import partial
 from typing import Any, TypeVar
 
 from distlog.cluster.queues.queue_admin import PartitionView
+from distlog.cluster.reads.status import PartitionDescription
 from distlog.errors import DistlogError, OffsetOutOfRange
 from distlog.records.partitions import TopicPartition
 from distlog.security.operations import Operation
-from distlog.server.common.deadlines import confirm_leadership, write_deadline
+from distlog.server.common.deadlines import write_deadline
 from distlog.server.common.gate import DONE, Access
 from distlog.server.common.queue_rights import check_new_topic
 from distlog.server.kafka.handling.context import KafkaContext
@@ -22,6 +23,7 @@ from distlog.server.kafka.handling.request import Api, Request
 from distlog.server.kafka.messages import alter_share_group_offsets as altering
 from distlog.server.kafka.messages import delete_share_group_offsets as deleting
 from distlog.server.kafka.messages import describe_share_group_offsets as describing
+from distlog.server.kafka.steps.leadership import confirm_coordinator
 from distlog.server.kafka.steps.permission import check_group, topic_code
 from distlog.server.kafka.steps.share_groups import share_refusal_of
 from distlog.server.kafka.steps.topic_ids import find_uuid
@@ -40,7 +42,7 @@ async def describe_offsets(
     groups = []
     unconfirmed = None
     try:
-        await confirm_leadership(context.log, context.limits.read_timeout_s)
+        await confirm_coordinator(context)
     except DistlogError as error:
         unconfirmed = error
     named = merged((each.group_id, each.topics) for each in body.groups)
@@ -67,7 +69,7 @@ async def _described(
             may describe their topics.
     """
     access = check_group(request, name)
-    views = _views(context, name)
+    views = await _views(context, name)
     topics = []
     if wanted is None:
         named = merged((each.topic, [each.partition]) for each in views)
@@ -91,10 +93,11 @@ async def _described(
     return topics
 
 
-def _views(context: KafkaContext, name: str) -> Mapping[TopicPartition, PartitionView]:
+async def _views(context: KafkaContext, name: str) -> Mapping[TopicPartition, PartitionView]:
     if context.log.queue_admin.configs(name) is None:
         return {}
-    return {each.partition: each for each in context.log.queue_admin.describe(name).partitions}
+    view = await context.log.whole_queues.describe(name)
+    return {each.partition: each for each in view.partitions}
 
 
 def _partition(
@@ -119,12 +122,13 @@ async def alter_offsets(
             name = topic.topic_name
             partitions = []
             refused = topic_code(name, access)
+            foreign = {} if refused else await _foreign_partitions(context, topic)
             async for each in paced(topic.partitions):
                 partition = TopicPartition(name, each.partition_index)
                 code = refused
                 problem = None
                 if not refused:
-                    code, problem = _check(context, partition, each.start_offset)
+                    code, problem = _check(context, partition, each.start_offset, foreign)
                 if not code:
                     offsets[partition] = each.start_offset
                 partitions.append(
@@ -149,9 +153,29 @@ async def alter_offsets(
     return altering.AlterShareGroupOffsetsResponse(**fields)
 
 
-def _check(context: KafkaContext, partition: TopicPartition, offset: int) -> tuple[int, str | None]:
+async def _foreign_partitions(
+    context: KafkaContext, topic: altering.AlterShareGroupOffsetsRequestTopic
+) -> dict[TopicPartition, PartitionDescription]:
+    """Describe the named partitions that further shards have.  Raises ShardUnavailable."""
+    if not context.log.shards.is_sharded:
+        return {}
+    numbers = {each.partition_index for each in topic.partitions}
+    return await context.log.shards.owners.describe(
+        each.name
+        for found in context.log.queues.find_topics([topic.topic_name])
+        for each in found.partitions
+        if each.shard and each.name.partition in numbers
+    )
+
+
+def _check(
+    context: KafkaContext,
+    partition: TopicPartition,
+    offset: int,
+    foreign: Mapping[TopicPartition, PartitionDescription],
+) -> tuple[int, str | None]:
     try:
-        extent = context.log.reads.extent(partition)
+        extent = foreign.get(partition) or context.log.reads.extent(partition)
         if not 0 <= offset <= extent.high_watermark:
             raise OffsetOutOfRange(offset, extent.start_offset, extent.high_watermark)
     except DistlogError as error:
@@ -167,7 +191,7 @@ async def delete_offsets(
         topics = []
         names = (each.topic_name for each in body.topics)
         codes = {name: topic_code(name, access) async for name in paced(names)}
-        begun = set() if all(codes.values()) else _topics_of_empty(context, body.group_id)
+        begun = set() if all(codes.values()) else await _topics_of_empty(context, body.group_id)
         async for name, refused in paced(codes.items()):
             code = refused
             problem = None
@@ -190,9 +214,9 @@ async def delete_offsets(
     return deleting.DeleteShareGroupOffsetsResponse(**fields)
 
 
-def _topics_of_empty(context: KafkaContext, name: str) -> set[str]:
+async def _topics_of_empty(context: KafkaContext, name: str) -> set[str]:
     """Return the topics in which a queue has begun.  Raises GroupNotFound and GroupNotEmpty."""
-    context.log.queue_admin.require_empty(name)
+    await context.log.queue_admin.require_empty(name)
     return set(context.log.queue_admin.topics(name))
 
 
@@ -208,7 +232,7 @@ async def _change(
     try:
         access = check_group(request, name)
         check_group_name(name)
-        await confirm_leadership(context.log, context.limits.read_timeout_s)
+        await confirm_coordinator(context)
         async with write_deadline(context.limits.write_timeout_s):
             fields: dict[str, Any] = {"responses": await change(access)}
     except DistlogError as error:

@@ -205,7 +205,7 @@ def test_job_waits_unbegun_while_handlers_block_the_loop(log, distlog):
             jobs = client.queue(distlog.topic, group=distlog.topic, until_empty=True)
 
             def handle(job):
-                held = list(jobs._session._held.values())
+                held = list(jobs._session._streams[0].held.values())
                 begun.append([each for each in held if each.is_taken and not each.confirmation])
 
             await jobs.run(handle, concurrency=5)

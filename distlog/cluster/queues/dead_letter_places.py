@@ -1,0 +1,74 @@
+"""Chooses the partition for a dead letter.
+
+One command finishes a job and writes its dead letter, so both must be on the same shard.
+If the dead-letter topic has no partition there, shard 0 adds one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from distlog.cluster.queues.visits import visit
+from distlog.cluster.replica.attachment import Attachment
+from distlog.cluster.shards.links import Method, Origin
+from distlog.cluster.shards.shards import Shards
+from distlog.cluster.writes import Writes
+from distlog.errors import InvalidRequest
+from distlog.state.commands import AddPartitions
+from distlog.state.configs import TAKES_DEAD_LETTERS
+from distlog.state.topics import Partition, Topic
+
+logger = logging.getLogger("distlog.consensus.queues")
+
+# Takes the name of the topic.
+ADD_PARTITION = Method("AddDeadLetterPartition", str, type(None))
+
+
+class DeadLetterPlaces:
+    """Finds partitions for this shard, and on shard 0 adds them for all shards."""
+
+    def __init__(self, attachment: Attachment, writes: Writes, shards: Shards) -> None:
+        self._attachment = attachment
+        self._writes = writes
+        self._shards = shards
+        # Two additions at once would ask for the same number of partitions.
+        self._adding = asyncio.Lock()
+        shards.links.serve(ADD_PARTITION, self._add_partition)
+
+    async def target(self, source: Partition, name: str) -> Partition:
+        """Return the partition of the topic `name` that takes the dead letters of `source`.
+
+        Raises TopicNotFound, InvalidRequest, ShardUnavailable, and the errors of a write.
+        """
+        topic = self._attachment.topic(name)
+        check_dead_letter_topic(topic)
+        if topic is source.topic:
+            raise InvalidRequest("dead letters", f"{name} must not be the topic of the jobs")
+        if not topic.own_partitions:
+            await visit(self._shards.links, 0, ADD_PARTITION, name)
+            await self._shards.catch_up()
+        if not topic.own_partitions:
+            raise InvalidRequest("dead letters", f"{name} has no partition on shard {source.shard}")
+        return topic.own_partitions[source.name.partition % len(topic.own_partitions)]
+
+    async def _add_partition(self, origin: Origin, name: str) -> None:
+        async with self._adding:
+            topic = self._attachment.topic(name)
+            check_dead_letter_topic(topic)
+            if origin.shard not in topic.shards:
+                command = AddPartitions(topic.topic_id, topic.partition_count + 1, (origin.shard,))
+                # `execute` would wait for the topic's other shards, which may be down.
+                await self._writes.propose_as_leader(command)
+                logger.info(
+                    "added a partition for dead letters topic=%s shard=%d", name, origin.shard
+                )
+
+
+def check_dead_letter_topic(topic: Topic) -> None:
+    """Raise InvalidRequest unless the topic takes dead letters."""
+    if topic.settings.configs.get(TAKES_DEAD_LETTERS) != "true":
+        problem = f"set {TAKES_DEAD_LETTERS}=true on the topic {topic.name}"
+        raise InvalidRequest("dead letters", problem)
+    if topic.settings.compaction is not None:
+        raise InvalidRequest("dead letters", f"{topic.name} must not be compacted")

@@ -1,0 +1,51 @@
+"""Lets shard 0's leader ask several shards at once about their parts of a queue."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from typing import TypeVar
+
+from distlog.cluster.shards.links import Links, Method
+from distlog.errors import OutcomeUnknown, ShardUnavailable
+
+# Shorter than the servers' own time limits, so that the client learns which shard has failed.
+VISIT_TIMEOUT_S = 4.0
+RETRY_DELAY_S = 0.2
+
+Request = TypeVar("Request")
+Response = TypeVar("Response")
+
+
+async def visit(
+    links: Links,
+    shard: int,
+    method: Method[Request, Response],
+    request: Request,
+    timeout_s: float = VISIT_TIMEOUT_S,
+) -> Response:
+    """Make a call that is safe to repeat.  Raises ShardUnavailable, and the handler's error."""
+    try:
+        return await links.call(shard, method, request, timeout_s)
+    except OutcomeUnknown as error:
+        raise ShardUnavailable(
+            shard=shard, problem=error.cause, retry_delay_s=RETRY_DELAY_S
+        ) from None
+
+
+async def visit_all(
+    links: Links,
+    method: Method[Request, Response],
+    requests: Mapping[int, Request],
+    timeout_s: float = VISIT_TIMEOUT_S,
+) -> list[Response]:
+    """Send each shard its request.  Return the responses in order, or raise the first error."""
+    tasks = [
+        asyncio.create_task(visit(links, shard, method, request, timeout_s))
+        for shard, request in requests.items()
+    ]
+    try:
+        return await asyncio.gather(*tasks) if tasks else []
+    finally:
+        for task in tasks:
+            task.cancel()

@@ -1,0 +1,159 @@
+"""Describes queues across all their shards, on shard 0's leader.
+
+A call that needs a shard which does not answer raises ShardUnavailable.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Iterator, Sequence
+from dataclasses import replace
+
+from distlog.cluster.queues.coordinator import QueueCoordinator
+from distlog.cluster.queues.dispatch import Member
+from distlog.cluster.queues.queue_admin import QueueAdmin, QueueView
+from distlog.cluster.queues.visits import visit_all
+from distlog.cluster.reads.topic_reads import TopicReads
+from distlog.cluster.replica.attachment import Attachment
+from distlog.cluster.shards.links import Method, Origin
+from distlog.cluster.shards.shards import Shards
+from distlog.errors import DistlogError, GroupNotFound, QueueNotFound
+
+# One call describes queues with about this many partitions, and each queue counts as ten more.
+DESCRIBED_COUNT_MAX = 2000
+QUEUE_WEIGHT = 10
+# A worker gets no jobs from shard 0 while that shard asks the others whether the queue is empty.
+EMPTY_TIMEOUT_S = 1.0
+
+DESCRIBE = Method("DescribeQueues", list[str], list[QueueView])
+# Takes a queue and partition ids.  Returns the sum of their ends, or UNFINISHED.
+FINISHED_END = Method("FinishedEnd", tuple[str, list[int]], int)
+UNFINISHED = -1
+
+
+class WholeQueues:
+    """Both ends of the calls that collect the parts of queues."""
+
+    def __init__(
+        self,
+        attachment: Attachment,
+        reads: TopicReads,
+        shards: Shards,
+        coordinator: QueueCoordinator,
+        admin: QueueAdmin,
+    ) -> None:
+        self._attachment = attachment
+        self._reads = reads
+        self._shards = shards
+        self._coordinator = coordinator
+        self._admin = admin
+        shards.links.serve(DESCRIBE, self._describe_here)
+        shards.links.serve(FINISHED_END, self._finished_end_here)
+
+    async def describe(self, name: str) -> QueueView:
+        """Describe one queue.  Raises QueueNotFound."""
+        self._coordinator.queue(name)
+        views = [each async for each in self.describe_all([name])]
+        if not views:
+            raise QueueNotFound(name)
+        return views[0]
+
+    async def describe_all(self, names: Sequence[str]) -> AsyncIterator[QueueView]:
+        """Describe queues in order.  Those that are deleted meanwhile are left out."""
+        for batch in self._batches(names):
+            requests: dict[int, list[str]] = {}
+            for name in batch:
+                for shard in self._admin.further_shards(name):
+                    requests.setdefault(shard, []).append(name)
+            responses = await visit_all(self._shards.links, DESCRIBE, requests)
+            parts: dict[str, dict[int, QueueView]] = {}
+            for shard, views in zip(requests, responses, strict=True):
+                for view in views:
+                    parts.setdefault(view.name, {})[shard] = view
+            for name in batch:
+                try:
+                    whole = self._admin.describe(name)
+                except GroupNotFound:
+                    continue
+                for shard, part in parts.get(name, {}).items():
+                    whole = _joined(whole, part, shard)
+                yield whole
+
+    def _batches(self, names: Sequence[str]) -> Iterator[list[str]]:
+        batch = []
+        count = 0
+        for name in names:
+            batch.append(name)
+            count += QUEUE_WEIGHT
+            if self._shards.is_sharded:
+                count += sum(each.partition_count for each in self._admin.read_topics(name))
+            if count >= DESCRIBED_COUNT_MAX:
+                yield batch
+                batch = []
+                count = 0
+        yield batch
+
+    async def _describe_here(self, _origin: Origin, names: list[str]) -> list[QueueView]:
+        await self._shards.catch_up()
+        await self._reads.confirm()
+        views = []
+        for name in names:
+            with contextlib.suppress(GroupNotFound):
+                await self._coordinator.starts.complete(name)
+                views.append(self._admin.describe(name))
+            await asyncio.sleep(0)
+        return views
+
+    async def is_empty(self, member: Member) -> bool:
+        """Tell whether all records in a member's topics were finished at one instant.
+
+        A job may write another job to a shard that has already answered.  So the shards are asked
+        twice, and must name the same ends.  A shard that does not answer counts as not empty.
+        """
+        requests: dict[int, tuple[str, list[int]]] = {}
+        for topic in filter(None, map(self._attachment.state.topic_by_name, member.topics)):
+            for each in topic.partitions:
+                _, ids = requests.setdefault(each.shard, (member.queue, []))
+                ids.append(each.partition_id)
+        links = self._shards.links
+        try:
+            first = await visit_all(links, FINISHED_END, requests, EMPTY_TIMEOUT_S)
+            if UNFINISHED in first:
+                return False
+            return first == await visit_all(links, FINISHED_END, requests, EMPTY_TIMEOUT_S)
+        except DistlogError:
+            return False
+
+    async def _finished_end_here(self, _origin: Origin, request: tuple[str, list[int]]) -> int:
+        name, partition_ids = request
+        await self._reads.confirm()
+        queue = self._coordinator.queue(name)
+        state = self._attachment.state
+        total = 0
+        for partition in map(state.partition_by_id, partition_ids):
+            if partition is None or not self._coordinator.is_finished(queue, partition):
+                return UNFINISHED
+            total += state.readable_end(partition, committed=queue.settings.reads_committed)
+        return total
+
+
+def _joined(whole: QueueView, part: QueueView, shard: int) -> QueueView:
+    """Add a further shard's part of a queue."""
+    members = {each.member_id: each for each in whole.members}
+    # A member without locks counts only if shard 0 knows it: its share session may outlive it.
+    for each in part.members:
+        if known := members.get(each.member_id):
+            locked_count = known.locked_count + each.locked_count
+            members[each.member_id] = replace(known, locked_count=locked_count)
+        elif each.locked_count:
+            members[each.member_id] = each
+    problem = f"on shard {shard}: {part.problem}" if part.problem else ""
+    return replace(
+        whole,
+        members=tuple(members.values()),
+        partitions=sorted([*whole.partitions, *part.partitions], key=lambda each: each.partition),
+        fullness=max(whole.fullness, part.fullness),
+        delay_fullness=max(whole.delay_fullness, part.delay_fullness),
+        problem=whole.problem or problem,
+    )
