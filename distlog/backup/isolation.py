@@ -2,7 +2,7 @@
 
 The restored table of shards has no addresses, and the backup's name in place of each cluster id.
 So no restored node finds an old one, and the old shard 0 refuses it.  The restored shard 0 accepts
-the first group of each number that shows the same name (cluster/shards/).
+the first group of each number that shows the same name (cluster/shards/issuer.py).
 
 An order that was pending may name an old node, too.  So a further shard first applies these orders
 here, from shard 0's checkpoint.  It acknowledges them when it first calls shard 0.

@@ -217,7 +217,7 @@ KINDS: tuple[Kind[Any], ...] = (
     Kind(51, ConfigureGroup, 0, groups.CONFIGURE,
          always(groups.TIMINGS), groups.check_configure, groups.apply_configure, delegated_level=6,
          is_central=True),
-    Kind(52, RegisterShards, shards.FLAG_ADDS, shards.REGISTER,
+    Kind(52, RegisterShards, shards.FLAG_ADDS | shards.FLAG_RESTORED, shards.REGISTER,
          always(SHARDING), shards.check_register, shards.apply_register, is_central=True),
     Kind(53, ForgetOrders, 0, fixed(ForgetOrders, "<BQI"),
          always(SHARDING), accept, shards.apply_forget, is_central=True, frees_space=True),

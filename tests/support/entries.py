@@ -261,7 +261,7 @@ def shard_commands() -> st.SearchStrategy[Command]:
     shards = st.lists(small, min_size=1, max_size=3).map(tuple)
     limits = st.just(SegmentLimits(4096, 16))
     return st.one_of(
-        st.builds(RegisterShards, st.tuples(info, info), st.booleans()),
+        st.builds(RegisterShards, st.tuples(info, info), st.booleans(), st.booleans()),
         st.builds(ForgetOrders, small, small, U32),
         st.builds(CreateTopic, st.sampled_from("ab"), limits, partition_count=small, shards=shards),
         st.builds(AddPartitions, small, st.integers(0, 4), shards),

@@ -18,6 +18,7 @@ from distlog.errors import DistlogError, InvalidRequest, OutcomeUnknown, Upgrade
 from distlog.state.commands import ForgetOrders, RegisterShards
 from distlog.state.kinds.shards import check_register
 from distlog.state.levels import SHARDING
+from distlog.state.shards.orders import is_backup_name
 from distlog.state.shards.table import RIGHTS, OrderList
 
 logger = logging.getLogger("distlog.consensus.shards")
@@ -110,6 +111,8 @@ class Issuer:
         self._check_caller(origin, poll)
         if origin.shard not in self._lists:
             await self._register(poll)
+        elif self._is_from_own_backup(origin):
+            await self._bind(poll, are_restored=True)
         contact = self._contact(origin.shard)
         orders = contact.orders
         self._note(contact, poll)
@@ -133,14 +136,24 @@ class Issuer:
         is_itself = (poll.info.number, poll.info.cluster_id) == (origin.shard, origin.cluster_id)
         if origin.shard == 0 or not is_itself:
             raise InvalidRequest("shard", "a further shard can ask only for its own orders")
-        if refused := check_register(self._attachment.state, RegisterShards((own, poll.info))):
+        binding = RegisterShards((own, poll.info), are_restored=self._is_from_own_backup(origin))
+        if refused := check_register(self._attachment.state, binding):
             raise refused
+        if is_backup_name(origin.first_cluster_id) and origin.shard in self._lists:
+            # A restored group learns the id of its shard 0 only from its next orders.
+            return
         if origin.first_cluster_id not in ("", own.cluster_id):
             problem = (
                 f"shard {origin.shard} belongs to cluster {origin.first_cluster_id}, not to "
                 f"{own.cluster_id}: check --first-shard"
             )
             raise InvalidRequest("shard", problem)
+
+    def _is_from_own_backup(self, origin: Origin) -> bool:
+        """Tell whether a group was restored from this shard's backup, and its number is unbound."""
+        info = self._attachment.state.shards.by_number.get(origin.shard)
+        backup = origin.first_cluster_id
+        return info is not None and info.cluster_id == backup and is_backup_name(backup)
 
     async def _register(self, poll: Poll) -> None:
         name = f"shard {poll.info.number}"
@@ -153,13 +166,20 @@ class Issuer:
                 f"data directories, or run `distlog shard replace {poll.info.number}`"
             )
             raise InvalidRequest("shard", problem)
+        await self._bind(poll, are_restored=False)
+
+    async def _bind(self, poll: Poll, *, are_restored: bool) -> None:
+        name = f"shard {poll.info.number}"
         if flags := self._differing_flags(poll):
             problem = f"{name} differs from shard 0 in {', '.join(flags)}: start both alike"
             raise InvalidRequest("shard", problem)
         if poll.info.level < max(self._attachment.state.level, SHARDING.level):
             raise UpgradeNeeded(SHARDING.feature, f"the nodes of {name}")
         own = own_info(0, self._attachment.replica, self._links)
-        await self._writes.execute(lambda: RegisterShards((own, poll.info)))
+        command = RegisterShards(
+            (own, poll.info), may_add=not are_restored, are_restored=are_restored
+        )
+        await self._writes.execute(lambda: command)
         logger.info("registered a shard shard=%d group=%s", poll.info.number, poll.info.cluster_id)
 
     def _differing_flags(self, poll: Poll) -> tuple[str, ...]:

@@ -15,7 +15,7 @@ from distlog.cluster.shards.polls import ORDERS, POLL_WAIT_S, Orders, Poll, own_
 from distlog.cluster.writes import Writes
 from distlog.errors import DistlogError, InvalidRequest, UpgradeNeeded
 from distlog.state.commands import Obey
-from distlog.state.shards.orders import decode_order
+from distlog.state.shards.orders import decode_order, is_backup_name
 
 logger = logging.getLogger("distlog.consensus.shards")
 
@@ -78,7 +78,9 @@ class Obedience:
         poll = self._poll()
         reply = await self._links.call(0, ORDERS, poll, POLL_TIMEOUT_S)
         first = self._attachment.state.shards.by_number.get(0)
-        if first is not None and first.cluster_id != reply.cluster_id:
+        expected_id = reply.cluster_id if first is None else first.cluster_id
+        # After a restore, only a shard 0 that has bound this group answers.
+        if expected_id != reply.cluster_id and not is_backup_name(expected_id):
             problem = (
                 f"the group {reply.cluster_id} is not this shard's shard 0: check --first-shard"
             )

@@ -19,6 +19,7 @@ from distlog.cluster.shards.polls import ORDERS, Orders, Poll, Progress
 from distlog.cluster.writes import Writes
 from distlog.errors import InvalidRequest, NotLeader, OutcomeUnknown, ShardUnavailable
 from distlog.state.commands import Command, CreateTopic, kind_of
+from distlog.state.shards.orders import is_backup_name
 from distlog.state.shards.table import NEXT_IMAGE, topic_key
 from distlog.state.transaction_commands import BeginTransaction
 from distlog.state.transaction_copies import by_further_shard
@@ -98,6 +99,12 @@ class Shards:
         info = self._attachment.state.shards.by_number.get(self.number)
         if info is None:
             return _lacks_catalogue(self.number)
+        if is_backup_name(info.cluster_id):
+            return (
+                f"shard {self.number} was restored from the backup {info.cluster_id}: let "
+                "--first-shard name a shard 0 from the same backup, or run "
+                f"`distlog shard replace {self.number}`"
+            )
         if info.cluster_id != self._attachment.replica.configuration.cluster_id:
             return (
                 f"shard 0 has not accepted these nodes as shard {self.number}: run "

@@ -17,6 +17,7 @@ from random import Random
 from distlog.base.disk import RealDisk
 from distlog.base.reserve import Reserve
 from distlog.base.runtime import SystemClock, ThreadWorker
+from distlog.cluster.replica.replica import Replica
 from distlog.errors import DataDirectoryInUse, DataDirectoryUnusable, DistlogError
 from distlog.node.config import ServeConfig
 from distlog.node.embedded.address import ADDRESS
@@ -33,6 +34,9 @@ logger = logging.getLogger("distlog.embedded.node")
 
 # How long `close` waits for running calls.
 STOP_TIMEOUT_S = 2.0
+# How long `open` waits until the node has applied its journal again, and how often it looks.
+REPLAY_TIMEOUT_S = 60.0
+REPLAY_POLL_S = 0.005
 # The process id and the real path of each log that is open, or being opened.
 # The list is needed because a lock on a file does not tell who holds it.
 OPENED: list[tuple[int, str]] = []
@@ -102,11 +106,12 @@ class EmbeddedNode:
         opened = cls(node, services, worker)
         try:
             await node.start(ADDRESS)
+            assert node.replica is not None, "a node that is alone forms its cluster at its start"
+            node.replica.stalls.are_logged = False
+            await _refuse_first_shard(node, node.replica)
         except BaseException:
             await opened.close()
             raise
-        assert node.replica is not None, "a node that is alone forms its cluster at its start"
-        node.replica.stalls.are_logged = False
         return opened
 
     def channel(self) -> InProcessChannel:
@@ -161,8 +166,9 @@ def prepare(settings: NodeSettings) -> NodeSettings:
                 settings = replace(settings, node_id=identity.node_id, peers=peers)
     directory = DataDirectory.open(disk, path, settings.node_id, random)
     try:
-        is_alone = directory.voters is None or directory.voters.keys() == {settings.node_id}
-        if directory.shard or not is_alone:
+        if directory.shard:
+            raise belongs_to_shard(path, directory.shard)
+        if directory.voters is not None and directory.voters.keys() != {settings.node_id}:
             raise belongs_to_others(path)
         stored_configuration(settings, directory)
         Reserve(disk, directory.reserve_path, settings.reserve_size).close()
@@ -175,6 +181,28 @@ def belongs_to_others(path: str) -> DataDirectoryUnusable:
     """Return the error for the directory of a node that belongs to a cluster of several nodes."""
     problem = "its node is one of several: start it with distlog serve, and connect with Client"
     return DataDirectoryUnusable(path, problem)
+
+
+def belongs_to_shard(path: str, shard: int) -> DataDirectoryUnusable:
+    problem = (
+        f"it holds only shard {shard} of a cluster with several shards: start each shard with "
+        "distlog serve, and connect with Client"
+    )
+    return DataDirectoryUnusable(path, problem)
+
+
+async def _refuse_first_shard(node: Node, replica: Replica) -> None:
+    """Raise DataDirectoryUnusable if a node that has started is shard 0 of several shards."""
+    state = replica.state_machine
+    last_index = replica.journal.last_index
+    # After a crash, only the journal may know of the other shards.
+    deadline = asyncio.get_running_loop().time() + REPLAY_TIMEOUT_S
+    while not state.shards.lists:
+        is_late = asyncio.get_running_loop().time() > deadline
+        if state.last_applied_index >= last_index or node.failed.done() or is_late:
+            return
+        await asyncio.sleep(REPLAY_POLL_S)
+    raise belongs_to_shard(node.settings.data_dir, 0)
 
 
 class NoNetwork:

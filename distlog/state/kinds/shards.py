@@ -21,12 +21,14 @@ from distlog.state.shards.orders import (
     PutShard,
     ShardInfo,
     decode_order,
+    is_backup_name,
 )
 from distlog.state.shards.table import SHARDS, OrderList, chained, decode_stored
 from distlog.state.tables import State
 from distlog.state.transaction_copies import close_copy, open_copy
 
 FLAG_ADDS = 1
+FLAG_RESTORED = 2
 # The order's number, and its level; then the order.
 OBEY_HEAD = struct.Struct("<QI")
 
@@ -41,17 +43,38 @@ class RegisterShards(Command):
     shards: tuple[ShardInfo, ...]
     # False for a change of members, which must not bring back a shard that was removed meanwhile.
     may_add: bool = True
+    # Whether the groups come from the backup that shard 0 was restored from.
+    are_restored: bool = False
 
 
-REGISTER = Codec[RegisterShards](
-    lambda command: (FLAG_ADDS if command.may_add else 0, msgspec.msgpack.encode(command.shards)),
-    lambda flags, body: RegisterShards(decode_stored(body, tuple[ShardInfo, ...]), bool(flags)),
-)
+def _encode_register(command: RegisterShards) -> tuple[int, bytes]:
+    flags = FLAG_ADDS if command.may_add else 0
+    flags |= FLAG_RESTORED if command.are_restored else 0
+    return flags, msgspec.msgpack.encode(command.shards)
+
+
+def _decode_register(flags: int, body: bytes) -> RegisterShards:
+    return RegisterShards(
+        decode_stored(body, tuple[ShardInfo, ...]),
+        may_add=bool(flags & FLAG_ADDS),
+        are_restored=bool(flags & FLAG_RESTORED),
+    )
+
+
+REGISTER = Codec[RegisterShards](_encode_register, _decode_register)
 
 
 def check_register(state: State, command: RegisterShards) -> DistlogError | None:
     for info in command.shards:
         bound = state.shards.by_number.get(info.number, info)
+        if is_backup_name(bound.cluster_id):
+            if command.are_restored:
+                continue
+            problem = (
+                f"shard 0 was restored from the backup {bound.cluster_id}: restore every shard "
+                f"with that --backup, or run `distlog shard replace {info.number}`"
+            )
+            return InvalidRequest("shard", problem)
         if bound.cluster_id != info.cluster_id:
             problem = (
                 f"shard {info.number} is the group {bound.cluster_id}, not {info.cluster_id}: "

@@ -24,11 +24,17 @@ class ShardInfo(Stored, frozen=True):
     """The Raft group that a shard's number is bound to."""
 
     number: ShardNumber
+    # After a restore: the name of the backup, until a group from that backup is bound.
     cluster_id: str
     # The id and the peer address of each member.
     nodes: tuple[tuple[str, str], ...] = ()
     # The highest cluster level that all members support.
     level: Count = 0
+
+
+def is_backup_name(cluster_id: str) -> bool:
+    """Tell whether a restore has put the name of its backup in place of a cluster id."""
+    return "-" in cluster_id
 
 
 class PutShard(Stored, frozen=True, tag=1):

@@ -455,7 +455,7 @@ def test_damage_is_named_and_never_restored(
 
 
 def test_list_of_segments_must_match_the_checkpoint(original: Repository) -> None:
-    contents = original.contents(newest(original))
+    contents = original.contents(newest(original), 0)
     segments = list(contents.segments)
     lists = [segments[:place] + segments[place + 1 :] for place in range(len(segments))]
     for changed in (
@@ -744,7 +744,7 @@ class SmallDisk(RealDisk):
 
 
 def test_history_beyond_the_disk_needs_a_store(original: Repository, tmp_path: Path) -> None:
-    contents = original.contents(newest(original))
+    contents = original.contents(newest(original), 0)
     path = str(tmp_path / "data")
     with pytest.raises(DataDirectoryUnusable, match="or pass --object-store"):
         restore(original, contents, Target(SmallDisk(), path, "n1"), Random(0), ignore)

@@ -209,6 +209,7 @@ SAMPLES: list[tuple[int, int, Command]] = [
     (9, 6, AddPartitions(1, 2, (1,))),
     (15, 6, replace(TOPIC, settings=LIMITED, shards=(2,))),
     (52, 6, RegisterShards((CHANGES[0].info,))),
+    (52, 6, RegisterShards((CHANGES[0].info,), may_add=False, are_restored=True)),
     (53, 6, ForgetOrders(1, 2, 3)),
     (54, 6, Obey(1, encode_order(2, Image(1, CHANGES)))),
     (50, 6, TrimFinished((1, 2))),
