@@ -44,7 +44,7 @@ export PYTHONUNBUFFERED := 1
 # Always cache bytecode.  Without it, test collection takes three times as long, and every process starts more slowly.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help up up-serf up-tls n1 n2 n3 n1-tls n2-tls n3-tls test test-fast test-rest test-full test-clients test-applications test-s3 test-deploy test-newest check check-page fix lock upgrade metrics reference api docs proto chart kafka-tools java-avro kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
+.PHONY: help up up-serf up-tls up-shards s1n1 s1n2 s1n3 n1 n2 n3 n1-tls n2-tls n3-tls test test-fast test-rest test-full test-clients test-applications test-s3 test-deploy test-newest check check-page fix lock upgrade metrics reference api docs proto chart kafka-tools java-avro kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
 
 help:
 	@sed -n 's/^\([a-z0-9 -]*\):.*## /\1: /p' $(MAKEFILE_LIST)
@@ -57,6 +57,12 @@ up-serf: ## start three nodes that use Serf for discovery; needs serf
 
 up-tls: $(VENV)/installed data/pki/ca.pem ## start three nodes with mutual TLS; creates certificates in data/pki
 	@exec honcho start -f deploy/Procfile.tls
+
+up-shards: ## start the three nodes of `make up`, and three more as shard 1
+	@exec $(MAKE) --no-print-directory up PROCFILE=deploy/Procfile.shards
+
+s1n1 s1n2 s1n3: $(VENV)/installed ## restart one node of shard 1
+	@exec honcho -f deploy/Procfile.shards start $@
 
 data/pki/ca.pem: | $(VENV)/installed
 	@distlog certs data/pki

@@ -15,6 +15,7 @@ case "$id $*" in
 esac
 case "$*" in
 *"--discovery serf"*) join= ;;
+*"--shard 1"*) join=--join=127.0.0.1:8430,127.0.0.1:8440,127.0.0.1:8450 ;;
 *) join=--join=127.0.0.1:8400,127.0.0.1:8410,127.0.0.1:8420 ;;
 esac
 # While the node runs, data/ID.pid holds its process id, so that you can kill just this node.

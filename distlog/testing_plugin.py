@@ -68,7 +68,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 def distlog_settings() -> Settings:
     """Return settings for the nodes, with the keys of the configuration file of `distlog serve`.
 
-    Override this fixture to change them.
+    Override this fixture to change them.  The further key "shards" starts that many shards.
     """
     return {}
 
@@ -106,7 +106,9 @@ def distlog_cluster(request: pytest.FixtureRequest, distlog_nodes: Cluster) -> C
     return _prepared(distlog_nodes, request)
 
 
-def _running(count: int, settings: Settings, request: pytest.FixtureRequest) -> Iterator[Cluster]:
+def _running(
+    count: int, settings: Mapping[str, Any], request: pytest.FixtureRequest
+) -> Iterator[Cluster]:
     from distlog.testing import cluster
 
     with cluster(count, **settings) as found:

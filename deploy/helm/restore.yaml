@@ -1,6 +1,8 @@
 # Restores a backup into the volume of the chart's first pod (docs/operate/backup.md#restore-on-kubernetes).
 #
 # Set the image, the size and class of the volume, and the backup's URL.  The names are those of the release `distlog`.
+# With shards, add --shard=0 to the arguments, and apply a copy for each further shard.  For shard 1, it has --shard=1, and distlog-s1 for
+# distlog in the node's id, in the names of the job and the claim, and in the label app.kubernetes.io/name.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

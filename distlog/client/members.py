@@ -47,6 +47,7 @@ async def node_at(
         cluster_id=node.cluster_id,
         expect=node.expect,
         version=node.version,
+        shard=node.shard,
     )
     return description, node.run
 

@@ -153,6 +153,8 @@ class ReplicatedLog:
             attachment, writes, peers, self.shards, settings.topic_defaults, host.leave
         )
         self.policy = ReplicatedPolicy(writes.execute, reads.confirm, self.admin.by_leader)
+        self.policy.set_closed(self.shards.closed_because)
+        self.shards.changed.append(lambda: self.policy.set_closed(self.shards.closed_because))
         self.users = ReplicatedUsers(writes.execute, reads.confirm)
         self.quotas = ReplicatedQuotas()
         self.groups, self.transactions = self._make_coordinators()
@@ -465,7 +467,7 @@ class ReplicatedLog:
 
     def readiness(self) -> Readiness:
         """Say whether this node serves its clients, and if not, why."""
-        return readiness_of(
+        readiness = readiness_of(
             self._attachment.attached,
             is_stopping=self._attachment.is_closing,
             is_stale=self._staleness.is_stale,
@@ -474,3 +476,9 @@ class ReplicatedLog:
             waiting_for=self._host.waiting_for(),
             copy=self._host.files_status().get("copy"),
         )
+        closed_because = self.shards.closed_because
+        if closed_because and readiness.is_ready:
+            cause = self.links.problem(0) or self.shards.problem
+            problem = f"{closed_because}; shard 0: {cause}" if cause else closed_because
+            return Readiness("forming", False, problem)
+        return readiness

@@ -388,7 +388,7 @@ def _announce_when_ready(
 
     def ready() -> None:
         nonlocal announced
-        if announced or not log.has_leader:
+        if announced or not log.has_leader or log.policy.closed_because:
             return
         announced = True
         if announce is None:
@@ -410,6 +410,7 @@ def _announce_when_ready(
             announce(f"{config.node_id} has a console at {console_url}")
 
     log.on_role_change(ready)
+    log.policy.changed.append(ready)
     ready()
 
 

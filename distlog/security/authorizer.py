@@ -54,8 +54,8 @@ class Authorizer:
         # The node is behind, but nothing suggests that the cluster has rules or users.  Such a node
         # shows its status, without topics.
         self.is_joining = False
-        # Why the node is stale, or "" if it is not.  A stale node hears a leader but lags too far.
-        # It refuses even logins and administrators.
+        # Why the node is stale, or "" if it is not.  A stale node hears a leader but lags too far,
+        # or its shard is closed.  It refuses even logins and administrators.
         self.staleness = ""
         # Whether anonymous clients are denied everything even while there are no rules.
         self._needs_login = False

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from datetime import timedelta
 
 from distlog.errors import InvalidRequest
+from distlog.state.ids import SHARD_COUNT_MAX
 from distlog.testing.supervisor import Supervisor
 
 # The value of a setting.  Durations also take a timedelta.
@@ -37,17 +38,21 @@ PREFIX_LENGTH_MAX = 100
 class Cluster:
     """One or more nodes with the names n1, n2 and so on.
 
+    With several shards, those are the nodes of shard 0.  Shard 1 has s1n1, s1n2 and so on.
+
     The context managers `node` and `cluster` create a Cluster, and close it.
 
     Attributes:
         names (tuple[str, ...]): The names of the nodes.
+        shards (tuple[tuple[str, ...], ...]): The names of the nodes of each shard.
     """
 
-    def __init__(self, node_count: int, **settings: Setting) -> None:
+    def __init__(self, node_count: int, *, shards: int = 1, **settings: Setting) -> None:
         """Start the nodes.
 
         Args:
-            node_count: The number of nodes.
+            node_count: The number of nodes of each shard.
+            shards: The number of shards.
             settings: Keys of the configuration file of `distlog serve`, with their values.
 
         Raises:
@@ -55,7 +60,12 @@ class Cluster:
         """
         if not hasattr(node_count, "__index__"):
             raise TypeError(f"node_count must be a whole number, not {node_count!r}")
-        self.names = tuple(f"n{number}" for number in range(1, node_count + 1))
+        if not hasattr(shards, "__index__"):
+            raise TypeError(f"shards must be a whole number, not {shards!r}")
+        if not 1 <= shards <= SHARD_COUNT_MAX:
+            raise InvalidRequest("shards", f"must be from 1 to {SHARD_COUNT_MAX}, not {shards}")
+        self.shards = tuple(_names(shard, node_count) for shard in range(shards))
+        self.names = tuple(name for names in self.shards for name in names)
         own = SETTINGS | (CLUSTER_SETTINGS if node_count > 1 else {})
         self._settings = own | {name: _text(name, value) for name, value in settings.items()}
         # By node name and purpose.  A socket that is bound but does not listen reserves its port:
@@ -111,7 +121,7 @@ class Cluster:
 
     @property
     def leader(self) -> str:
-        """The name of the leader.  Reading it waits while there is no leader."""
+        """The name of the leader of shard 0.  Reading it waits while there is no leader."""
         return str(self._supervisor.ask({"ask": "leader", "arguments": [self.address]}))
 
     # --- Failures ---
@@ -135,7 +145,8 @@ class Cluster:
         """Start the named nodes again with their files.  Kill them first if they run.
 
         Without names, start all nodes that do not run.
-        Returns when the nodes are ready for clients, or at once while no majority runs.
+        Returns when the nodes are ready for clients, but does not wait for a shard of which no
+        majority runs.
 
         Args:
             names: Names of nodes, such as "n1".
@@ -154,8 +165,11 @@ class Cluster:
             started[name] = self._supervisor.start(name, self._settings_of(name))
             self._running.add(name)
         try:
-            if 2 * len(self._running - self._paused) > len(self.names):
-                self._supervisor.wait_until_ready(started)
+            awake = self._running - self._paused
+            for names in self.shards:
+                if 2 * len(awake.intersection(names)) > len(names):
+                    awaited = {name: started[name] for name in names if name in started}
+                    self._supervisor.wait_until_ready(awaited)
         finally:
             for descriptor in started.values():
                 os.close(descriptor)
@@ -210,9 +224,18 @@ class Cluster:
 
     def _settings_of(self, name: str) -> dict[str, str]:
         own = {use: self._address(name, use) for use in USES} | {"node_id": name}
-        if len(self.names) > 1:
-            peers = (f"{each}={self._address(each, 'peer_listen')}" for each in self.names)
+        shard = next(number for number, names in enumerate(self.shards) if name in names)
+        members = self.shards[shard]
+        if len(members) > 1:
+            peers = (f"{each}={self._address(each, 'peer_listen')}" for each in members)
             own["peers"] = ",".join(peers)
+        elif len(self.shards) > 1:
+            # Otherwise a single node does not open its peer port.
+            own["bootstrap"] = "true"
+        if shard:
+            first = (self._address(each, "peer_listen") for each in self.shards[0])
+            own["shard"] = str(shard)
+            own["first_shard"] = ",".join(first)
         return own | self._settings
 
 
@@ -221,10 +244,11 @@ USES = ("listen", "peer_listen", "kafka_listen")
 
 
 @contextmanager
-def node(**settings: Setting) -> Iterator[Cluster]:
+def node(*, shards: int = 1, **settings: Setting) -> Iterator[Cluster]:
     """Run one node during the `with` block.
 
     Args:
+        shards: The number of shards, each of one node.
         settings: Keys of the configuration file of `distlog serve`, with their values.
 
     Returns:
@@ -233,16 +257,17 @@ def node(**settings: Setting) -> Iterator[Cluster]:
     Raises:
         NodeNotReady: A node did not start.  The error has the last lines of its log.
     """
-    with cluster(1, **settings) as found:
+    with cluster(1, shards=shards, **settings) as found:
         yield found
 
 
 @contextmanager
-def cluster(node_count: int = 3, **settings: Setting) -> Iterator[Cluster]:
+def cluster(node_count: int = 3, *, shards: int = 1, **settings: Setting) -> Iterator[Cluster]:
     """Run a cluster during the `with` block.
 
     Args:
-        node_count: The number of nodes.
+        node_count: The number of nodes of each shard.
+        shards: The number of shards.  To spread new topics over them, add `default_shards="all"`.
         settings: Keys of the configuration file of `distlog serve`, with their values.
 
     Returns:
@@ -251,11 +276,16 @@ def cluster(node_count: int = 3, **settings: Setting) -> Iterator[Cluster]:
     Raises:
         NodeNotReady: A node did not start.  The error has the last lines of its log.
     """
-    found = Cluster(node_count, **settings)
+    found = Cluster(node_count, shards=shards, **settings)
     try:
         yield found
     finally:
         found.close()
+
+
+def _names(shard: int, node_count: int) -> tuple[str, ...]:
+    prefix = f"s{shard}" if shard else ""
+    return tuple(f"{prefix}n{number}" for number in range(1, node_count + 1))
 
 
 def _text(name: str, value: Setting) -> str:

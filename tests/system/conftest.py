@@ -42,8 +42,10 @@ def make_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Mak
     """
     clusters: list[ProcessCluster] = request.node.stash.setdefault(clusters_key, [])
 
-    def make(node_ids: Sequence[str] = NODE_IDS, *settings: str) -> ProcessCluster:
-        cluster = ProcessCluster(tmp_path / f"cluster-{len(clusters) + 1}", node_ids, settings)
+    def make(node_ids: Sequence[str] = NODE_IDS, *settings: str, shards: int = 1) -> ProcessCluster:
+        cluster = ProcessCluster(
+            tmp_path / f"cluster-{len(clusters) + 1}", node_ids, settings, shards
+        )
         clusters.append(cluster)
         return cluster
 

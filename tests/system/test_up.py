@@ -88,7 +88,7 @@ def up(tmp_path: Path) -> Up:
         f"127.{1 + secrets.randbelow(254)}.{secrets.randbelow(256)}.{1 + secrets.randbelow(254)}"
     )
     deploy = tmp_path / "deploy"
-    files = ("Procfile.serf", "Procfile.tls", "node.sh")
+    files = ("Procfile.serf", "Procfile.shards", "Procfile.tls", "node.sh")
     for path in (tmp_path / "Procfile", *(deploy / name for name in files)):
         text = path.read_text("utf-8")
         assert "127.0.0.1" in text
@@ -145,6 +145,15 @@ def test_tls_hint_includes_certificate_flags(up_tls: Up) -> None:
         assert "leads 3 nodes" in lines[-1]
         os.kill(up_tls.pid("n1"), signal.SIGKILL)
         assert lines_until(process, "Start it again")[-1].endswith("make n1-tls")
+
+
+@pytest.mark.full_only
+def test_two_shards_start(up: Up) -> None:
+    with replace(up, procfile="deploy/Procfile.shards").start() as process:
+        lines = lines_until(process, "Next, in another shell")
+        assert any(re.search(r"s1n\d is ready for clients", line) for line in lines)
+        os.kill(up.pid("s1n2"), signal.SIGKILL)
+        assert lines_until(process, "Start it again")[-1].endswith("make s1n2")
 
 
 def test_stop_ends_every_node_cleanly(up: Up) -> None:

@@ -14,6 +14,9 @@ replicas: 3
 # target, so leave this value unchanged when you add replicas, or set it to 0: empty nodes then never form a cluster, and only join one.
 # Use 0 for a restore, and once a cluster has more replicas than this number.
 expect: 3
+# The number of shards (docs/operate/shards.md).  Each has `replicas` nodes.  Raising it restarts no pod.  Before you lower it, remove the
+# last shard with `distlog shard remove`.
+shards: 1
 # The pause between two pods of a rolling update.  A new pod has a new address, so this must exceed the time for which DNS answers are
 # cached: 30 s with CoreDNS's usual settings.
 minReadySeconds: 35

@@ -51,8 +51,10 @@ class ReplicatedPolicy:
         self.began_as_member = False
         # Whether this node hears a leader, but lags too far (staleness.py).
         self.is_stale = False
-        # Notified on the event loop whenever this node's policy or `is_stale` may have changed, and
-        # when the node has first caught up.
+        # Why this node's shard must let no client in, or "".  Its rules are missing or obsolete.
+        self.closed_because = ""
+        # Notified on the event loop whenever this node's policy, `is_stale` or `closed_because` may
+        # have changed, and when the node has first caught up.
         self.changed: Listeners[[]] = Listeners()
 
     @property
@@ -76,6 +78,11 @@ class ReplicatedPolicy:
     def set_stale(self, is_stale: bool) -> None:
         self.is_stale = is_stale
         self.changed.notify()
+
+    def set_closed(self, because: str) -> None:
+        if because != self.closed_because:
+            self.closed_because = because
+            self.changed.notify()
 
     def attach(self, state: StateMachine, *, has_joined: bool) -> None:
         """Use `state` from now on.

@@ -189,7 +189,11 @@ class DnsDiscovery(DiscoveryBase):
             return self._log_throttled(
                 f"none of its {len(hosts)} addresses answers at port {self._port}"
             )
-        self._show_responses(list(responses.values()))
+        # One name may list the nodes of all shards.
+        shard = self._own.shard
+        self._show_responses(
+            [each for each in responses.values() if each.description.shard == shard]
+        )
         self._view.confirm()
         return True
 

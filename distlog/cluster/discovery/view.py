@@ -43,6 +43,8 @@ class NodeDescription:
     # The number of nodes with which the node would form a cluster; 0 if it forms no cluster.
     expect: int = 0
     version: str = ""
+    # Gossip omits the number, because only the nodes of one shard gossip with each other.
+    shard: int = 0
 
 
 @dataclass(frozen=True, slots=True)

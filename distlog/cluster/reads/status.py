@@ -449,7 +449,8 @@ def _member(
 # Health checks, probes and the node's status use it.
 #
 #     starting     not ready: it is opening its files
-#     forming      not ready: its cluster has not formed, or has not added it yet
+#     forming      not ready: its cluster has not formed, or has not added it yet; or shard 0 does
+#                  not accept its shard
 #     copying      not ready: it is copying the state of another node
 #     recovering   not ready: it has not yet applied the entries that were committed when it came
 #                  back or became leader; or it is stale; or the other nodes commit without it

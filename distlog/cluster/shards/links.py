@@ -250,30 +250,29 @@ class Links:
         name = f"{origin.node_id} of shard {origin.shard}"
         info = self._catalogue.get(origin.shard)
         own_first_id = self._origin().first_cluster_id
-        if not origin.first_cluster_id:
-            return f"{name} has not received the catalogue from shard 0 yet"
-        if origin.first_cluster_id != own_first_id:
+        if origin.first_cluster_id not in ("", own_first_id):
             return (
                 f"{name} belongs to cluster {origin.first_cluster_id}, not to {own_first_id}: "
                 "check --first-shard"
             )
-        if info is None:
-            return f"the cluster has no shard {origin.shard}: see `distlog shard list`"
-        if info.cluster_id != origin.cluster_id:
+        if info is not None and info.cluster_id != origin.cluster_id:
             return (
                 f"{name} belongs to the group {origin.cluster_id}, but that shard is the group "
                 f"{info.cluster_id}: stop the wrong group, or accept the new one with `distlog "
                 f"shard replace {origin.shard}`"
             )
+        if not origin.first_cluster_id:
+            return f"{name} has not received the catalogue from shard 0 yet"
+        if info is None:
+            return f"the cluster has no shard {origin.shard}: see `distlog shard list`"
         return ""
 
     def _distrust(self, far: Origin) -> str:
         """Return why only open methods may pass between this node and another one, or ""."""
         own = self._origin()
         is_own_group = far.shard == own.shard and far.cluster_id == own.cluster_id
-        if not is_own_group and (
-            problem := self._unbound_because(own) or self._unbound_because(far)
-        ):
+        problem = self._unbound_because(own) or self._unbound_because(far)
+        if problem and not is_own_group:
             return problem
         view = self.view(far.shard)
         members = [node.node_id for node in view.nodes]

@@ -30,7 +30,7 @@ from distlog.base.addresses import address_text, host_and_port
 from distlog.cluster.discovery.dns import AskNode
 from distlog.cluster.discovery.view import Liveness, NodeDescription
 from distlog.cluster.transport.network import PeerNetwork
-from distlog.errors import DistlogError
+from distlog.errors import ConfigurationInvalid, DistlogError
 from distlog.node.membership.formation import Agreement, Formation, FormationProposal
 from distlog.node.membership.known_peers import KnownPeers
 from distlog.node.membership.node_discovery import NodeDiscovery
@@ -160,7 +160,8 @@ class JoinProcess:
                     found, _ = await self._interfaces.ask_node(address)
             except (DistlogError, OSError):
                 continue
-            if found.cluster_id not in ("", own_id, last_id):
+            is_same_shard = found.shard == self._settings.shard
+            if is_same_shard and found.cluster_id not in ("", own_id, last_id):
                 logger.warning(
                     "--join names a node of another cluster: stop the nodes of the wrong one, "
                     "and move their data directories away address=%s:%d its_cluster=%s "
@@ -196,12 +197,13 @@ class JoinProcess:
         if agreement is None or self._formation.configuration is not None:
             return
         self._answers = answers
-        for each in answers.values():
+        neighbours = self._of_own_shard(answers)
+        for each in neighbours:
             if each.cluster_id:
                 agreement.found(each.cluster_id)
         empty = {
             each.node_id: each.directory_id
-            for each in answers.values()
+            for each in neighbours
             if each.expect == agreement.expect
         }
         empty_count = len({*empty, self._settings.node_id})
@@ -212,6 +214,11 @@ class JoinProcess:
             # This node may now agree to a proposal that it received earlier.
             self._known_peers.peers.restart_connections()
         self._log_missing()
+
+    def _of_own_shard(
+        self, answers: Mapping[tuple[str, int], NodeDescription]
+    ) -> list[NodeDescription]:
+        return [each for each in answers.values() if each.shard == self._settings.shard]
 
     def _silent(
         self, answers: Mapping[tuple[str, int], NodeDescription], empty_count: int
@@ -269,7 +276,8 @@ class JoinProcess:
         if self._settings.discovery.backend.finds_strangers:
             # Discovery notices a partition late.  Meanwhile, the empty nodes behind the partition
             # may form a cluster.
-            answered = {self._settings.node_id, *(node.node_id for node in answers.values())}
+            answered = {node.node_id for node in self._of_own_shard(answers)}
+            answered.add(self._settings.node_id)
             addresses += [
                 node.description.client_address
                 for node_id, node in seen.items()
@@ -295,11 +303,21 @@ class JoinProcess:
     def _join(
         self, addresses: Callable[[], Sequence[tuple[str, int]]]
     ) -> Coroutine[Any, Any, None]:
-        ask = self._interfaces.ask_members
+        ask = self._ask_own_shard if self._settings.shard else self._interfaces.ask_members
         random = self._interfaces.random
         peers = self._known_peers.peers
         knows_all = self._known_peers.knows_all
         return JoinRequester(addresses, ask, peers, random, knows_all).run()
+
+    async def _ask_own_shard(self, address: tuple[str, int]) -> Mapping[str, str]:
+        """Ask a node for its members, unless the node belongs to another shard.
+
+        The handshake checks the shard too, but a leader of 0.4.0 would add this node before that.
+        """
+        found, _ = await self._interfaces.ask_node(address)
+        if found.shard != self._settings.shard:
+            raise ConfigurationInvalid("--join", str(self._known_peers.judge_found(found)))
+        return await self._interfaces.ask_members(address)
 
 
 # --- Asking members -------------------------------------------------------------------------------

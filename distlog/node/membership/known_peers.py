@@ -23,7 +23,7 @@ from distlog.cluster.reads.read_replicas import NO_OFFER, ReadOffer
 from distlog.cluster.relay import RELAY_LEVEL
 from distlog.cluster.replica.replica import Replica
 from distlog.cluster.shards.links import ShardNode, ShardView
-from distlog.cluster.transport.handshake import Hello
+from distlog.cluster.transport.handshake import Hello, other_shard_problem
 from distlog.cluster.transport.network import PeerEvents, PeerNetwork
 from distlog.errors import InvalidRequest, PeerRefused
 from distlog.node.membership.discovered import DiscoveredNodes
@@ -245,6 +245,9 @@ class KnownPeers:
         base = self._formation.configuration
         replica = self._replica()
         agreement = self._formation.agreement
+        settings = self._settings
+        if found.shard != settings.shard:
+            return other_shard_problem(found.node_id, found.shard, settings.node_id, settings.shard)
         if base is not None:
             if found.cluster_id not in ("", base.cluster_id):
                 return (

@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 
 from distlog.base.addresses import address_text, host_and_port
 from distlog.base.listeners import Listeners
@@ -204,6 +205,7 @@ class NodeDiscovery:
             cluster_id=hello.cluster_id,
             expect=hello.expect,
             version=__version__,
+            shard=hello.shard_number,
         )
 
     # --- Peers ---------------------------------------------------------------------------------
@@ -267,7 +269,10 @@ class NodeDiscovery:
 
     def itself(self) -> DiscoveredNode | None:
         """Return this node as discovery shows it; None before the start."""
-        return self.members().get(self._settings.node_id)
+        own = self.members().get(self._settings.node_id)
+        if own is None or not self._settings.shard:
+            return own
+        return replace(own, description=replace(own.description, shard=self._settings.shard))
 
     def client_addresses(self) -> Sequence[tuple[str, int]]:
         """Return the client addresses of members to join: those in --join, then discovered ones."""

@@ -104,6 +104,8 @@ class Authorization:
         self.authorizer = Authorizer(
             decider, administrators=settings.administrators, file=settings.policy_path
         )
+        # The ports open before `start`.
+        self.authorizer.staleness = policy.closed_because
         if logins is not None and settings.is_encrypted and not settings.allows_anonymous:
             follow_users(logins, self.authorizer)
         self.gate = Gate(self.authorizer, audit, random_bytes, self._is_node, logins)
@@ -234,7 +236,8 @@ async def follow_policy(
 
     A node that starts has old rules and users, or none, so it decides nothing until it has caught
     up.  One exception keeps local reads available in an open cluster: the node began as a member,
-    knows no rule and no user, and `is_strict` is false.  A stale node never decides anything.
+    knows no rule and no user, and `is_strict` is false.  A stale node never decides anything,
+    and neither does a node whose shard is closed.
     """
 
     def use() -> None:
@@ -243,9 +246,10 @@ async def follow_policy(
         # The rules of a file are never behind.
         is_member = bool(authorizer.file) or policy.began_as_member
         may_decide = policy.has_caught_up or (seems_open and is_member)
-        authorizer.is_behind = policy.is_stale or not may_decide
-        authorizer.staleness = STALE if policy.is_stale else ""
-        authorizer.is_joining = authorizer.is_behind and seems_open
+        authorizer.staleness = STALE if policy.is_stale else policy.closed_because
+        authorizer.is_behind = bool(authorizer.staleness) or not may_decide
+        is_guarded = bool(policy.closed_because and authorizer.file)
+        authorizer.is_joining = authorizer.is_behind and seems_open and not is_guarded
         authorizer.replace(None if authorizer.file else PolicyEnforcer(policy.current))
 
     def use_until_caught_up() -> None:

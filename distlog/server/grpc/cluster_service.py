@@ -438,6 +438,7 @@ def description_message(member: DiscoveredNode | None) -> log_pb2.NodeDescriptio
         expect=description.expect,
         version=description.version,
         run=member.run,
+        shard=description.shard,
     )
 
 

@@ -13,6 +13,7 @@ from tests.fuzz.parsers.files import file_parsers
 from tests.fuzz.parsers.frames import frame_parsers
 from tests.fuzz.parsers.input_files import input_file_parsers
 from tests.fuzz.parsers.kafka import kafka_parsers
+from tests.fuzz.parsers.links import link_parsers
 from tests.fuzz.parsers.network import client_parsers, finding_parsers, peer_parsers
 from tests.fuzz.parsers.orders import order_parsers
 from tests.fuzz.parsers.parser import Parser
@@ -29,6 +30,7 @@ def parsers(directory: Path) -> dict[str, Parser[Any]]:
         parser.name: parser
         for parser in (
             *peer_parsers(),
+            *link_parsers(),
             *client_parsers(),
             *record_batch_parsers(),
             *kafka_parsers(),

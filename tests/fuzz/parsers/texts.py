@@ -30,6 +30,7 @@ WRITTEN = {
     "gossip|static|dns://NAME:PORT|serf|serf://HOST:PORT": "dns://nodes:8400",
     "BYTES": "64MiB",
     "NUMBER": "3",
+    "NUMBER,...|all": "1,2",
     "SECONDS": "0.5",
     "true|false": "true",
 }

@@ -136,6 +136,11 @@ STORE_CASES = (
         ),
     ),
 )
+# The case "stores-s3" with three shards, and without `expect`.
+SHARDS_CASE = Case(
+    "shards", (*STORE_CASES[0].values, "shards=3", "expect=0", "serviceMonitor.enabled=true")
+)
+ALL_CASES = (*CASES, *JOURNAL_CASES, *STORE_CASES, SHARDS_CASE)
 
 
 def chart_files() -> list[Path]:
@@ -215,7 +220,7 @@ def main() -> int:
         print("there is no helm here: install Helm 3 (go install helm.sh/helm/v3/cmd/helm@v3.22.0)")
         return 1
     RENDERED.mkdir(exist_ok=True)
-    for case in (*CASES, *JOURNAL_CASES, *STORE_CASES):
+    for case in ALL_CASES:
         rendered_path(case).write_text(f"{stamp()}\n{render(helm, case)}", "utf-8")
     return 0
 

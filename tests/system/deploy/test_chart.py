@@ -16,12 +16,15 @@ from distlog.base.tracing.settings import tracing_settings
 from distlog.node.config import ServeConfig
 from distlog.node.config.table import VOTER_COUNT_MAX
 from distlog.state.configuration import MEMBER_COUNT_MAX
+from distlog.state.ids import SHARD_COUNT_MAX
 from tests.support.command_lines import check_command, read_settings
 from tests.support.released import RELEASES
 from tests.system.deploy.charts import (
+    ALL_CASES,
     CASES,
     CHART,
     JOURNAL_CASES,
+    SHARDS_CASE,
     STORE_CASES,
     Case,
     notes_of,
@@ -71,13 +74,13 @@ def schema() -> Any:
 # --- The rendered files are current ---------------------------------------------------------------
 
 
-@pytest.mark.parametrize("case", [*CASES, *JOURNAL_CASES, *STORE_CASES], ids=lambda case: case.name)
+@pytest.mark.parametrize("case", ALL_CASES, ids=lambda case: case.name)
 def test_rendered_files_match_current_chart(case: Case) -> None:
     first, *_ = rendered_path(case).read_text("utf-8").splitlines()
     assert first == stamp(), "the chart has changed: make chart renders it again, and needs Helm"
 
 
-@pytest.mark.parametrize("case", [*CASES, *JOURNAL_CASES, *STORE_CASES], ids=lambda case: case.name)
+@pytest.mark.parametrize("case", ALL_CASES, ids=lambda case: case.name)
 def test_helm_reproduces_rendered_files(case: Case) -> None:
     helm = shutil.which("helm")
     if helm is None:
@@ -116,7 +119,7 @@ def test_helm_takes_values_of_a_release(version: str) -> None:
     helm = shutil.which("helm")
     if helm is None:
         pytest.skip("there is no helm here: the template's defaults are tested")
-    for case in (*TAKEN, *JOURNAL_CASES[:2], *STORE_CASES):
+    for case in (*TAKEN, *JOURNAL_CASES[:2], *STORE_CASES, SHARDS_CASE):
         assert render(helm, case, released_values(version)) == read_rendered(case)
 
 
@@ -126,6 +129,8 @@ def test_helm_takes_values_of_a_release(version: str) -> None:
         ("replicas", 1),
         ("expect", 16),
         ("expect", 1),
+        ("shards", 0),
+        ("shards", SHARD_COUNT_MAX + 1),
         ("replica", 3),
         ("insecure", "yes"),
         ("extraArgs", ["serve"]),
@@ -459,3 +464,59 @@ def test_job_backs_up_and_then_prunes(case: Case) -> None:
 @each_case
 def test_no_backups_by_default(case: Case) -> None:
     assert of_kind(case, "CronJob") == []
+
+
+# --- Shards ---------------------------------------------------------------------------------------
+
+
+def settings_by_shard() -> list[list[ServeConfig]]:
+    sets = of_kind(SHARDS_CASE, "StatefulSet")
+    return [[read_settings(run) for run in pod_runs(each, IMAGE)] for each in sets]
+
+
+def test_objects_of_shards_are_valid() -> None:
+    objects = objects_of(SHARDS_CASE)
+    assert [problem for each in objects for problem in kubernetes_problems(each)] == []
+    assert len({(each["kind"], each["metadata"]["name"]) for each in objects}) == len(objects)
+
+
+def test_shards_restart_no_pod_of_shard_0() -> None:
+    alone = stateful_set(STORE_CASES[0])
+    alone["spec"]["template"]["spec"]["containers"][0]["args"].remove("--expect=3")
+    assert of_kind(SHARDS_CASE, "StatefulSet")[0] == alone
+
+
+def test_further_shards_form_groups_and_name_shard_0() -> None:
+    first, *further = settings_by_shard()
+    assert len(further) == 2
+    for number, pods in enumerate(further, 1):
+        for pod in pods:
+            assert (pod.shard, pod.expect) == (number, 3)
+            assert pod.join == tuple(each.advertise for each in pods)
+            assert pod.first_shard == tuple(each.peer_advertise for each in first)
+
+
+def test_each_selector_matches_its_own_shard() -> None:
+    sets = of_kind(SHARDS_CASE, "StatefulSet")
+    labels = {each["metadata"]["name"]: each["spec"]["template"]["metadata"] for each in sets}
+    for kind in ("StatefulSet", "Service", "PodDisruptionBudget"):
+        for each in of_kind(SHARDS_CASE, kind):
+            selector = each["spec"]["selector"]
+            wanted = selector.get("matchLabels", selector).items()
+            matched = [name for name, pod in labels.items() if wanted <= pod["labels"].items()]
+            assert matched == [re.sub("-(nodes|http)$", "", each["metadata"]["name"])]
+
+
+def test_one_monitor_scrapes_all_shards() -> None:
+    (monitor,) = of_kind(SHARDS_CASE, "ServiceMonitor")
+    wanted = monitor["spec"]["selector"]["matchLabels"].items()
+    services = [each["metadata"] for each in of_kind(SHARDS_CASE, "Service")]
+    scraped = [each["name"] for each in services if wanted <= each["labels"].items()]
+    assert scraped == ["distlog-http", "distlog-s1-http", "distlog-s2-http"]
+
+
+def test_backup_job_knows_all_shards() -> None:
+    (job,) = of_kind(SHARDS_CASE, "CronJob")
+    (container,) = job["spec"]["jobTemplate"]["spec"]["template"]["spec"]["initContainers"]
+    addresses = [str(pod.advertise) for pods in settings_by_shard() for pod in pods]
+    assert f"--server={','.join(addresses)}" in container["args"]

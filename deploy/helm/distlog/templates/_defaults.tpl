@@ -3,6 +3,7 @@
 lacked is repeated here, and a template that reads such a value first includes "distlog.defaults".
 */}}
 {{- define "distlog.laterValues" -}}
+shards: 1
 kafkaExternalAddress: ""
 consoleListen: ""
 schemaRegistry: false

@@ -7,9 +7,36 @@
 {{- end -}}
 {{- end -}}
 
-{{/* The DNS name of all nodes, including those that are not ready. */}}
+{{/*
+Renders a template once for each shard: include "distlog.eachShard" (list TEMPLATE .).  The template finds the number in .shard.  Without
+that key, the names below are those of shard 0.
+*/}}
+{{- define "distlog.eachShard" -}}
+{{- $root := last . -}}
+{{- include "distlog.defaults" $root -}}
+{{- range $shard := until (int $root.Values.shards) -}}
+{{- if $shard }}{{ print "\n---\n" }}{{ end -}}
+{{- include (first $) (set (pick $root "Values" "Release" "Chart") "shard" $shard) -}}
+{{- end -}}
+{{- end -}}
+
+{{/* The name of a shard's resources.  That of a StatefulSet has at most 52 characters. */}}
+{{- define "distlog.shardName" -}}
+{{- if .shard -}}
+{{ include "distlog.name" . | trunc 48 | trimSuffix "-" }}-s{{ .shard }}
+{{- else -}}
+{{ include "distlog.name" . }}
+{{- end -}}
+{{- end -}}
+
+{{/* The DNS name of all nodes of a shard, including those that are not ready. */}}
 {{- define "distlog.nodes" -}}
-{{ include "distlog.name" . }}-nodes
+{{ include "distlog.shardName" . }}-nodes
+{{- end -}}
+
+{{/* The number of pods in --join. */}}
+{{- define "distlog.memberCount" -}}
+{{ .Values.expect | default (min 3 .Values.replicas) }}
 {{- end -}}
 
 {{/*
@@ -18,15 +45,23 @@ cluster forms then until all of them answer, including a restored one.
 */}}
 {{- define "distlog.members" -}}
 {{- $domain := printf "%s.%s.svc" (include "distlog.nodes" .) .Release.Namespace -}}
-{{- range $ordinal := until (int (.Values.expect | default (min 3 .Values.replicas))) -}}
+{{- range $ordinal := until (int (include "distlog.memberCount" .)) -}}
 {{- if $ordinal }},{{ end -}}
-{{ include "distlog.name" $ }}-{{ $ordinal }}.{{ $domain }}:8400
+{{ include "distlog.shardName" $ }}-{{ $ordinal }}.{{ $domain }}:8400
 {{- end -}}
 {{- end -}}
 
-{{/* The selector labels.  Never change them: the selector of a StatefulSet is immutable. */}}
+{{/* The same for all shards. */}}
+{{- define "distlog.allMembers" -}}
+{{ include "distlog.eachShard" (list "distlog.members" .) | replace "\n---\n" "," }}
+{{- end -}}
+
+{{/*
+The selector labels.  Never change them: the selector of a StatefulSet is immutable.  A further shard has another name, so that the
+selectors of shard 0 miss its pods.
+*/}}
 {{- define "distlog.selector" -}}
-app.kubernetes.io/name: {{ .Chart.Name }}
+app.kubernetes.io/name: {{ .Chart.Name }}{{ with .shard }}-s{{ . }}{{ end }}
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end -}}
 

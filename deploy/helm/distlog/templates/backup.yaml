@@ -40,7 +40,7 @@ spec:
               args:
                 - backup
                 - {{ $url | quote }}
-                - --server={{ include "distlog.members" . }}
+                - --server={{ include "distlog.allMembers" . }}
                 {{- if not .Values.insecure }}
                 - --tls-cert=/etc/distlog/tls/{{ .Values.backup.tls.certKey }}
                 - --tls-key=/etc/distlog/tls/{{ .Values.backup.tls.keyKey }}

@@ -1,7 +1,10 @@
+{{ include "distlog.eachShard" (list "distlog.disruptionBudget" .) }}
+
+{{- define "distlog.disruptionBudget" -}}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ include "distlog.name" . }}
+  name: {{ include "distlog.shardName" . }}
   labels:
     {{- include "distlog.labels" . | nindent 4 }}
 spec:
@@ -9,3 +12,4 @@ spec:
   selector:
     matchLabels:
       {{- include "distlog.selector" . | nindent 6 }}
+{{- end }}

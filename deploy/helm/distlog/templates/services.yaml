@@ -1,4 +1,6 @@
-{{- include "distlog.defaults" . -}}
+{{ include "distlog.eachShard" (list "distlog.services" .) }}
+
+{{- define "distlog.services" -}}
 # The headless service: one DNS name for each node, and one for all of them.  Nodes and redirected clients use it.
 apiVersion: v1
 kind: Service
@@ -23,6 +25,7 @@ spec:
     - name: kafka
       port: 9092
       targetPort: kafka
+{{- if not .shard }}
 ---
 # The service for clients.  The first node that a client reaches tells it the addresses of the others.
 apiVersion: v1
@@ -47,14 +50,16 @@ spec:
       port: 8405
       targetPort: console
     {{- end }}
+{{- end }}
 ---
 # The service for monitoring.  It includes nodes that are not ready, which matter most.
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ include "distlog.name" . }}-http
+  name: {{ include "distlog.shardName" . }}-http
   labels:
-    {{- include "distlog.labels" . | nindent 4 }}
+    {{- /* The labels of shard 0, so that one ServiceMonitor scrapes all shards as one job. */}}
+    {{- include "distlog.labels" (omit . "shard") | nindent 4 }}
     app.kubernetes.io/component: http
 spec:
   clusterIP: None
@@ -65,3 +70,4 @@ spec:
     - name: http
       port: 8404
       targetPort: http
+{{- end }}

@@ -1,9 +1,12 @@
 {{- include "distlog.defaults" . -}}
 {{- include "distlog.checked" . -}}
+{{ include "distlog.eachShard" (list "distlog.statefulSet" .) }}
+
+{{- define "distlog.statefulSet" -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ include "distlog.name" . }}
+  name: {{ include "distlog.shardName" . }}
   labels:
     {{- include "distlog.labels" . | nindent 4 }}
 spec:
@@ -117,8 +120,13 @@ spec:
             - --peer-advertise=$(NODE_ID).{{ include "distlog.nodes" . }}.{{ .Release.Namespace }}.svc:8401
             # The same for every pod and every start: the nodes form a cluster once, and rejoin it afterwards.
             - --join={{ include "distlog.members" . }}
-            {{- with .Values.expect }}
-            - --expect={{ . }}
+            {{- if .shard }}
+            # A further shard may always form a group: shard 0 refuses a second group with the same number.
+            - --expect={{ include "distlog.memberCount" . }}
+            - --shard={{ .shard }}
+            - --first-shard={{ include "distlog.members" (omit . "shard") | replace ":8400" ":8401" }}
+            {{- else if .Values.expect }}
+            - --expect={{ .Values.expect }}
             {{- end }}
             {{- if .Values.insecure }}
             - --insecure
@@ -253,3 +261,4 @@ spec:
           requests:
             storage: {{ .Values.journal.size }}
     {{- end }}
+{{- end }}

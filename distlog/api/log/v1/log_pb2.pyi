@@ -371,7 +371,7 @@ class SeenNode(_message.Message):
     def __init__(self, description: _Optional[_Union[NodeDescription, _Mapping]] = ..., status: _Optional[str] = ..., for_s: _Optional[float] = ...) -> None: ...
 
 class NodeDescription(_message.Message):
-    __slots__ = ("node_id", "directory_id", "peer_address", "client_address", "cluster_id", "expect", "version", "run")
+    __slots__ = ("node_id", "directory_id", "peer_address", "client_address", "cluster_id", "expect", "version", "run", "shard")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     DIRECTORY_ID_FIELD_NUMBER: _ClassVar[int]
     PEER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
@@ -380,6 +380,7 @@ class NodeDescription(_message.Message):
     EXPECT_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
+    SHARD_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     directory_id: str
     peer_address: str
@@ -388,7 +389,8 @@ class NodeDescription(_message.Message):
     expect: int
     version: str
     run: int
-    def __init__(self, node_id: _Optional[str] = ..., directory_id: _Optional[str] = ..., peer_address: _Optional[str] = ..., client_address: _Optional[str] = ..., cluster_id: _Optional[str] = ..., expect: _Optional[int] = ..., version: _Optional[str] = ..., run: _Optional[int] = ...) -> None: ...
+    shard: int
+    def __init__(self, node_id: _Optional[str] = ..., directory_id: _Optional[str] = ..., peer_address: _Optional[str] = ..., client_address: _Optional[str] = ..., cluster_id: _Optional[str] = ..., expect: _Optional[int] = ..., version: _Optional[str] = ..., run: _Optional[int] = ..., shard: _Optional[int] = ...) -> None: ...
 
 class AddMemberRequest(_message.Message):
     __slots__ = ("node_id", "peer_address")

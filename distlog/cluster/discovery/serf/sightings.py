@@ -53,6 +53,9 @@ def sightings_of(members: Iterable[AgentMember], own: TaggedNode) -> Sightings:
             found.stranger_count += 1
             continue
         theirs = node.description
+        if theirs.shard != ours.shard:
+            # The agents of all shards may gossip together.
+            continue
         # A node without a cluster may still join this cluster.  If this node has no cluster, it may
         # join the other node's cluster.
         if theirs.cluster_id and ours.cluster_id and theirs.cluster_id != ours.cluster_id:

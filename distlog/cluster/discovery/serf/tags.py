@@ -2,7 +2,7 @@
 
     distlog.id=n1  distlog.run=1769860800123  distlog.dir=5f..  distlog.cluster=9a..
     distlog.peer=10.0.0.1:8401  distlog.client=10.0.0.1:8400
-    distlog.expect=3  distlog.version=1.2  distlog.state=stopped|left
+    distlog.expect=3  distlog.version=1.2  distlog.state=stopped|left  distlog.shard=1
 
 An empty value has no tag.  All names begin with "distlog.", because an agent may have other tags,
 and the gossip may have members that are not nodes.
@@ -33,7 +33,7 @@ class NodeState(StrEnum):
     LEFT = "left"
 
 
-NAMES = ("id", "run", "dir", "cluster", "peer", "client", "expect", "version", "state")
+NAMES = ("id", "run", "dir", "cluster", "peer", "client", "expect", "version", "state", "shard")
 ALL_TAGS = tuple(PREFIX + name for name in NAMES)
 
 
@@ -67,6 +67,7 @@ def tags_of(node: TaggedNode) -> dict[str, str]:
         str(own.expect) if own.expect else "",
         own.version,
         node.state.value,
+        str(own.shard) if own.shard else "",
     )
     tags = {name: value for name, value in zip(ALL_TAGS, values, strict=True) if value}
     # Reserve room for the state, so that it can always be added.
@@ -93,8 +94,9 @@ def node_of(tags: Mapping[str, str]) -> TaggedNode | None:
     values = {name: tags.get(PREFIX + name, "") for name in NAMES}
     run = _number(values["run"])
     expect = _number(values["expect"] or "0")
+    shard = _number(values["shard"] or "0")
     state = values["state"]
-    if not values["id"] or not values["dir"] or run is None or expect is None:
+    if not values["id"] or not values["dir"] or run is None or expect is None or shard is None:
         return None
     # These values appear in logs and answers.
     if not all(value.isprintable() for value in values.values()):
@@ -109,6 +111,7 @@ def node_of(tags: Mapping[str, str]) -> TaggedNode | None:
         cluster_id=values["cluster"],
         expect=expect,
         version=values["version"],
+        shard=shard,
     )
     return TaggedNode(description, run, NodeState(state))
 

@@ -24,7 +24,7 @@ if [ ${#lacks[@]} != 0 ]; then
   printf 'This machine lacks %s.\n' "${lacks[@]}"
   exit 1
 fi
-[ $# != 0 ] || set -- compose systemd upgrade restore
+[ $# != 0 ] || set -- compose systemd upgrade restore shards
 for scenario; do
   [ -f "$here/scenarios/$scenario.sh" ] || { echo "There is no $scenario.sh in $here/scenarios."; exit 1; }
 done

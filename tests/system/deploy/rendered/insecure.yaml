@@ -1,4 +1,4 @@
-# By Helm from the chart with the digest 0707cfff134804b9fde3daf74bd21286cc5586ee086379a32674fa0fd70528f4
+# By Helm from the chart with the digest 0a644345ff6f68913f5bcc9a0941b7ab5b9f8825203042cffce97c2f88c1b34e
 ---
 # Source: distlog/templates/disruption-budget.yaml
 apiVersion: policy/v1

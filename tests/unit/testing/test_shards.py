@@ -1,0 +1,32 @@
+"""The fixtures start shards."""
+
+from __future__ import annotations
+
+import pytest
+
+from distlog import SyncClient, testing
+from distlog.errors import InvalidRequest
+
+
+@pytest.fixture(scope="session")
+def distlog_settings():
+    return {"shards": 2, "default_shards": "1"}
+
+
+@pytest.mark.slow
+def test_topic_lives_on_the_further_shard(distlog):
+    assert distlog.shards == (("n1",), ("s1n1",))
+    assert distlog.leader == "n1"
+    with SyncClient(distlog.address) as client:
+        client.produce(distlog.topic, b"before")
+        distlog.kill()
+        distlog.restart("s1n1")
+        client.produce(distlog.topic, b"without shard 0")
+        distlog.restart()
+        values = [each.value for each in client.consume(distlog.topic, end="latest")]
+    assert values == [b"before", b"without shard 0"]
+
+
+def test_number_of_shards_is_checked():
+    with pytest.raises(InvalidRequest, match="from 1 to 16"):
+        testing.Cluster(1, shards=0)
