@@ -94,7 +94,7 @@ test-s3: $(VENV)/installed-dev ## run the tests of backups and archives against 
 test-deploy: $(BIN)/python ## run the manual's commands on Docker, systemd and Kubernetes; SCENARIOS=compose selects; needs root, and names what else
 	@PYTHON=$(CURDIR)/$(BIN)/python exec tests/system/deploy/engines/run.sh $(VENV)/engines $(SCENARIOS)
 
-test-applications: $(VENV)/installed-dev kafka-broker ## install Streams, Flink, Connect, MirrorMaker, Debezium, Quix and Faust, and run each; needs Java, Maven and PostgreSQL
+test-applications: $(VENV)/installed-dev kafka-broker ## install Streams, Flink, Connect, MirrorMaker, Debezium, Quix and Faust, and run each; SHARDS=3 spreads their topics; needs Java, Maven and PostgreSQL
 	@exec python -m pytest $(or $(TESTS),tests/applications) --timeout 1800
 
 test-newest: $(UV) ## run all tests in a separate environment with the newest allowed dependencies

@@ -1,6 +1,11 @@
-"""A running cluster for each application."""
+"""A running cluster for each application.
+
+With SHARDS=3 in the environment, it has three shards, and spreads all topics over them.
+"""
 
 from __future__ import annotations
+
+import os
 
 import pytest
 
@@ -13,6 +18,12 @@ __all__ = ["make_cluster", "pytest_runtest_makereport"]
 @pytest.fixture
 def deployment(make_cluster, tmp_path):
     # The retention interval also says how often the leader looks for partitions to compact.
-    cluster = make_cluster(("n1", "n2", "n3"), "--retention-interval-s", "0.5")
+    flags = ["--retention-interval-s", "0.5"]
+    shard_count = int(os.environ.get("SHARDS") or 1)
+    if shard_count > 1:
+        flags += ["--default-shards", "all"]
+    cluster = make_cluster(("n1", "n2", "n3"), *flags)
+    for _ in range(1, shard_count):
+        cluster.add_shard()
     with Deployment(cluster, tmp_path) as running:
         yield running

@@ -32,6 +32,7 @@ class Deployment:
     def __enter__(self) -> Deployment:
         self._cluster.start()
         asyncio.run(self._cluster.leader())
+        asyncio.run(self._cluster.all_ready())
         self.topics = Topics(self.bootstrap)
         self._client = SyncClient(self._cluster.addresses)
         return self
@@ -83,12 +84,13 @@ class Deployment:
         asyncio.run(until(is_found, str(wanted), timeout_s=TIMEOUT_S, describe=describe))
 
     def kill_leader(self) -> None:
-        """Send SIGKILL to the leader, and start it again when another node leads."""
-        leader = asyncio.run(self._cluster.leader())
-        self._cluster.kill(leader)
-        asyncio.run(self._cluster.leader())
-        self._cluster.start(leader)
-        asyncio.run(self._cluster.leader())
+        """Send SIGKILL to each shard's leader, and start it again when another node leads."""
+        for shard in self._cluster.shards or [self._cluster]:
+            leader = asyncio.run(shard.leader())
+            shard.kill(leader)
+            asyncio.run(shard.leader())
+            shard.start(leader)
+            asyncio.run(shard.leader())
 
     def await_transaction(self, topic: str, feed: Callable[[], None]) -> None:
         """Feed the application until it has an open transaction with records of `topic`."""

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -16,11 +15,9 @@ from msgspec import structs
 
 from distlog.cluster.coordinators.group_offsets import GroupOffsets
 from distlog.cluster.coordinators.transaction_coordinator import TransactionCoordinator
-from distlog.cluster.reads.status import Consistency
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import DistlogError, TransactionStateInvalid
 from distlog.records.block import Block
-from distlog.records.kafka.fetching import kafka_frames
 from distlog.records.partitions import TopicPartition
 from distlog.state.commands import ProducerStamp
 from distlog.state.transaction_commands import Participant
@@ -31,6 +28,7 @@ from distlog.state.transactions.table import TransactionTable
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.faults import Faults
 from tests.simulation.schedule import THREE, file_differences, settled
+from tests.simulation.transaction_checks import Reader, check_results
 from tests.simulation.transactional_workers import (
     INPUT,
     OUTPUT,
@@ -38,11 +36,9 @@ from tests.simulation.transactional_workers import (
     Outcomes,
     Ports,
     Worker,
-    group_of,
-    values_in,
 )
 from tests.support.kafka_batches import kafka_batch
-from tests.support.simulated_cluster import Machine, PowerCut, SimulatedCluster
+from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import led, log_of
 from tests.support.virtual_loop import VirtualLoop
 
@@ -57,36 +53,6 @@ SMALL = TransactionLimits(id_count_max=8, open_count_max=7, idle_ms_max=3000, sp
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(TransactionTable.__init__, "__defaults__", (SMALL,))
-
-
-class Reader:
-    """Follows one output partition, at one node after the other."""
-
-    def __init__(self, partition: int) -> None:
-        self.name = TopicPartition(OUTPUT, partition)
-        self.offset = 0
-        self.values: list[bytes] = []
-
-    async def follow(self, cluster: SimulatedCluster) -> None:
-        while True:
-            await asyncio.sleep(0.03)
-            with suppress(DistlogError, OSError, PowerCut):
-                async with asyncio.timeout(0.3):
-                    await cluster.random.choice(cluster.used()).ask(self.read)
-
-    async def read(self, log: ReplicatedLog) -> None:
-        await log.reads.wait_for(self.name, self.offset)
-        batches = await log.reads.read(
-            self.name, self.offset, size_max=999, consistency=Consistency.LOCAL
-        )
-        for batch in batches:
-            self.values += values_in(b"".join(kafka_frames(batch, self.offset, 1 << 20)))
-            self.offset = batch.next_offset
-
-    async def read_all(self, machine: Machine) -> list[bytes]:
-        while self.offset < log_of(machine).reads.extent(self.name).stable_offset:
-            await machine.ask(self.read)
-        return self.values
 
 
 def simulate_workers(seed: int, *, is_calm: bool = False) -> SimulatedCluster:
@@ -173,28 +139,8 @@ async def _check(cluster: SimulatedCluster, outcomes: Outcomes, readers: Sequenc
     for machine in machines:
         if [await Reader(each).read_all(machine) for each in PARTITIONS] != followed:
             fail(f"unrepeatable: {machine.name} shows other records than readers saw before")
-    log = await led(cluster)
-    for partition in PARTITIONS:
-        found = await log.groups.offsets.committed(group_of(partition))
-        offset = sum(each.offset for each in found.values())
-        for values in followed:
-            inputs = [n for source, n, _ in map(_numbers, values) if source == partition]
-            if inputs != list(range(offset)):
-                fail(f"not exactly once: {offset} inputs were consumed, the output has {inputs}")
-    visible = [{_numbers(value)[2] for value in values} for values in followed]
-    for problem, numbers in {
-        "aborted read": set.union(*visible) - outcomes.commit_sent,
-        "lost": outcomes.committed - set.union(*visible),
-        "torn": set.union(*visible) - set.intersection(*visible),
-    }.items():
-        if numbers:
-            fail(f"{problem}: transactions {sorted(numbers)}")
+    await check_results(cluster, outcomes, followed)
     await _compare_nodes(cluster, machines)
-
-
-def _numbers(value: bytes) -> tuple[int, ...]:
-    """Return the input's partition and offset, and the number of the transaction."""
-    return tuple(map(int, value.split()))
 
 
 async def _compare_nodes(cluster: SimulatedCluster, machines: Sequence[Machine]) -> None:

@@ -86,6 +86,10 @@ class Ports:
         self.cluster = cluster
         self._ports: dict[tuple[str, int], Port] = {}
 
+    def destination(self, api: str, values: Values) -> SimulatedCluster:
+        """Return the shard that serves a request."""
+        return self.cluster
+
     async def connect(self, machine: Machine) -> Connection:
         """Return a connection that the node has accepted.  Raises OSError."""
         key = machine.name, machine.incarnation
@@ -107,6 +111,7 @@ class Link:
         self._ports = ports
         self._random = random
         self._connection: Connection | None = None
+        self._destination = ports.cluster
         self._late: set[asyncio.Future[bytes]] = set()
 
     async def call(self, api: str, version: int, /, **values: Any) -> Values:
@@ -129,7 +134,10 @@ class Link:
 
     async def attempt(self, api: str, version: int, values: Values, *, is_reliable: bool) -> Values:
         """Send a request once.  Return its response, or {} if none arrives."""
-        cluster = self._ports.cluster
+        cluster = self._ports.destination(api, values)
+        if cluster is not self._destination:
+            self._destination = cluster
+            self.close()
         random = self._random
         data = encoded(SCHEMAS[api], version, values)
         try:
