@@ -14,7 +14,6 @@ from distlog.cluster.shards.shards import Shards
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
 from distlog.state.kinds import transactions as kinds
-from distlog.state.transaction_commands import OpenTransactionalProducer
 from distlog.state.transaction_copies import KEY_PREFIX
 from distlog.state.transactions.limits import TransactionLimits
 from distlog.state.transactions.table import TransactionTable
@@ -190,15 +189,15 @@ def answers_do_not_wait(monkeypatch):
     monkeypatch.setattr(Shards, "settle", hasty)
 
 
-def no_orders_for(is_meant):
+def timeouts_give_no_orders(monkeypatch):
     ordering = kinds.apply_with_orders
 
     def apply(state, command):
-        if is_meant(command):
+        if getattr(command, "forced_number", 0):
             return state.transactions.apply(command, state.now_ms)
         return ordering(state, command)
 
-    return lambda monkeypatch: monkeypatch.setattr(kinds, "apply_with_orders", apply)
+    monkeypatch.setattr(kinds, "apply_with_orders", apply)
 
 
 WRONG = ("aborted read", "torn", "lost", "not exactly once")
@@ -206,8 +205,7 @@ STUCK = ("the stable offsets reach the ends",)
 # Each rule: how to leave it out, the checks that may notice, and the first seed to try.
 RULES = {
     "wait": (answers_do_not_wait, WRONG, 0),
-    "timeout": (no_orders_for(lambda each: getattr(each, "forced_number", 0)), STUCK, 0),
-    "fencing": (no_orders_for(lambda each: isinstance(each, OpenTransactionalProducer)), STUCK, 0),
+    "timeout": (timeouts_give_no_orders, STUCK, 0),
 }
 
 

@@ -8,5 +8,7 @@ Every handler
 - checks permissions itself, with `request.access()`, before it looks at a topic or a group;
 - passes each error code of the response through `request.note`, for the metrics;
 - loops over the arrays of a request with `paced`, and merges repeated names if a short name can
-  stand for a large response.
+  stand for a large response;
+- may run on a further shard, which has no groups, only some partitions, and a copy of the rest.
+  So it begins with `confirm_coordinator` or `confirm_catalogue`, or changes things through `retry`.
 """

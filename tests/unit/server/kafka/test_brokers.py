@@ -7,7 +7,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from distlog.cluster.reads.status import ClusterNodes, KnownNode
-from distlog.server.kafka.steps.brokers import BROKER_ID_MAX, NO_BROKER_ID, broker_ids, brokers_of
+from distlog.server.kafka.steps.brokers import (
+    BROKER_ID_MAX,
+    NO_BROKER_ID,
+    broker_ids,
+    brokers_of,
+    ids_by_shard,
+)
 
 
 @pytest.mark.parametrize(
@@ -75,3 +81,13 @@ def test_client_gets_the_addresses_of_its_listener():
     assert ([each.host for each in first.reachable], first.leader_id) == (["a1", "a2", "a3"], 2)
     assert [each.host for each in second.reachable] == ["b1", "b3"]
     assert second.leader_id == NO_BROKER_ID
+
+
+def test_higher_shard_yields_its_broker_id():
+    names = {2: ["n2147483647"], 1: ["n1", "n2"], 0: ["n1", "n1001"]}
+    shards = {
+        shard: ClusterNodes("", 1, tuple(KnownNode(name, False, True, "") for name in members))
+        for shard, members in names.items()
+    }
+    ids = {shard: list(each.values()) for shard, each in ids_by_shard(shards).items()}
+    assert ids == {0: [1, 1001], 1: [1002, 1003], 2: [1999]}

@@ -1,0 +1,334 @@
+"""Kafka's transactions across shards, one event at a time."""
+
+from __future__ import annotations
+
+import asyncio
+from argparse import Namespace
+from collections import Counter
+from dataclasses import replace
+
+import pytest
+
+from distlog.cli.admin.transaction import describe_transaction, list_transactions
+from distlog.cluster.shards.issuer import SILENCE_S
+from distlog.cluster.shards.transactions import ShardTransactions
+from distlog.errors import OutcomeUnknown, TransactionStateInvalid
+from distlog.server.kafka.wire.error_codes import Code
+from distlog.state import commands
+from distlog.state.shards import table
+from distlog.state.transaction_commands import (
+    EndTransaction,
+    JoinTransaction,
+    OpenTransactionalProducer,
+    Participant,
+    TransactionalProducer,
+)
+from tests.compat.kafka_parity.scenarios import fetching, instance, producing
+from tests.compat.kafka_parity.transaction_scenarios import adding
+from tests.simulation.shards.kafka_client import Kafka, code_in
+from tests.simulation.transactional_workers import values_in
+from tests.support.kafka_batches import kafka_batch
+from tests.support.running import run_by
+from tests.support.simulated_client import client_of
+from tests.support.simulated_shards import sharded
+from tests.support.stories import led
+
+AGAIN = Code.NOT_LEADER_OR_FOLLOWER
+two_shards = run_by(sharded, 2, node_count=1)
+both_versions = pytest.mark.parametrize("version", [1, 2])
+
+
+class Producer:
+    """Writes to the topic t, whose partition N is on shard N.  Its methods return error codes."""
+
+    def __init__(self, kafka, version, name="x"):
+        self.kafka = kafka
+        self._is_version_2 = version == 2
+        self.fields = {"transactional_id": name}
+        self.sequences = Counter()
+
+    async def open(self, timeout_ms=600_000):
+        values = self.fields | {"transaction_timeout_ms": timeout_ms}
+        return self._take_epoch(await self.kafka.ask(0, "InitProducerId", 4, **values))
+
+    def _take_epoch(self, answer):
+        if not code_in(answer):
+            self.fields |= instance(answer)
+            self.sequences.clear()
+        return code_in(answer)
+
+    async def add(self, partition):
+        if self._is_version_2:
+            return Code.NONE
+        added = adding(self.fields, {"t": [partition]})
+        return await self.kafka.code(0, "AddPartitionsToTxn", 3, **added)
+
+    async def send(self, partition, value, shard=None, sequence=None):
+        name, producer_id, epoch = self.fields.values()
+        stamp = producer_id, epoch, self.sequences[partition] if sequence is None else sequence
+        batch = kafka_batch([value], producer=stamp, is_transactional=True)
+        values = producing({"t": [partition]}, batch) | {"transactional_id": name}
+        version = 12 if self._is_version_2 else 9
+        code = await self.kafka.code(shard or partition, "Produce", version, **values)
+        if not code:
+            self.sequences[partition] += 1
+        return code
+
+    async def write(self, partition, value):
+        return await self.add(partition) or await self.send(partition, value)
+
+    async def end(self, *, commit):
+        version = 5 if self._is_version_2 else 3
+        answer = await self.kafka.ask(0, "EndTxn", version, **self.fields, committed=commit)
+        return self._take_epoch(answer) if self._is_version_2 else code_in(answer)
+
+    async def read(self, partition, shard=None):
+        """Return the committed values; None while a transaction holds readers back."""
+        values = fetching({"t": [partition]}) | {"isolation_level": 1}
+        answer = await self.kafka.ask(shard or partition, "Fetch", 11, **values)
+        assert not code_in(answer)
+        (found,) = answer["responses"][0]["partitions"]
+        is_stable = found["last_stable_offset"] == found["high_watermark"]
+        return values_in(found["records"]) if is_stable else None
+
+
+async def begun(shards, version, **options):
+    """Return a producer whose open transaction has written "a" to shards 0 and 1."""
+    producer = Producer(Kafka(shards), version)
+    await producer.kafka.create("t", 0, 1)
+    assert not await producer.open(**options)
+    assert not await producer.write(1, b"a")
+    assert not await producer.write(0, b"a")
+    return producer
+
+
+async def heal(shards):
+    shards.heal()
+    await shards.restart_all()
+    await shards.ready()
+
+
+@both_versions
+@two_shards
+async def test_commit_and_its_retry_wait_for_the_shard(shards, *, version):
+    producer = await begun(shards, version)
+    await shards[1].stop_all()
+    for _ in range(2):
+        assert await producer.end(commit=True) == Code.NOT_COORDINATOR
+    assert await producer.read(0) == [b"a"]
+    # Only the orders in the checkpoint remember the outcome.
+    await shards[0].stop_all()
+    await heal(shards)
+    assert not await producer.end(commit=True)
+    assert await producer.read(1) == [b"a"]
+
+
+@both_versions
+@two_shards
+async def test_successor_waits_until_the_shard_fences(shards, *, version):
+    zombie = await begun(shards, version)
+    successor = Producer(zombie.kafka, version)
+    shards.cut(0, 1)
+    for _ in range(2):
+        assert await successor.open() == Code.NOT_COORDINATOR
+    assert not await zombie.send(1, b"b")
+    await heal(shards)
+    assert not await successor.open()
+    assert await zombie.send(1, b"c") == Code.INVALID_PRODUCER_EPOCH
+    assert await successor.read(1) == []
+
+
+@two_shards
+async def test_only_shard_0_times_out(shards):
+    producer = await begun(shards, 2, timeout_ms=1000)
+    shards.cut(0, 1)
+    await asyncio.sleep(3)
+    assert (await producer.read(0), await producer.read(1)) == ([], None)
+    assert await producer.end(commit=False) == Code.NOT_COORDINATOR
+    await heal(shards)
+    assert not await producer.end(commit=False)
+    assert await producer.read(1) == []
+
+
+@two_shards
+async def test_silent_shard_holds_up_only_its_own_transactions(shards):
+    producer = await begun(shards, 1)
+    assert not await producer.end(commit=True)
+    shards[1].kill_all()
+    await asyncio.sleep(SILENCE_S + 1)
+    assert await producer.add(1) == Code.COORDINATOR_LOAD_IN_PROGRESS
+    assert not await producer.write(0, b"b")
+    assert not await producer.end(commit=True)
+
+
+@two_shards
+async def test_full_list_takes_ends_but_no_new_transaction(shards, *, monkeypatch):
+    ending = await begun(shards, 1)
+    lasting, new = (Producer(ending.kafka, 1, name) for name in "yz")
+    assert not await new.open()
+    assert not await lasting.open()
+    assert not await lasting.write(1, b"b")
+    shards[1].kill_all()
+    monkeypatch.setattr(table, "ORDER_COUNT_MAX", 2)
+    for name in "uvw":
+        await ending.kafka.create(name, 0)
+    assert await new.add(1) == Code.COORDINATOR_LOAD_IN_PROGRESS
+    assert await ending.end(commit=True) == Code.NOT_COORDINATOR
+    await heal(shards)
+    log = await led(shards[1])
+    assert await shards.wait_until(lambda: "w" in log.reads.partition_counts(), "the image")
+    assert not await lasting.end(commit=True)
+    assert await ending.read(1) == [b"a", b"b"]
+
+
+@both_versions
+@run_by(sharded, 3, node_count=1)
+async def test_topic_is_created_again_on_another_shard(shards, *, version):
+    producer = await begun(shards, version)
+    await (await led(shards[0])).admin.delete_topic("t")
+    await producer.kafka.create("t", 0, 2)
+    assert not await producer.send(1, b"b", shard=2, sequence=0)
+    assert not await producer.end(commit=True)
+    assert await producer.read(1, shard=2) == [b"b"]
+    assert not len((await led(shards[1])).transactions.table)
+
+
+@two_shards
+async def test_shard_0_judges_batches_without_a_copy(shards):
+    producer = await begun(shards, 1)
+    other = Producer(producer.kafka, 2, "y")
+    assert not await other.open()
+    other.fields = producer.fields | {"transactional_id": "y"}
+    assert await other.send(1, b"b", sequence=1) == Code.INVALID_PRODUCER_ID_MAPPING
+    assert not await producer.end(commit=False)
+    assert await producer.send(1, b"b") == Code.INVALID_TXN_STATE
+    shards[0].kill_all()
+    assert await producer.send(1, b"b") == AGAIN
+
+
+@two_shards
+async def test_batch_behind_a_failed_join_is_sent_again(shards):
+    producer = await begun(shards, 2)
+    assert not await producer.end(commit=True)
+    shards.cut(0, 1)
+    assert await producer.send(1, b"b") == AGAIN
+    await heal(shards)
+    assert await producer.send(1, b"c", sequence=1) == AGAIN
+    assert not await producer.send(1, b"b")
+
+
+@two_shards
+async def test_shard_limits_and_spills_its_aborted_ranges(shards):
+    producer = await begun(shards, 2)
+    copies = (await led(shards[1])).transactions.table
+    copies.limits = replace(copies.limits, aborted_count_max=2)
+    assert not await producer.end(commit=False)
+    assert not await producer.write(1, b"b")
+    assert not await producer.end(commit=False)
+    assert await producer.write(1, b"c") == Code.NOT_ENOUGH_REPLICAS
+    copies.partitions._limits = replace(copies.limits, aborted_count_target=1)
+    await asyncio.sleep(1)
+    assert not await producer.write(1, b"c")
+
+
+@two_shards
+async def test_operator_sees_the_awaited_shard(shards):
+    producer = await begun(shards, 2)
+    names = Namespace(id="x", topic="t")
+
+    async def by_kafka():
+        answer = await producer.kafka.ask(0, "DescribeTransactions", 0, transactional_ids=["x"])
+        return answer["transaction_states"][0]
+
+    async with client_of(shards[1]) as client:
+        found = await client.describe_transaction("x")
+        assert ([each.partition for each in found.partitions], found.held_count) == ([0, 1], 2)
+        assert (await by_kafka())["topics"] == [{"topic": "t", "partitions": [0, 1]}]
+        shards.cut(0, 1)
+        _, text = await describe_transaction(client, names)
+        assert "x is open, and waits for shard 1" in text
+        assert code_in(await by_kafka()) == Code.COORDINATOR_LOAD_IN_PROGRESS
+        for _ in range(2):
+            with pytest.raises(OutcomeUnknown, match="shard 1"):
+                await (await led(shards[0])).transactions.abort("x")
+        _, text = await list_transactions(client, names)
+        assert "x is aborted, and waits for shard 1" in text
+        assert (await by_kafka())["transaction_state"] == "PrepareAbort"
+        await heal(shards)
+        with pytest.raises(TransactionStateInvalid):
+            await client.abort_transaction("x")
+        assert not await client.list_transactions()
+
+
+# --- Late batches ---------------------------------------------------------------------------------
+
+
+async def abort_overtakes_a_join(shards):
+    """A client of the older protocol may send the newer Produce, whose batches may join."""
+    producer = await begun(shards, 1)
+    log = await led(shards[0])
+    current = TransactionalProducer(*producer.fields.values())
+    join = JoinTransaction(current, 1, (Participant("t", 1),), may_join=True)
+    proposed = map(log.writes.propose, (EndTransaction(current, is_commit=False), join))
+    await asyncio.gather(*proposed, return_exceptions=True)
+    await producer.send(1, b"late")
+    await producer.send(1, b"late")
+    assert not await producer.write(0, b"b")
+    assert not await producer.end(commit=True)
+    assert await producer.read(1) == [], "a late batch was accepted"
+
+
+def join_is_checked_once(monkeypatch):
+    kind = commands._BY_TYPE[JoinTransaction]
+    checks = [kind.check]
+
+    def check(state, command):
+        return checks.pop()(state, command) if checks else None
+
+    monkeypatch.setitem(commands._BY_TYPE, JoinTransaction, replace(kind, check=check))
+
+
+async def next_transaction_overtakes_a_join(shards):
+    producer = await begun(shards, 1)
+    assert not await producer.end(commit=False)
+    shards.cut(0, 1)
+    late = asyncio.ensure_future(producer.send(1, b"late"))
+    await asyncio.sleep(0.1)
+    added = asyncio.ensure_future(producer.add(1))
+    await asyncio.sleep(0.1)
+    shards.heal()
+    await asyncio.gather(late, added)
+    assert not await producer.end(commit=True)
+    assert await producer.read(1) == [], "a late batch was accepted"
+
+
+def waiting_batches_are_proposed(monkeypatch):
+    monkeypatch.setattr(ShardTransactions, "_has_own_epoch", lambda *_: True)
+
+
+async def zombie_writes_after_its_successor_has_opened(shards):
+    zombie = await begun(shards, 1)
+    shards.call_delay_s = 0.5
+    await asyncio.sleep(5)
+    assert not await Producer(zombie.kafka, 1).open()
+    assert await zombie.send(1, b"late"), "a late batch was accepted"
+
+
+def opening_does_not_wait(monkeypatch):
+    kind = replace(commands._BY_TYPE[OpenTransactionalProducer], order_key=None)
+    monkeypatch.setitem(commands._BY_TYPE, OpenTransactionalProducer, kind)
+
+
+@pytest.mark.parametrize(
+    ("story", "leave_out"),
+    [
+        (abort_overtakes_a_join, join_is_checked_once),
+        (next_transaction_overtakes_a_join, waiting_batches_are_proposed),
+        (zombie_writes_after_its_successor_has_opened, opening_does_not_wait),
+    ],
+)
+def test_late_batch_stays_out_only_by_its_rule(story, leave_out, monkeypatch):
+    sharded(story, node_count=1)
+    leave_out(monkeypatch)
+    with pytest.raises(AssertionError, match="a late batch was accepted"):
+        sharded(story, node_count=1)
