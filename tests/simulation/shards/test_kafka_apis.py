@@ -13,6 +13,7 @@ from distlog.server.kafka.steps import administration
 from distlog.server.kafka.steps.topic_ids import find_uuid
 from distlog.server.kafka.table import APIS
 from distlog.server.kafka.wire.error_codes import Code
+from tests.compat.kafka_parity.conversation import SCHEMAS
 from tests.compat.kafka_parity.scenarios import (
     BATCH,
     committing,
@@ -23,6 +24,7 @@ from tests.compat.kafka_parity.scenarios import (
     producing,
     reading_offsets,
 )
+from tests.compat.kafka_parity.wire import encoded
 from tests.simulation.shards.kafka_client import Kafka, code_in
 from tests.support.kafka_protocol import kio_versions, read_response, request
 from tests.support.running import run_by
@@ -163,6 +165,15 @@ async def test_shard_serves_records_without_shard_0(shards):
     assert code_in(await metadata(kafka, 1, "no")) == Code.LEADER_NOT_AVAILABLE
     assert await kafka.code(1, "FindCoordinator", 3, key="g") == Code.COORDINATOR_NOT_AVAILABLE
     assert await kafka.code(1, "ListGroups", 4) == Code.COORDINATOR_NOT_AVAILABLE
+
+
+@run_by(sharded, 1, node_count=1)
+async def test_shard_without_the_catalogue_gives_no_metadata(shards):
+    shards[0].kill_all()
+    await shards.create().start()
+    await led(shards[1])
+    connection = await Kafka(shards).connect(1)
+    assert not await connection.call(encoded(SCHEMAS["Metadata"], 12, {"topics": []}))
 
 
 def setting(kind, name, key, value):

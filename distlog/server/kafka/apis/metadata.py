@@ -42,6 +42,10 @@ TOPIC_ID_VERSION = 12
 async def metadata(
     context: KafkaContext, request: Request, body: MetadataRequest
 ) -> MetadataResponse | Parts:
+    if context.log.shards.closed_because:
+        # This node would name the wrong cluster and brokers.  The client asks another node.
+        request.closes_connection = True
+        return ()
     await _meet_peers(context)
     # Version 0 has no null: an empty list means all topics.
     if body.topics is None or (request.version == 0 and not body.topics):
