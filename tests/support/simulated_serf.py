@@ -28,8 +28,9 @@ JOIN_TIMEOUT_S = 10.0
 
 
 def ip_of(host: str) -> str:
-    """Return the address of the machine n0 to n9."""
-    return f"10.0.0.{host[1:]}"
+    """Return the address of the machine n0 to n9, which may have a shard's prefix such as s1."""
+    shard, _, number = host.removeprefix("s").partition("n")
+    return f"10.0.{shard or 0}.{number}"
 
 
 class Member(NamedTuple):

@@ -77,6 +77,8 @@ class Link(asyncio.Protocol):
         self.far: Presence | None = None
         # "" while the link is open.
         self.closed_because = ""
+        # Whether the far end's certificate belongs to another node than it claims to be.
+        self.is_impostor = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -123,6 +125,7 @@ class Link(asyncio.Protocol):
         if self.far is None or node_id != self.far.origin.node_id:
             problem = self._network.identity_problem(self._transport, node_id)
             if problem is not None:
+                self.is_impostor = True
                 self.refuse(problem)
                 return
         self._decoder.payload_size_limit = CALL_SIZE_MAX

@@ -164,6 +164,12 @@ class Links:
 
     def _update(self) -> None:
         self._is_update_due = False
+        for link in self._incoming:
+            if link.is_impostor and self._throttle.allows(self._loop.time()):
+                logger.warning(
+                    "link refused: give that node its own certificate problem=%s",
+                    link.closed_because,
+                )
         self._incoming = [link for link in self._incoming if not link.closed_because]
         if self._is_closed or self._replica is None:
             return

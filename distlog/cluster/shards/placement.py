@@ -12,24 +12,13 @@ from dataclasses import replace
 from distlog.errors import InvalidRequest, ShardUnavailable
 from distlog.state.commands import AddPartitions, CreateTopic
 from distlog.state.configs import PLACEMENT
-from distlog.state.ids import SHARD_COUNT_MAX, shard_of
+from distlog.state.ids import shard_of
 from distlog.state.kinds.topics import PARTITION_COUNT_MAX, check_shards
+from distlog.state.shards.placement_text import parse_placement
 from distlog.state.tables import State
 from distlog.state.topics import Topic
 
-ALL = "all"
 RETRY_DELAY_S = 1.0
-
-
-def parse_placement(text: str) -> tuple[int, ...] | None:
-    """Return the sorted shards of a placement, or None for all.  Raises InvalidRequest."""
-    if text.strip().lower() == ALL:
-        return None
-    words = {word.strip() for word in text.split(",")}
-    if not words <= set(map(str, range(SHARD_COUNT_MAX))):
-        problem = f"must be {ALL}, or numbers from 0 to {SHARD_COUNT_MAX - 1}, such as 2 or 1,2"
-        raise InvalidRequest("shards", problem)
-    return tuple(sorted(map(int, words)))
 
 
 class Placement:

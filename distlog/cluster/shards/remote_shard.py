@@ -41,8 +41,10 @@ class RemoteShard:
         self._endpoints: dict[str, Endpoint] = {}
         # The group that the catalogue binds to the number; None without a catalogue.
         self._cluster_id: str | None = None
-        # Describes only the bound group.  Its term never falls while the binding lasts.
+        # Describes only the bound group.  Its term falls only if the group was replaced or set back.
         self.view = ShardView()
+        # Whether all links to that group have closed since the view last had a leader.
+        self._was_silent = False
 
     def update(
         self, cluster_id: str | None, members: Sequence[tuple[str, str]], seeds: Sequence[str]
@@ -89,9 +91,12 @@ class RemoteShard:
         last = self.view
         reports = [far for _, far in self._reports() if self._is_bound(far)]
         if not reports:
+            self._was_silent = True
             nodes = [replace(node, connected=False) for node in last.nodes]
             listed = [ShardNode(node_id, peer_address=address) for node_id, address in members]
             return ShardView(last.term, "", tuple(nodes or listed))
+        if self._was_silent and _is_set_back(reports, last.term):
+            last = ShardView()
         led = [far for far in reports if far.view.leader_id and far.view.term >= last.term]
         best = max(led or reports, key=lambda far: (far.view.term, far.is_leader)).view
         # Each node knows its own addresses best.
@@ -99,6 +104,7 @@ class RemoteShard:
         nodes = [_with_own_addresses(node, selves.get(node.node_id)) for node in best.nodes]
         if not led:
             return ShardView(last.term, "", tuple(nodes))
+        self._was_silent = False
         return ShardView(best.term, best.leader_id, tuple(nodes))
 
     def _dial_only(self, addresses: Sequence[str]) -> None:
@@ -143,6 +149,15 @@ class RemoteShard:
 
     def close(self) -> None:
         self._dial_only(())
+
+
+def _is_set_back(reports: Sequence[Presence], term: int) -> bool:
+    """Tell whether a majority has forgotten a term, as after a start from old copies of disks."""
+    if any(far.view.term >= term for far in reports):
+        return False
+    voters = {node.node_id for far in reports for node in far.view.nodes if node.is_voter}
+    reporting = {far.origin.node_id for far in reports}
+    return 2 * len(voters & reporting) > len(voters)
 
 
 def _with_own_addresses(node: ShardNode, itself: ShardNode | None) -> ShardNode:

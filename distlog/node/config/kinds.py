@@ -14,7 +14,8 @@ from typing import Any, NamedTuple
 
 from distlog.base.addresses import address_text, is_loopback, is_wildcard, split_address
 from distlog.cluster.discovery.backend import Backend
-from distlog.state.ids import SHARD_COUNT_MAX
+from distlog.errors import InvalidRequest
+from distlog.state.shards.placement_text import parse_placement
 
 KIB = 1 << 10
 MIB = 1 << 20
@@ -227,14 +228,12 @@ def parse_number(value: object) -> int:
 
 def parse_shards(value: object) -> str:
     """Parse `all`, NUMBER,... or, from a file, a number or a list of numbers."""
-    if value == ALL:
-        return ALL
-    parts = value if isinstance(value, list) else str(value).split(",")
-    numbers = [str(part).strip() for part in parts]
-    known = [str(number) for number in range(SHARD_COUNT_MAX)]
-    if not numbers or not all(number in known for number in numbers):
-        raise ValueError(f"must be {ALL}, or shards from 0 to {known[-1]}, for example 1,2")
-    return ",".join(dict.fromkeys(numbers))
+    text = ",".join(map(str, value)) if isinstance(value, list) else str(value)
+    try:
+        shards = parse_placement(text)
+    except InvalidRequest as error:
+        raise ValueError(error.problem) from None
+    return ALL if shards is None else ",".join(map(str, shards))
 
 
 def parse_seconds(value: object) -> float:

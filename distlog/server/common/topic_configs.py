@@ -20,7 +20,6 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from distlog.cluster.replicated_log import ReplicatedLog
-from distlog.cluster.shards.placement import parse_placement
 from distlog.errors import InvalidRequest
 from distlog.state.configs import (
     APPEND_TIME,
@@ -56,6 +55,7 @@ from distlog.state.settings import (
     TopicDefaults,
     TopicSettings,
 )
+from distlog.state.shards.placement_text import parse_placement
 
 INT_MAX = (1 << 31) - 1
 # Kafka's value for keeping everything, which is 0 in distlog.

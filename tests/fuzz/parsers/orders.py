@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from distlog.cluster.shards.placement import parse_placement
 from distlog.errors import InvalidRequest
 from distlog.state.shards.orders import Image, Part, decode_order, encode_order
+from distlog.state.shards.placement_text import parse_placement
 from distlog.state.shards.table import RIGHTS, OrderList, ShardTable
 from tests.fuzz.parsers.parser import Parser, changed_bytes, text_field
 from tests.support.entries import CHANGES

@@ -145,6 +145,19 @@ async def test_moved_shard_is_found(shards, *, number):
     assert await call(shards[1 - number].leader(), number) == "moved"
 
 
+@run_by(sharded, node_count=1)
+async def test_shard_that_was_set_back_is_found(shards):
+    serve(shards)
+    caller = shards[1].leader()
+    await shards[0].stop_all()
+    remote = caller.log.links._remotes[0]
+    remote.view = replace(remote.view, term=100)
+    await asyncio.sleep(5)
+    assert caller.log.links.view(0).term == 100
+    await shards.restart_all()
+    assert await call(caller, 0) == "n1"
+
+
 @run_by(sharded, 1)
 async def test_one_follower_in_first_shard_is_enough(shards):
     group = shards.create()

@@ -8,7 +8,6 @@ import ssl
 import msgspec
 import pytest
 
-from distlog import Client
 from distlog.cluster.relay import Reply
 from distlog.cluster.shards.link_messages import (
     OPENING,
@@ -20,7 +19,6 @@ from distlog.cluster.shards.link_messages import (
 from distlog.cluster.transport.connection import HEADER, encode_frame
 from distlog.cluster.transport.handshake import decode_message
 from distlog.cluster.transport.limits import CONTROL, Channel
-from distlog.errors import DistlogError
 from tests.support import kafka_server
 from tests.support.console import Api
 from tests.support.kafka_protocol import Key, fetch_values
@@ -88,6 +86,7 @@ async def test_only_members_of_bound_groups_may_call(make_cluster, tmp_path):
     assert await problem("s1n1", member) == ""
     assert "is not a node's" in await problem("admin", member)
     assert "does not belong to s1n1" in await problem("n1", member)
+    await says(cluster["n1"], "link refused")
     assert "no member of shard 1" in await problem("n1", Origin(1, second, "n1", first))
     assert "belongs to cluster other" in await problem("s1n1", Origin(1, second, "s1n1", "other"))
     assert "shard replace 1" in await problem("s1n1", Origin(1, "other", "s1n1", first))
@@ -137,13 +136,10 @@ async def test_shard_without_the_policy_file_serves_nobody(make_cluster, tmp_pat
     node = cluster["s1n1"]
     await says(node, "shard 1 differs from shard 0 in --acl-policy")
 
-    async with Client(node.address, timeout_s=0.5) as client:
-        with pytest.raises(DistlogError):
-            await client.produce("default", b"x")
     async with cluster.channel("s1n1") as channel:
         for method in ("Log/Produce", "Log/Consume", "Cluster/ListUsers"):
             call = channel.unary_unary(f"/log.v1.{method}")(b"")
-            assert "shard" in await call.details() or "leader" in await call.details()
+            assert "shard 1 has not received" in await call.details()
     kafka = kafka_server.Client(*await asyncio.open_connection(node.host, node.kafka_port))
     fetched = await kafka.call(Key.FETCH, 12, fetch_values({"default": {0: 0}}))
     assert fetched.error_code or fetched.responses[0].partitions[0].error_code
