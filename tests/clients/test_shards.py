@@ -116,7 +116,8 @@ async def disturb(fault, shard, number, cutter):
         (node.kill if kills else node.pause)()
     await asyncio.sleep(FAULT_S)
     for node in nodes:
-        (node.start if kills else node.resume)()
+        # A start blocks, and this loop carries the traffic between the nodes.
+        await asyncio.to_thread(node.start if kills else node.resume)
 
 
 @pytest.mark.parametrize(
@@ -132,7 +133,7 @@ async def test_each_number_arrives_once_and_in_order(make_cluster, fault):
     cluster.serve_kafka()
     async with AsyncExitStack() as stack:
         cutter = await stack.enter_async_context(LinkCutter(cluster))
-        cluster.start()
+        await asyncio.to_thread(cluster.start)
         await cluster.all_ready()
         client = await stack.enter_async_context(Client(last.addresses))
         pipelines = []

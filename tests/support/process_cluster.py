@@ -435,11 +435,14 @@ class ProcessCluster:
         return answer
 
     async def servers(self, node_id: str) -> list[log_pb2.Server] | None:
-        """Return the servers as this node lists them; None while it does not answer."""
+        """Return the servers of the node's shard as it lists them; None while it does not answer."""
         answer = await self._call(
             node_id, lambda log, _: log.GetServers(log_pb2.GetServersRequest(), **CALL)
         )
-        return None if answer is None else list(answer.servers)
+        if answer is None:
+            return None
+        own = next((each for each in answer.shards if each.shard == answer.shard), answer)
+        return list(own.servers)
 
     async def _call(self, node_id: str, call: Callable[[Any, Any], Awaitable[Any]]) -> Any:
         async with self.channel(node_id) as channel:
