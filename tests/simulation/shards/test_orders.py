@@ -89,6 +89,8 @@ async def test_full_list_keeps_deletions_and_revocations(shards, *, monkeypatch)
     log = await led(shards[0])
     await log.users.set(user_with("jane", "secret"))
     await create(log, "old", "1")
+    orders = shards[0].leader().replica.state_machine.shards.lists[1]
+    await shards.wait_until(lambda: not orders.pending, "an empty list")
     shards[1].kill_all()
     for number in range(20):
         await create(log, f"t{number}")
@@ -126,9 +128,9 @@ async def test_lag_and_resets_ask_the_owner(shards):
     await tiered.put(await led(shards[1]), 10, 20, 30)
     async with client_of(shards[0]) as client:
         await client.reset_group("g", "earliest", topic="events")
-        assert (await client.describe_group("g")).lag == 3
+        assert (await client.list_groups())[0].lag == 3
         await client.reset_group("g", "latest")
-        assert (await client.describe_group("g")).lag == 0
+        assert (await client.list_groups())[0].lag == 0
         shards[1].kill_all()
         with pytest.raises(ShardUnavailable, match="shard 1"):
             await client.describe_group("g")
