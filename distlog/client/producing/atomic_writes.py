@@ -25,6 +25,7 @@ from distlog.errors import (
     InvalidRequest,
     OffsetMismatch,
     PartitionCountChanged,
+    ShardUnavailable,
     UpgradeNeeded,
     WrongShard,
 )
@@ -88,11 +89,11 @@ class AtomicWrites:
             try:
                 response = await self._deliver(identities, appends, with_commit, deadline)
                 break
-            except (PartitionCountChanged, WrongShard) as error:
-                if not deadline.allows():
-                    raise
+            except (PartitionCountChanged, WrongShard, ShardUnavailable) as error:
                 for topic in topics:
                     forget_placement(self._routing, topic, error)
+                if isinstance(error, ShardUnavailable) or not deadline.allows():
+                    raise
         offsets = [0] * len(writes)
         for ((_, partition), each), base in zip(places.items(), response.base_offsets, strict=True):
             for offset, place in enumerate(each, base):

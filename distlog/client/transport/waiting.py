@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from distlog.errors import DistlogError, NoLeader, OutcomeUnknown, Unreachable
+from distlog.errors import DistlogError, NoLeader, OutcomeUnknown, ShardUnavailable, Unreachable
 
 logger = logging.getLogger("distlog.client.waiting")
 
@@ -50,7 +50,7 @@ class Waiting:
         if self._has_warned or now - self._began_at < SILENCE_MAX_S:
             return
         self._has_warned = True
-        if isinstance(error, NoLeader):
+        if isinstance(error, NoLeader) and not isinstance(error, ShardUnavailable):
             logger.warning(
                 "calls wait for a leader, which needs a majority of the nodes: start those that "
                 "are down, or check `distlog cluster status` problem=%s%s",

@@ -49,11 +49,11 @@ async def test_released_client_uses_its_topics(shards, *, shard):
         await old.create_topic("t", partition_count=2)
         await old.add_partitions("t", partition_count=4, force=True)
         await old.produce("t", b"a", partition=3)
-        async with old.producer("t") as producer:
+        async with await old.open_producer("t") as producer:
             await producer.produce(b"b")
         async with old.transaction() as transaction:
             transaction.produce("t", b"c")
-        assert (await old.read("t", 0, partition=3)).value == b"a"
+        assert (await old.read(0, topic="t", partition=3)).value == b"a"
         assert sorted(await values_in(old, group="g")) == [b"a", b"b", b"c"]
         assert [each.node_id for each in await old.servers()] == ["n1"]
 
@@ -66,7 +66,7 @@ async def test_released_client_is_told_to_upgrade(shards, *, shard):
         assert (await new.describe_topic("t")).shards == (0, 1)
 
         async def stream(partition):
-            async with old.producer("t", partition=partition) as producer:
+            async with await old.open_producer("t", partition=partition) as producer:
                 await producer.produce(b"")
 
         async def transact(partition):
@@ -79,7 +79,7 @@ async def test_released_client_is_told_to_upgrade(shards, *, shard):
                 old.produce("t", b"", partition=partition, expected_offset=0),
                 stream(partition),
                 transact(partition),
-                old.read("t", 0, partition=partition),
+                old.read(0, topic="t", partition=partition),
                 old.trim_topic("t", start_offset=0, partition=partition),
                 anext(old.consume("t", partition=partition)),
                 anext(old.consume("t", group="g")),
@@ -107,7 +107,7 @@ async def test_spreading_stops_released_clients_truthfully(shards, *, has_rule, 
         monkeypatch.setattr(Writes, "is_repeat", lambda *_: False)
     async with any_client(shards) as new, released_client(shards[0].leader()) as old:
         await old.create_topic("t")
-        producer = await old.producer("t", answer_timeout_s=1)
+        producer = await old.open_producer("t", answer_timeout_s=1)
         consumers = [old.consume("t"), old.consume("t", group="g")]
         with monkeypatch.context() as lost:
             lost.setattr(ProduceBatchCall, "_answer", lambda *_: asyncio.Future())

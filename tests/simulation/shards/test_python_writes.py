@@ -110,7 +110,6 @@ async def write_through_faults(shards):
             await readers
 
 
-@pytest.mark.parametrize("seed", [1, 2])
 def test_faults_lose_and_repeat_no_record(seed):
     sharded(write_through_faults, 3, seed)
 
