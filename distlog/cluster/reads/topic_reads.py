@@ -169,6 +169,17 @@ class TopicReads:
         """Return the id of a topic, as this node has applied it.  Raises TopicNotFound."""
         return self._attachment.topic(name).topic_id
 
+    def partition_ids(self, topic: str) -> list[int]:
+        """Return the ids of all partitions, which also name their shards.  Raises TopicNotFound."""
+        return [each.partition_id for each in self._attachment.topic(topic).partitions]
+
+    def partition_name(self, partition_id: int) -> TopicPartition:
+        """Return the name of an own partition.  Raises TopicNotFound and WrongShard."""
+        found = self._attachment.state.partition_by_id(partition_id)
+        if found is None:
+            raise self._attachment.state.not_found(partition_id)
+        return found.name
+
     def kafka_window(self, topic: str, producer_id: int) -> tuple[int, int] | None:
         """Return the first partition that remembers a Kafka producer, and the epoch it has stored.
 

@@ -76,9 +76,11 @@ from distlog.state.commands import (
 )
 from distlog.state.kafka_producers import BATCH_COUNT
 from distlog.state.kinds.cleaning import AppendCleaned
+from distlog.state.kinds.shards import Obey
 from distlog.state.machine import StateMachine
 from distlog.state.producers import WINDOW_SEQUENCE_COUNT
 from distlog.state.results import AppendResult, AtomicResult, Result
+from distlog.state.shards.orders import Image, Part, PutTopic, decode_order
 from distlog.storage.journal.format import operation_size
 
 # A step packs the waiting commands into entries of about this size.
@@ -258,9 +260,10 @@ class Proposals:
         return self._admission.repeats(command)
 
     def adds_partitions(self, topic_id: int) -> bool:
-        """Tell whether a command that adds partitions to a topic is waiting or in flight."""
+        """Tell whether a command that may add partitions to a topic is waiting or in flight."""
         return any(
-            isinstance(each.command, AddPartitions) and each.command.topic_id == topic_id
+            (isinstance(each.command, AddPartitions) and each.command.topic_id == topic_id)
+            or (isinstance(each.command, Obey) and _may_put_topic(each.command, topic_id))
             for each in self.pending()
         )
 
@@ -798,3 +801,10 @@ class RefusedBatches:
 
 def _copy(error: DistlogError) -> DistlogError:
     return type(error)(**error.fields())
+
+
+def _may_put_topic(command: Obey, topic_id: int) -> bool:
+    _, order = decode_order(command.order)
+    if isinstance(order, PutTopic):
+        return order.topic_id == topic_id
+    return isinstance(order, Image | Part)

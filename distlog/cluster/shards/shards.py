@@ -141,6 +141,14 @@ class Shards:
         return {number: info.cluster_id for number, info in known.items()}
 
     @property
+    def further(self) -> list[int]:
+        """The numbers of all shards but shard 0; none while this node has no state."""
+        replica = self._attachment.attached
+        return (
+            [] if replica is None else sorted(replica.state_machine.shards.by_number.keys() - {0})
+        )
+
+    @property
     def problem(self) -> str:
         """Why this node, as the leader of a further shard, applies no orders; otherwise ""."""
         return self._obedience.problem

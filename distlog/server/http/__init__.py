@@ -8,7 +8,7 @@
                                                openapi
 
     routes/ -> gateway -> the gRPC services, here or at the leader
-       +-----> merge -> scan (filters, decoding) -> the logs of this node
+       +-----> merge -> scan (filters, decoding) -> the logs of this node, or shard_reads
        +-----> encoding -> the schemas of this node
 
 The API is a gateway.  A route that has a gRPC call makes that call for its caller, so both
@@ -19,5 +19,6 @@ themselves, with a row of the same table of operations.
 `validation` writes the texts of refusals, and `openapi` generates the API's description.
 
 A follower never redirects, because a browser may be able to reach only one node.  The follower
-relays the call to the leader over their peer connection.
+relays the call to the leader over their peer connection.  Only the nodes of shard 0 serve the
+console.  They reach the partitions of a further shard through its leader.
 """

@@ -58,7 +58,7 @@ logger = logging.getLogger("distlog.server.console")
 
 # The paths at which the page shows a view.
 VIEWS = re.compile(
-    r"/|/(topics|groups|queues|quotas|registry|search|transactions|access|cluster)(/.*)?"
+    r"/|/(topics|groups|queues|quotas|registry|search|transactions|access|cluster|shards)(/.*)?"
 )
 POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; font-src "
@@ -116,6 +116,8 @@ class ConsoleApp:
             try:
                 if problem := host_problem(request.headers.get("host", ""), self._host_names):
                     raise HttpRefusal(421, "Host", problem)
+                if self._gateway.log.shards.number:
+                    raise self._misdirected()
                 if is_api:
                     response = await self._api(request, held)
                 else:
@@ -129,6 +131,14 @@ class ConsoleApp:
     async def get_description(self, call: Call) -> dict:  # type: ignore[type-arg]
         """Describe this API in OpenAPI 3.1."""
         return self._description()
+
+    def _misdirected(self) -> HttpRefusal:
+        """Return the refusal of a further shard, which names the consoles of shard 0."""
+        shards = self._gateway.log.shards
+        urls = [each.console_url for each in shards.links.view(0).nodes if each.console_url]
+        remedy = " or ".join(urls) or "the --console-listen address of one of its nodes"
+        problem = f"is a node of shard {shards.number}, and only shard 0 serves HTTP: use {remedy}"
+        return HttpRefusal(421, "Host", problem)
 
     async def _page(self, request: Request) -> Response:
         path: str = request.scope["path"]

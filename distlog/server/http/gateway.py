@@ -3,7 +3,8 @@
 The node that a caller reaches identifies the caller.  The node that runs the call checks the
 caller's permissions and writes its own audit log, as if the caller had come by gRPC.  That node
 also checks that the caller's password still holds, because the first node may lag.  For a token,
-only the subject, the groups and the expiry are relayed.
+only the subject, the groups and the expiry are relayed.  The same holds if the call runs at the
+leader of a further shard.
 """
 
 from __future__ import annotations
@@ -23,11 +24,13 @@ from distlog.api.status import error_from_status
 from distlog.cluster.relay import OTHER_METHODS, Relay, RelayedCall
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import (
+    DistlogError,
     InvalidRequest,
     NoLeader,
     NotAuthenticated,
     NotLeader,
     PortReadOnly,
+    ShardUnavailable,
     UpgradeNeeded,
 )
 from distlog.security.operations import Operation
@@ -183,7 +186,13 @@ class Gateway:
             await confirm_if_possible(self.log, FIRST_CATCH_UP_S)
 
     async def call(
-        self, caller: Caller, request: Message, *, is_local: bool = False, is_read: bool = False
+        self,
+        caller: Caller,
+        request: Message,
+        *,
+        is_local: bool = False,
+        is_read: bool = False,
+        shard: int = 0,
     ) -> Any:
         """Make the unary gRPC call that takes this request, at the leader unless `is_local`.
 
@@ -192,6 +201,7 @@ class Gateway:
         Args:
             is_read: The local call only reads.  It then trusts the users that this node has
                 applied, and needs no leader.
+            shard: The shard whose leader gets the call.
         """
         name = request.DESCRIPTOR.name.removesuffix("Request")
         services = log_pb2.DESCRIPTOR.services_by_name.values()
@@ -200,12 +210,15 @@ class Gateway:
         )
         if is_local and not is_read and isinstance(caller.user, StoredUser):
             await self._confirm_login(caller)
-        run = self._run if is_local else self.at_leader
-        response = await run(caller, method.full_name, request.SerializeToString())
+        data = request.SerializeToString()
+        if is_local:
+            response = await self._run(caller, method.full_name, data)
+        else:
+            response = await self.at_leader(caller, method.full_name, data, shard)
         return GetMessageClass(method.output_type).FromString(response)
 
-    async def at_leader(self, caller: Caller, method: str, request: bytes) -> bytes:
-        """Run a gRPC call or one of `handlers` at the leader.
+    async def at_leader(self, caller: Caller, method: str, request: bytes, shard: int = 0) -> bytes:
+        """Run a gRPC call or one of `handlers` at the leader of a shard.
 
         Retries for a while if the call is refused for lack of a leader.
         """
@@ -215,7 +228,13 @@ class Gateway:
         while True:
             caller.check_current()
             try:
+                if shard:
+                    call = self._relayed(caller, method, request)
+                    return await self.log.shards.links.relay(shard, call, REPLY_TIMEOUT_S)
                 return await self._try_at_leader(caller, method, request)
+            except ShardUnavailable:
+                # The links have waited for a leader already.
+                raise
             except (NotLeader, NoLeader) as error:
                 if loop.time() >= gives_up_at_s:
                     problem = error.problem if isinstance(error, NoLeader) else "the leader changes"
@@ -235,36 +254,48 @@ class Gateway:
                 # Without rules, the old leader would allow the token everything.
                 raise UpgradeNeeded("Logins by token", f"{leader_id} (an older version)")
             await self._confirm_login(caller)
-        login = self._login_of(caller)
+        call = self._relayed(caller, method, request)
+        return await self.relay.ask(leader_id, call, REPLY_TIMEOUT_S)
+
+    async def _confirm_login(self, caller: Caller) -> None:
+        """Check a login against the current users.  Raises NotAuthenticated and NoLeader."""
+        await catch_up(self.log, LEADER_WAIT_S)
+        if self.log.shards.number and not caller.is_current():
+            # Shard 0 may have a newer password.
+            await self.log.shards.catch_up()
+        caller.check_current()
+
+    def _relayed(self, caller: Caller, method: str, request: bytes) -> RelayedCall:
+        """Return a call with the login that the leader must check."""
+        logins = self.gate.logins
+        login = b""
+        if (
+            isinstance(caller.user, StoredUser)
+            and logins is not None
+            and not logins.is_local(caller.user.name)
+        ):
+            login = caller.user.fingerprint
         user = caller.token_user
-        token = None if user is None else (sorted(user.groups), user.expires_ms)
-        call = RelayedCall(
+        return RelayedCall(
             method,
             caller.subject,
             caller.address,
             request,
             login,
             client_id=caller.client_id,
-            token=token,
+            token=None if user is None else (sorted(user.groups), user.expires_ms),
             quota_wait_s=caller.quota_wait_s,
         )
-        return await self.relay.ask(leader_id, call, REPLY_TIMEOUT_S)
 
-    async def _confirm_login(self, caller: Caller) -> None:
-        """Check a login against the current users.  Raises NotAuthenticated and NoLeader."""
-        await catch_up(self.log, LEADER_WAIT_S)
-        caller.check_current()
-
-    def _login_of(self, caller: Caller) -> bytes:
-        """Return the fingerprint for the leader to check, or b"" if it has nothing to check."""
-        logins = self.gate.logins
-        if (
-            not isinstance(caller.user, StoredUser)
-            or logins is None
-            or logins.is_local(caller.user.name)
-        ):
-            return b""
-        return caller.user.fingerprint
+    async def ask_shard(self, shard: int, method: str, timeout_s: float) -> bytes | None:
+        """Run one of `handlers` at a shard's leader, without a caller; None if that fails."""
+        links = self.log.shards.links
+        if not links.view(shard).leader_id:
+            return None
+        try:
+            return await links.relay(shard, RelayedCall(method, "", "", b""), timeout_s)
+        except DistlogError:
+            return None
 
     async def _serve(self, sender: str, call: RelayedCall) -> bytes:
         def is_current() -> bool:

@@ -16,8 +16,11 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
+from msgspec import UNSET, UnsetType
+
 from distlog.base.runtime import Worker
 from distlog.cluster.reads.status import Consistency, OffsetAtTime
+from distlog.cluster.reads.topic_reads import TopicReads
 from distlog.cluster.replica.attachment import not_found
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.records.block import ATTRIBUTE_KAFKA, PREFIX_SIZE
@@ -33,6 +36,8 @@ from distlog.records.kafka.reading import (
 from distlog.records.partitions import TopicPartition
 from distlog.server.common.deadlines import read_deadline
 from distlog.server.http.filters import EVERYTHING, Filter
+from distlog.server.http.routing import Call
+from distlog.server.http.shard_reads import ShardReads
 from distlog.storage.stored_batch import StoredBatch
 
 # The first read of a scan is small, because most pages are.  Each further read is twice as large.
@@ -115,18 +120,29 @@ class Scanner:
         self._log = log
         self._worker = worker
         self._read_timeout_s = read_timeout_s
+        self.reads: TopicReads | ShardReads = log.reads
+
+    async def across_shards(self, call: Call, topic: str, partition: int | UnsetType) -> Scanner:
+        """Return a scanner for one request, which reads one partition or all, on any shard.
+
+        Raises TopicNotFound and ShardUnavailable.
+        """
+        reads = ShardReads(self._log, topic, None if partition is UNSET else partition)
+        call.held.callback(reads.close)
+        await reads.refresh()
+        scanner = Scanner(self._log, self._worker, self._read_timeout_s)
+        scanner.reads = reads
+        return scanner
 
     def readable(self, name: TopicPartition) -> range:
         """Return the offsets that consumers may read.  Raises TopicNotFound."""
-        extent = self._log.reads.extent(name)
+        extent = self.reads.extent(name)
         return range(extent.start_offset, max(extent.start_offset, extent.stable_offset))
 
     async def first_at(self, name: TopicPartition, time_ms: int) -> OffsetAtTime:
         """Find the first record that has this time or a later one, or else the end."""
         async with read_deadline(self._read_timeout_s):
-            return await self._log.reads.offset_for_time(
-                name, time_ms, consistency=Consistency.LOCAL
-            )
+            return await self.reads.offset_for_time(name, time_ms, consistency=Consistency.LOCAL)
 
     async def peek(self, name: TopicPartition, offset: int, is_backward: bool) -> int | None:
         """Estimate the time at which a scan from `offset` begins; None if it is unknown.
@@ -136,10 +152,8 @@ class Scanner:
         """
         if offset not in self.readable(name):
             return None
-        batches = await self._log.reads.read(
-            name, offset, size_max=1, consistency=Consistency.LOCAL
-        )
-        return _time_in(batches[0], offset, is_latest=is_backward)
+        batches = await self.reads.read(name, offset, size_max=1, consistency=Consistency.LOCAL)
+        return _time_in(batches[0], offset, is_latest=is_backward) if batches else None
 
     async def scan(
         self,
@@ -156,7 +170,7 @@ class Scanner:
         """
         if wanted.decode is not None:
             return await self._scan_decoded(name, offsets, wanted, budget, is_backward)
-        partition_id = self._log.reads.extent(name).partition_id
+        partition_id = self.reads.extent(name).partition_id
         readable = self.readable(name)
         stop = max(readable.start, min(offsets.stop, readable.stop))
         scan = Scan(range(min(max(offsets.start, readable.start), stop), stop), is_backward)
@@ -166,7 +180,7 @@ class Scanner:
         # A backward scan reads forwards from this many offsets before its position.
         reach = budget.count
         while scan.rest:
-            extent = self._log.reads.extent(name)
+            extent = self.reads.extent(name)
             if extent.partition_id != partition_id:
                 raise not_found(name)
             if extent.start_offset > scan.rest.start:
@@ -175,9 +189,12 @@ class Scanner:
             offset = (
                 max(scan.rest.start, scan.rest.stop - reach) if is_backward else scan.rest.start
             )
-            batches = await self._log.reads.read(
+            batches = await self.reads.read(
                 name, offset, size_max=size, consistency=Consistency.LOCAL
             )
+            if not batches:
+                # The log has changed at its shard.  The next step begins with what is left.
+                break
             size_for_count_max = size * BATCH_COUNT_MAX // len(batches)
             size = min(2 * size, READ_SIZE_MAX, max(READ_SIZE_MIN, size_for_count_max))
             missing = scan.rest.stop - batches[-1].next_offset

@@ -3,6 +3,7 @@
 The node validates by these declarations, and generates its OpenAPI description from them.
 
 JavaScript rounds numbers above 2^53, so offsets, ids and numeric settings are decimal strings.
+Responses have their fields about shards only in a cluster with shards.
 Docstrings appear in the description.
 Refusals show the `title` and the first of the `examples` of a field (`validation.py`).
 """
@@ -17,6 +18,7 @@ from distlog.errors import InvalidRequest
 from distlog.records.delays import DELAY_MS_MAX
 from distlog.security.policy import Action
 from distlog.server.common.findings import Finding
+from distlog.state.ids import SHARD_COUNT_MAX
 
 INT64_MAX = (1 << 63) - 1
 # A merge cursor has a few characters for each partition, and must fit into the head of a request.
@@ -56,6 +58,14 @@ Message = Annotated[Text, Meta(description="A Protobuf message. Empty: the first
 Undecoded = Annotated[
     str, Meta(description="Why the filters saw some record only as it is stored. Empty: none.")
 ]
+ShardNumber = Annotated[int, Meta(ge=0, lt=SHARD_COUNT_MAX)]
+Placement = Annotated[
+    str,
+    Meta(max_length=100, description="The shards for new partitions.", examples=["all", "1,2"]),
+]
+Unavailable = Annotated[
+    list[int], Meta(description="Shards that did not answer. The figures lack their partitions.")
+]
 
 
 def int64(field: str, text: str) -> int:
@@ -70,6 +80,12 @@ def int64(field: str, text: str) -> int:
 
 class Input(Struct, forbid_unknown_fields=True, gc=False):
     """A query or a body.  A misspelt field must not pass unnoticed."""
+
+
+class PartialQuery(Input):
+    partial: Annotated[
+        bool, Meta(description="Answer even if a shard does not, and set unavailable_shards.")
+    ] = False
 
 
 class Error(Struct):
@@ -120,6 +136,7 @@ class Rights(Struct):
     group: list[Action]
     creates_topics: Annotated[bool, Meta(description="The caller may create at least one topic.")]
     read_only: Annotated[bool, Meta(description="This port refuses all changes anyway.")]
+    shards: Annotated[list[int], Meta(description="Those of the cluster.")] | UnsetType = UNSET
 
 
 class User(Struct):
@@ -192,7 +209,18 @@ class Traffic(Struct):
     write_latency: Latency
 
 
+class ShardNodes(Struct):
+    """A further shard. If its leader does not answer, no node counts as up."""
+
+    number: int
+    leader_id: str
+    nodes: list[Node]
+    traffic: Traffic | None
+
+
 class Cluster(Struct):
+    """With further shards, all other fields describe shard 0."""
+
     cluster_id: str
     node_id: str
     leader_id: str
@@ -201,6 +229,25 @@ class Cluster(Struct):
     time_ms: int
     nodes: list[Node]
     traffic: Traffic | None
+    further_shards: list[ShardNodes] | UnsetType = UNSET
+
+
+class Shard(Struct):
+    """The state is ok, silent, stuck or unaccepted. The size is the last reported one."""
+
+    number: int
+    state: str
+    problem: str
+    leader_id: str
+    node_ids: list[str]
+    partition_count: int
+    size: int | None
+    orders_behind: int
+
+
+class Shards(Struct):
+    shards: list[Shard]
+    findings: list[Finding]
 
 
 class Findings(Struct):
@@ -211,6 +258,7 @@ class LeaderChange(Input):
     """Without a node, the voter that is closest behind the leader takes over."""
 
     node_id: Name = ""
+    shard: ShardNumber = 0
 
 
 class Leader(Struct):
@@ -259,6 +307,8 @@ class TopicSummary(Struct):
     records_written: int
     last_timestamp_ms: int
     settings: Settings
+    shards: list[int] | UnsetType = UNSET
+    unavailable_shards: Unavailable | UnsetType = UNSET
 
 
 class Partition(Struct):
@@ -270,11 +320,18 @@ class Partition(Struct):
     held_count: int
     size: int
     last_timestamp_ms: int
+    shard: int | UnsetType = UNSET
 
 
-class Topic(TopicSummary):
+class UnavailablePartition(Struct):
+    partition: int
+    shard: int
+
+
+class Topic(TopicSummary, kw_only=True):
     time_ms: int
     partitions: list[Partition]
+    unavailable_partitions: list[UnavailablePartition] | UnsetType = UNSET
 
 
 class Topics(Struct):
@@ -289,17 +346,19 @@ class NewTopic(Input):
     name: TopicName
     partition_count: PartitionCount | UnsetType = UNSET
     settings: Settings | UnsetType = UNSET
+    shards: Placement = ""
 
 
 class TopicChange(Input):
     """The node changes the settings first, and then adds partitions.
 
-    A compacted topic gets more partitions only by force.
+    A compacted topic gets more partitions only by force, and so does any topic on a new shard.
     """
 
     force: bool = False
     partition_count: PartitionCount | UnsetType = UNSET
     settings: Settings | UnsetType = UNSET
+    shards: Placement = ""
 
 
 class DeletionQuery(Input):
@@ -397,7 +456,8 @@ class NewRecord(Input):
 class NewBatch(Input):
     """Records that are appended together.
 
-    Without a partition, the key of each record chooses one.
+    Without a partition, the key of each record chooses one. If the topic is on several shards,
+    more than one record needs a partition.
     """
 
     records: Annotated[list[NewRecord], Meta(min_length=1, max_length=1000)]
@@ -604,6 +664,7 @@ class GroupSummary(Struct):
         list[int], Meta(description="One for each topic; none if the leader is older.")
     ]
     records_read: Annotated[int, Meta(description="The sum of the committed offsets.")]
+    unavailable_shards: Unavailable | UnsetType = UNSET
 
 
 class Groups(Struct):
@@ -651,6 +712,7 @@ class Group(Struct):
     members: list[Member]
     partitions: list[GroupPartition]
     omitted: Annotated[list[OmittedTopic], Meta(description="What the lag leaves out.")]
+    unavailable_shards: Unavailable | UnsetType = UNSET
 
 
 class Reset(Input):
@@ -705,17 +767,20 @@ class QuotaUsage(Struct):
     read_rate: int
     time_percentage: float
     throttled_percentage: float
+    shard: int | UnsetType = UNSET
 
 
 class Quotas(Struct):
     quotas: list[ClientQuota]
     usage: list[QuotaUsage]
+    unavailable_shards: Unavailable | UnsetType = UNSET
 
 
 class Transaction(Struct):
     """held_count is the number of offsets that readers wait for.
 
-    Only the twenty oldest transactions list their partitions.
+    Only the twenty oldest transactions list their partitions. The awaited shards have not applied
+    the end of the transaction yet. If it is open, they do not answer, and held_count lacks them.
     """
 
     transactional_id: str
@@ -726,6 +791,7 @@ class Transaction(Struct):
     partition_count: int
     held_count: int
     partitions: list[PartitionName]
+    awaited_shards: list[int] | UnsetType = UNSET
 
 
 class Transactions(Struct):

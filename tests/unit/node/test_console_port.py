@@ -24,7 +24,9 @@ def started(settings: dict[str, str], *, is_taken: bool = False) -> str:
             raise OSError(98, "Address already in use")
         return SimpleNamespace(sockets=[SimpleNamespace(getsockname=lambda: (host, port))])
 
-    log = SimpleNamespace(on_role_change=lambda _callback: None)
+    log = SimpleNamespace(
+        on_role_change=lambda _callback: None, reads=None, shards=SimpleNamespace(number=0)
+    )
     parts: Any = SimpleNamespace(
         replicated_log=log,
         relay=SimpleNamespace(handlers={}),

@@ -7,7 +7,7 @@
 
 import { accessView, loginView } from "./access.js";
 import { Failure, get, PREFIX, poll, send, url } from "./api.js";
-import { clusterView, sampleCluster } from "./cluster.js";
+import { clusterView, sampleCluster, shardsOf } from "./cluster.js";
 import { h, patch, svg } from "./dom.js";
 import { groupsView, groupView } from "./groups.js";
 import { badge, button, empty, go, heading, muted, needs, problem } from "./parts.js";
@@ -15,6 +15,7 @@ import { queuesView, queueView } from "./queues.js";
 import { quotasView, showQuotaWaits } from "./quotas.js";
 import { subjectsView, subjectView } from "./registry.js";
 import { searchView } from "./search.js";
+import { shardNames, shardsView } from "./shards.js";
 import { topicView } from "./topic.js";
 import { topicsView } from "./topics.js";
 import { transactionsView } from "./transactions.js";
@@ -25,6 +26,7 @@ import { transactionsView } from "./transactions.js";
 /** @type {{path: string, label: string, icon: string, list: View, one?: View, right?: Action}[]} right: on the cluster */
 const SECTIONS = [
   { path: "cluster", label: "Cluster", icon: "M3 3h14v5H3zM3 12h14v5H3zM6 5.500h.01M6 14.500h.01", list: clusterView, right: "describe" },
+  { path: "shards", label: "Shards", icon: "M3 3h6v6H3zM11 3h6v6h-6zM3 11h6v6H3zM11 11h6v6h-6z", list: shardsView, right: "describe" },
   { path: "topics", label: "Topics", icon: "M3 5h14M3 10h14M3 15h8", list: topicsView, one: topicView },
   { path: "search", label: "Search", icon: "M14 9A5 5 0 1 1 4 9a5 5 0 0 1 10 0M13 13l4 4", list: searchView },
   { path: "groups", label: "Groups", icon: "M3 10h5M8 10l4-5h5M8 10l4 5h5M8 10h9", list: groupsView, one: groupView },
@@ -47,6 +49,7 @@ let session;
 /** The user's rights on the cluster. @type {Action[]} */
 let clusterRights = [];
 let isReadOnly = false;
+let hasShards = false;
 let health = { tone: "", text: "" };
 let shownPath = location.pathname;
 // They end the requests of the current view, and the checks of the cluster's health.
@@ -77,7 +80,7 @@ function decoded(part) {
 
 function drawSidebar() {
   const current = currentPlace().section;
-  const links = SECTIONS.filter(isAllowed).map((each) =>
+  const links = SECTIONS.filter((each) => isAllowed(each) && (hasShards || each.path !== "shards")).map((each) =>
     h(
       "a",
       { href: url(`/${each.path}`), "aria-current": each === current && "page" },
@@ -120,11 +123,14 @@ function applyTheme() {
 
 async function checkHealth() {
   try {
-    const { leader_id, nodes } = await sampleCluster();
+    const shards = shardsOf(await sampleCluster());
+    const nodes = shards.flatMap((each) => each.nodes);
+    const leaderless = shards.filter((each) => !each.leader_id).map((each) => each.number);
+    hasShards = shards.length > 1;
     const up = nodes.filter((each) => each.is_up).length;
-    health = leader_id
+    health = !leaderless.length
       ? { tone: up < nodes.length ? "warning" : "good", text: `${up} of ${nodes.length} up` }
-      : { tone: "error", text: "No leader" };
+      : { tone: "error", text: hasShards ? `No leader in ${shardNames(leaderless)}` : "No leader" };
   } catch (error) {
     // Each further request would add a denial to the audit log.
     const isDenied = error instanceof Failure && error.reason === "NOT_AUTHORIZED";
@@ -157,6 +163,7 @@ async function show(wantsLogin = false) {
   const rights = await get("/v1/rights", { [kind]: name ?? asked.get(kind) }, waiting).catch(() => ALL_RIGHTS);
   if (signal.aborted) return;
   [clusterRights, isReadOnly] = [rights.cluster, rights.read_only];
+  hasShards = !!rights.shards;
   watchHealth(clusterRights.includes("describe"));
   drawSidebar();
   // The first view depends on the rights.

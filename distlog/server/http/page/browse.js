@@ -17,7 +17,7 @@ const TAIL_PAUSE_MS = 500;
 // Decoding makes a look-up a hundred times slower.  A larger topic needs a sign of a key schema.
 const ALWAYS_DECODED_MAX = 20_000;
 // A live tail outlasts these failures.
-const PASSING = ["UNREACHABLE", "NO_LEADER", "SHUTTING_DOWN", "OVERLOADED", "QUOTA_EXCEEDED"];
+const PASSING = ["UNREACHABLE", "NO_LEADER", "SHARD_UNAVAILABLE", "SHUTTING_DOWN", "OVERLOADED", "QUOTA_EXCEEDED"];
 const NOWHERE = { offset: null, before: null, time_ms: null, cursor: null, order: null, open: null, live: null, key: null, decode: null };
 // A jump or a new view chooses its own order, and only the pager keeps one.
 const AFRESH = { ...NOWHERE, first: null };

@@ -4,7 +4,8 @@ import { get, send, url } from "./api.js";
 import { chart, note } from "./chart.js";
 import { h } from "./dom.js";
 import { count, duration, plural, short, size } from "./format.js";
-import { ask, badge, button, empty, field, heading, live, meter, muted, section, select, stats, table, withCode } from "./parts.js";
+import { ask, badge, button, empty, field, heading, live, meter, muted, section, select, stats, table } from "./parts.js";
+import { findingNotice } from "./shards.js";
 
 /** @typedef {import("./api.js").Got<"/v1/cluster">} Cluster */
 /** @typedef {NonNullable<Cluster["traffic"]>} Traffic */
@@ -22,10 +23,29 @@ let latest;
 export function sampleCluster() {
   latest = get("/v1/cluster");
   latest.then(
-    ({ traffic }) => noteTraffic(traffic),
+    (cluster) => noteTraffic(totalTraffic(cluster)),
     () => noteTraffic(null),
   );
   return latest;
+}
+
+/** Return all shards.  A cluster without shards is shard 0. @param {Cluster} cluster */
+export const shardsOf = (cluster) => [{ ...cluster, number: 0 }, ...(cluster.further_shards ?? [])];
+
+/** Return the nodes of all shards. @param {Cluster} cluster */
+const nodesOf = (cluster) => shardsOf(cluster).flatMap((shard) => shard.nodes.map((node) => ({ ...node, shard })));
+
+/** Add up the counters of the shards that have a leader. @param {Cluster} cluster @returns {Traffic | null} */
+function totalTraffic(cluster) {
+  const [first, ...others] = shardsOf(cluster).flatMap((each) => each.traffic ?? []);
+  if (!first) return null;
+  const total = structuredClone(first);
+  for (const each of others) {
+    total.node_id += ` ${each.node_id}`;
+    for (const name of COUNTERS) total[name] += each[name];
+    for (const [bucket, more] of each.write_latency.counts.entries()) total.write_latency.counts[bucket] += more;
+  }
+  return total;
 }
 
 /** The points have the browser's time, because without a leader there is no other. @param {Traffic | null} now null: unknown */
@@ -71,7 +91,7 @@ export function clusterView({ root, rights, signal }) {
   const findings = live(signal, () => get("/v1/cluster/findings", {}, signal), drawFindings, FINDINGS_PAUSE_MS);
   const unused = live(
     signal,
-    () => get("/v1/topics", {}, signal),
+    () => get("/v1/topics", { partial: true }, signal),
     ({ topics }) => topics.length === 1 && topics[0].name === "default" && !topics[0].last_timestamp_ms && firstSteps(),
     FINDINGS_PAUSE_MS,
   );
@@ -87,19 +107,22 @@ export function clusterView({ root, rights, signal }) {
 /** @param {import("./api.js").Got<"/v1/cluster/findings">} result */
 function drawFindings({ findings }) {
   if (!findings.length) return h("div", { class: "notice good" }, "All checks pass.");
-  return findings.map((each) =>
-    h("div", { class: `notice ${each.severity}` }, h("strong", {}, withCode(each.problem)), h("p", {}, withCode(each.remedy))),
-  );
+  return findings.map(findingNotice);
 }
 
 /** @param {Cluster} cluster */
-function drawCluster({ leader_id, nodes, term, node_id }) {
+function drawCluster(cluster) {
+  const { leader_id, term, node_id, further_shards } = cluster;
+  const nodes = nodesOf(cluster);
+  const shards = shardsOf(cluster);
   return [
     stats({
-      Leader: leader_id || "none",
+      ...(further_shards
+        ? { "Shards with a leader": `${shards.filter((each) => each.leader_id).length} of ${shards.length}` }
+        : { Leader: leader_id || "none" }),
       "Nodes up": `${nodes.filter((each) => each.is_up).length} of ${nodes.length}`,
       Voters: nodes.filter((each) => each.is_voter).length,
-      Term: count(term),
+      ...(!further_shards && { Term: count(term) }),
     }),
     h(
       "div",
@@ -111,8 +134,10 @@ function drawCluster({ leader_id, nodes, term, node_id }) {
     section(
       "Nodes",
       table(nodes, {
-        Node: (node) => [h("strong", {}, node.node_id), node.node_id === node_id && muted(" this one")],
-        Role: (node) => (node.is_up ? badge(node.role, node.role === "leader" ? "accent" : "") : badge("down", "error")),
+        Node: (node) => [h("strong", {}, node.node_id), !node.shard.number && node.node_id === node_id && muted(" this one")],
+        ...(further_shards && { Shard: (node) => String(node.shard.number) }),
+        Role: (node) =>
+          node.is_up ? badge(node.role, node.role === "leader" ? "accent" : "") : badge(node.role ? "down" : "unknown", "error"),
         "#Lag": (node) => (node.lag == null ? muted("–") : `${count(node.lag)} ${node.lag === 1 ? "entry" : "entries"}`),
         Disk: ({ disk_free, disk_size, journal_disk_free }) => [
           disk_free != null && !!disk_size && meter(1 - disk_free / disk_size, "Disk in use"),
@@ -128,18 +153,21 @@ function drawCluster({ leader_id, nodes, term, node_id }) {
 }
 
 async function transfer() {
-  const { nodes = [], leader_id = "" } = await latest.catch(() => ({ nodes: undefined, leader_id: undefined }));
-  const others = nodes.filter((each) => each.is_voter && each.is_up && each.node_id !== leader_id);
+  const nodes = await latest.then(nodesOf, () => []);
+  const hasShards = nodes.some((each) => each.shard.number);
+  const others = nodes.filter((each) => each.is_voter && each.is_up && each.node_id !== each.shard.leader_id);
+  const label = (/** @type {string} */ name, shard = 0) => (hasShards ? `${name} of shard ${shard}` : name);
+  const targets = new Map(others.map(({ node_id, shard }) => [label(node_id, shard.number), { node_id, shard: shard.number }]));
   /** @type {[string, string][]} */
-  const choices = others.map((each) => [each.node_id, each.node_id]);
+  const choices = [...targets.keys()].map((each) => [each, each]);
   const content = [
     h("p", {}, `Writes pause for a moment, and none fails. ${plural(others.length, "voter")} can take over.`),
-    field("New leader", select("node_id", [["", "The best candidate"], ...choices], "")),
+    field("New leader", select("node_id", [["", label("The best candidate")], ...choices], "")),
   ];
   ask(
     "Transfer leadership",
     content,
     "Transfer",
-    async ({ node_id }) => `${(await send("post", "/v1/cluster/leader", {}, { node_id })).leader_id} leads now.`,
+    async ({ node_id }) => `${(await send("post", "/v1/cluster/leader", {}, targets.get(node_id) ?? {})).leader_id} leads now.`,
   );
 }

@@ -23,6 +23,7 @@ import {
   table,
 } from "./parts.js";
 import { Rates } from "./rates.js";
+import { ifWhole, outageNotice } from "./shards.js";
 
 /** @typedef {import("./api.js").Got<"/v1/groups/{group}">} Group */
 
@@ -31,10 +32,10 @@ export const LAG_NOTE = "A lag leaves out the partitions in which the group has 
 /** The lag of each group since the page has seen it. @type {Map<string, import("./chart.js").Series>} */
 let lags = new Map();
 
-/** @param {{name: string, lag: number}} group @param {number} timeMs */
-function noteLag({ name, lag }, timeMs) {
+/** @param {{name: string, lag: number, unavailable_shards?: number[]}} group @param {number} timeMs */
+function noteLag({ name, lag, unavailable_shards }, timeMs) {
   const series = lags.get(name) ?? [];
-  note(series, timeMs, lag);
+  note(series, timeMs, unavailable_shards ? null : lag);
   return series;
 }
 
@@ -56,10 +57,10 @@ export function groupsView({ root, signal }) {
 export function groupList(signal, topic = "") {
   const rates = new Rates();
   const load = async () => {
-    const { groups, time_ms } = await get("/v1/groups", {}, signal);
+    const { groups, time_ms } = await get("/v1/groups", { partial: true }, signal);
     lags = new Map(groups.map((each) => [each.name, noteLag(each, time_ms)]));
     rates.note(
-      groups.map((each) => [each.name, each.records_read]),
+      groups.filter((each) => !each.unavailable_shards).map((each) => [each.name, each.records_read]),
       time_ms,
     );
     return groups.filter((each) => !topic || each.topics.includes(topic));
@@ -75,7 +76,7 @@ export function groupList(signal, topic = "") {
       {
         Name: (each) => h("a", { href: url("/groups/{group}", { group: each.name }) }, each.name),
         State: (each) => stateBadge(each.state),
-        "#Lag": (each) => (lagOf(each) < 0 ? "–" : count(lagOf(each))),
+        "#Lag": (each) => ifWhole(each, lagOf(each) < 0 ? "–" : count(lagOf(each))),
         ...(!topic && { Trend: (each) => sparkline(lags.get(each.name) ?? []), "#Rate": (each) => rates.text(each.name) }),
         "#Members": (each) => count(each.member_count),
         Topics: (each) => some(each.topics),
@@ -92,7 +93,7 @@ export function groupList(signal, topic = "") {
         },
       },
     );
-    return [...rows, muted(LAG_NOTE)];
+    return [outageNotice(groups, "Groups go on reading the partitions of the other shards."), ...rows, muted(LAG_NOTE)];
   });
   return list;
 }
@@ -102,7 +103,7 @@ export function groupView({ root, name, rights, signal }) {
   /** @type {Group | undefined} */
   let group;
   const load = async () => {
-    group = await get("/v1/groups/{group}", { group: name }, signal);
+    group = await get("/v1/groups/{group}", { group: name, partial: true }, signal);
     lags.set(name, noteLag(group, group.time_ms));
     return group;
   };
@@ -119,9 +120,11 @@ export function groupView({ root, name, rights, signal }) {
 }
 
 /** @param {Group} group */
-function drawGroup({ name, state, protocol, lag, members, partitions, omitted }) {
+function drawGroup(group) {
+  const { name, state, protocol, lag, members, partitions, omitted } = group;
   return [
-    stats({ State: stateBadge(state), Members: count(members.length), Lag: count(lag), Protocol: protocol || "–" }),
+    stats({ State: stateBadge(state), Members: count(members.length), Lag: ifWhole(group, count(lag)), Protocol: protocol || "–" }),
+    outageNotice([group], "The offsets below are only those of the other shards."),
     omissionNotice(omitted),
     chart("Lag", { Records: lags.get(name) ?? [] }, short),
     section(
@@ -173,12 +176,13 @@ function omissionNotice(omitted) {
 }
 
 /** @param {Group} group */
-function remove({ name, members, partitions, lag }) {
+function remove({ name, members, partitions, lag, unavailable_shards }) {
   const committed = partitions.filter((each) => each.offset != null);
   const topics = some([...new Set(committed.map((each) => each.topic))]);
   const losses = [
     `The group loses its committed offsets in ${plural(committed.length, "partition")}${topics && ` of ${topics}`}. No record is removed.`,
     `A consumer that joins later begins as in a new group. It then reads records again, or skips the ${count(lag)} that are unread.`,
+    unavailable_shards && "It also loses its offsets on the shards that do not answer, which these figures leave out.",
     members.length > 0 && h("strong", {}, `Stop its ${plural(members.length, "member")} first.`),
   ];
   confirmLoss(`Delete ${name}?`, losses, "Delete", async () => {

@@ -4,6 +4,7 @@ import { get, quotaWaits } from "./api.js";
 import { h, patch } from "./dom.js";
 import { duration, size } from "./format.js";
 import { badge, empty, heading, live, muted, section, table, withCode } from "./parts.js";
+import { outageNotice } from "./shards.js";
 
 const NOTICE_PAUSE_MS = 1000;
 
@@ -29,7 +30,7 @@ export function quotasView({ root, signal }) {
   const lists = live(
     signal,
     () => get("/v1/quotas", {}, signal),
-    ({ quotas, usage }) => {
+    ({ quotas, usage, unavailable_shards }) => {
       if (!quotas.length) {
         const hint = "Any client may use all of a node. The nodes meter their clients as soon as there is a quota.";
         return empty("No quotas", hint, "distlog quota set --subject '*' --request-percentage 50");
@@ -39,7 +40,7 @@ export function quotasView({ root, signal }) {
         {
           Subject: ({ quota }) => h("strong", {}, quota.subject),
           "Client id": ({ quota }) => quota.client_id || muted("none"),
-          Node: (each) => each.node_id,
+          Node: (each) => [each.node_id, each.shard != null && muted(` shard ${each.shard}`)],
           "#Writes": (each) => share(each.write_rate, each.quota.producer_byte_rate, perSecond),
           "#Reads": (each) => share(each.read_rate, each.quota.consumer_byte_rate, perSecond),
           "#Time of a core": (each) => share(each.time_percentage, each.quota.request_percentage, percent),
@@ -59,6 +60,7 @@ export function quotasView({ root, signal }) {
         "quotas",
       );
       return [
+        outageNotice([{ unavailable_shards }], "The list has only the clients of the other shards."),
         section("Clients", usage.length ? clients : muted("No client is active.")),
         section("Limits at each node", limits),
         muted(withCode("A client that is slowed down waits for a share of the time. `distlog quota set` changes the limits.")),

@@ -35,7 +35,7 @@ export function searchView({ root, query, rights, signal }) {
 function searchForm(query, signal) {
   const names = h("datalist", { id: "topic-names" });
   // The names only help with typing, so the form also works without them.
-  get("/v1/topics", {}, signal).then(
+  get("/v1/topics", { partial: true }, signal).then(
     ({ topics }) =>
       patch(
         names,

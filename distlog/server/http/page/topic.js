@@ -8,7 +8,8 @@ import { groupList, some } from "./groups.js";
 import { ask, button, confirmLoss, field, form, go, heading, live, muted, stats, table, tabs, toast } from "./parts.js";
 import { Rates } from "./rates.js";
 import { changedSettings, retentionText, settingsFields, TRIMS_FINISHED } from "./settings.js";
-import { write } from "./writing.js";
+import { ifWhole, outageNotice } from "./shards.js";
+import { allPartitions, write } from "./writing.js";
 
 /** @typedef {import("./browse.js").Topic} Topic */
 
@@ -32,8 +33,8 @@ export function topicView(place) {
   let topic;
   const load = async () => {
     const isFirst = !topic;
-    topic = await get("/v1/topics/{topic}", { topic: name }, signal);
-    rates.note([[topic.topic_id, topic.records_written]], topic.time_ms);
+    topic = await get("/v1/topics/{topic}", { topic: name, partial: true }, signal);
+    rates.note(topic.unavailable_shards ? [] : [[topic.topic_id, topic.records_written]], topic.time_ms);
     if (isFirst && tab === "groups") content.append(groupList(signal, name).element);
     else if (isFirst && tab === "settings")
       content.append(...settings(topic, rights.topic.includes("administer"), () => /** @type {Topic} */ (topic)));
@@ -43,11 +44,18 @@ export function topicView(place) {
   const figures = live(signal, load, (each) => [
     stats({
       Partitions: count(each.partition_count),
-      Offsets: count(each.record_count),
-      Size: size(each.size),
+      ...(each.shards && { Shards: each.shards.join(", ") }),
+      Offsets: ifWhole(each, count(each.record_count)),
+      Size: ifWhole(each, size(each.size)),
       Rate: rates.text(each.topic_id),
       Keeps: retentionText(each.settings),
     }),
+    outageNotice(
+      [each],
+      each.partitions.length
+        ? "To read or write, choose a partition of another shard."
+        : "Until it answers, this page cannot read or write the topic.",
+    ),
     heldNotice(each),
     links.cloneNode(true),
     ...(tab === "partitions" ? partitions(each) : []),
@@ -84,13 +92,17 @@ function heldNotice({ partitions }) {
 }
 
 /** @param {Topic} topic */
-function partitions({ name, partitions, time_ms }) {
-  return table(partitions, {
-    Partition: ({ partition }) => h("a", { href: url("/topics/{topic}", { topic: name, partition }) }, partition),
-    "#Start offset": (each) => count(each.start_offset),
-    "#Next offset": (each) => count(each.high_watermark),
-    "#Size": (each) => size(each.size),
-    "Last write": (each) => muted(each.last_timestamp_ms ? ago(each.last_timestamp_ms, time_ms) : "never"),
+function partitions(topic) {
+  /** @param {(partition: Topic["partitions"][number]) => import("./dom.js").Child} cell */
+  const ifKnown = (cell) => (/** @type {ReturnType<typeof allPartitions>[number]} */ each) =>
+    "size" in each ? cell(each) : muted("unknown");
+  return table(allPartitions(topic), {
+    Partition: ({ partition }) => h("a", { href: url("/topics/{topic}", { topic: topic.name, partition }) }, partition),
+    ...(topic.shards && { Shard: (each) => String(each.shard) }),
+    "#Start offset": ifKnown((each) => count(each.start_offset)),
+    "#Next offset": ifKnown((each) => count(each.high_watermark)),
+    "#Size": ifKnown((each) => size(each.size)),
+    "Last write": ifKnown((each) => muted(each.last_timestamp_ms ? ago(each.last_timestamp_ms, topic.time_ms) : "never")),
   });
 }
 
@@ -138,13 +150,20 @@ function save(topic, values) {
     isChanged && h("p", {}, `The topic will keep: ${kept}. Other records are removed for good.`),
     !!grown &&
       h("p", {}, `It will have ${plural(grown, "partition")}. New records of a key can then go to another partition than its old ones.`),
+    !!grown &&
+      topic.shards &&
+      field(
+        "Shards of the new partitions",
+        h("input", { name: "shards", required: true, value: topic.shards.join(",") }),
+        "With a new shard, clients before 0.5.0 and Python's transactions lose this topic, and an HTTP batch must name its partition.",
+      ),
   ];
-  ask(`Change ${topic.name}?`, content, "Change", async () => {
+  ask(`Change ${topic.name}?`, content, "Change", async ({ shards }) => {
     await send(
       "patch",
       "/v1/topics/{topic}",
       { topic: topic.name },
-      { partition_count: grown, settings: isChanged ? changes : undefined, force: true },
+      { partition_count: grown, shards, settings: isChanged ? changes : undefined, force: true },
     );
     go(location.pathname);
     return "Saved.";
@@ -152,8 +171,8 @@ function save(topic, values) {
 }
 
 /** @param {Topic} topic */
-function remove({ name, topic_id, size: bytes }) {
-  const loss = `This removes ${size(bytes)} of records, and the offsets of all groups in this topic. It cannot be undone.`;
+function remove({ name, topic_id, size: bytes, unavailable_shards }) {
+  const loss = `This removes ${unavailable_shards ? "an unknown amount" : size(bytes)} of records, and the offsets of all groups in this topic. It cannot be undone.`;
   confirmLoss(
     `Delete ${name}?`,
     [loss],
@@ -168,7 +187,8 @@ function remove({ name, topic_id, size: bytes }) {
 }
 
 /** @param {Topic} topic */
-function clear({ name, topic_id, size: bytes, record_count, partitions }) {
+function clear({ name, topic_id, size: bytes, record_count, partitions, unavailable_shards }) {
+  if (unavailable_shards) return toast("The topic can be emptied once all its shards answer.");
   const held = partitions.reduce((sum, each) => sum + each.held_count, 0);
   const losses = [
     `This removes all records: now up to ${count(record_count - held)}, with ${size(bytes)}. It cannot be undone.`,

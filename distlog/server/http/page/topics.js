@@ -8,6 +8,7 @@ import { LAG_NOTE } from "./groups.js";
 import { ask, button, empty, field, filterBox, filtered, go, heading, live, muted, table } from "./parts.js";
 import { Rates } from "./rates.js";
 import { changedSettings, retentionText, settingsFields } from "./settings.js";
+import { ifWhole, outageNotice } from "./shards.js";
 
 /** @param {import("./parts.js").Place} place */
 export function topicsView({ root, rights, signal }) {
@@ -18,7 +19,7 @@ export function topicsView({ root, rights, signal }) {
   let isAsking = false;
   const askForLags = async () => {
     isAsking = true;
-    const { groups } = await get("/v1/groups", {}, signal).catch(() => ({ groups: [] }));
+    const { groups } = await get("/v1/groups", { partial: true }, signal).catch(() => ({ groups: [] }));
     [lags, isAsking] = [new Map(), false];
     for (const { topics, topic_lags } of groups)
       for (const [position, lag] of topic_lags.entries()) lags.set(topics[position], Math.max(lag, lags.get(topics[position]) ?? 0));
@@ -27,13 +28,13 @@ export function topicsView({ root, rights, signal }) {
   const load = async () => {
     // Groups need a leader, but the list of topics does not.
     if (!isAsking) askForLags();
-    const result = await get("/v1/topics", {}, signal);
+    const result = await get("/v1/topics", { partial: true }, signal);
     rates.note(
-      result.topics.map((each) => [each.topic_id, each.records_written]),
+      result.topics.filter((each) => !each.unavailable_shards).map((each) => [each.topic_id, each.records_written]),
       result.time_ms,
     );
     // The dialog needs the defaults.
-    patch(creation, rights.creates_topics && button("Create topic", () => create(result.defaults), "primary"));
+    patch(creation, rights.creates_topics && button("Create topic", () => create(result.defaults, rights.shards), "primary"));
     result.topics.sort((a, b) => (a.name < b.name ? -1 : 1));
     return result;
   };
@@ -45,17 +46,19 @@ export function topicsView({ root, rights, signal }) {
         ? empty("No topic has such a name", "Change the filter.")
         : empty("No topics", `${rights.creates_topics ? "Create one, or ask" : "Ask"} for the permission to describe one.`);
     return [
+      outageNotice(topics, "The partitions of the other shards can still be read and written."),
       ...table(
         shown,
         {
           Name: (each) => h("a", { href: url("/topics/{topic}", { topic: each.name }) }, each.name),
           "#Partitions": (each) => count(each.partition_count),
-          "#Offsets": (each) => count(each.record_count),
-          "#Size": (each) => size(each.size),
+          ...(rights.shards && { Shards: (each) => each.shards?.join(", ") }),
+          "#Offsets": (each) => ifWhole(each, count(each.record_count)),
+          "#Size": (each) => ifWhole(each, size(each.size)),
           "#Rate": (each) => rates.text(each.topic_id),
-          "#Lag": (each) => (lags.has(each.name) ? count(lags.get(each.name) ?? 0) : muted("–")),
+          "#Lag": (each) => ifWhole(each, lags.has(each.name) ? count(lags.get(each.name) ?? 0) : muted("–")),
           Keeps: (each) => retentionText(each.settings),
-          "Last write": (each) => muted(each.last_timestamp_ms ? ago(each.last_timestamp_ms, time_ms) : "never"),
+          "Last write": (each) => ifWhole(each, muted(each.last_timestamp_ms ? ago(each.last_timestamp_ms, time_ms) : "never")),
         },
         "page",
         {
@@ -78,8 +81,11 @@ export function topicsView({ root, rights, signal }) {
   root.append(heading("Topics", "Named logs of records", creation), filterBox("Filter topics", list.redraw), list.element);
 }
 
-/** The request names both limits of retention, so the topic keeps what the dialog shows. @param {import("./settings.js").Settings} defaults */
-function create(defaults) {
+/**
+ * The request names both limits of retention, so the topic keeps what the dialog shows.
+ * @param {import("./settings.js").Settings} defaults @param {number[]} [shards]
+ */
+function create(defaults, shards) {
   const content = [
     field(
       "Name",
@@ -90,10 +96,21 @@ function create(defaults) {
       h("input", { name: "partitions", type: "number", min: 1, placeholder: "the default" }),
       "Records keep their order within a partition.",
     ),
+    shards &&
+      field(
+        "Shards",
+        h("input", { name: "shards", placeholder: "the default" }),
+        `Write all, or some of ${shards.join(",")}. Partitions never move.`,
+      ),
     ...settingsFields(defaults),
   ];
   ask("Create a topic", content, "Create", async (values) => {
-    const body = { name: values.name, partition_count: Number(values.partitions) || undefined, settings: changedSettings(values, {}) };
+    const body = {
+      name: values.name,
+      partition_count: Number(values.partitions) || undefined,
+      shards: values.shards,
+      settings: changedSettings(values, {}),
+    };
     await send("post", "/v1/topics", {}, body);
     go(url("/topics/{topic}", { topic: values.name }));
     return `Created ${values.name}.`;

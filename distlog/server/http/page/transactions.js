@@ -4,7 +4,8 @@ import { get, send } from "./api.js";
 import { h } from "./dom.js";
 import { count, duration, plural } from "./format.js";
 import { some } from "./groups.js";
-import { button, confirmLoss, empty, heading, live, muted, table } from "./parts.js";
+import { badge, button, confirmLoss, empty, heading, live, muted, table } from "./parts.js";
+import { shardNames } from "./shards.js";
 
 /** @param {import("./parts.js").Place} place */
 export function transactionsView({ root, rights, signal }) {
@@ -19,16 +20,24 @@ export function transactionsView({ root, rights, signal }) {
           transactions.toSorted((a, b) => a.started_ms - b.started_ms),
           {
             "Transactional id": (each) => h("strong", {}, each.transactional_id),
-            "#Open for": (each) => duration(Math.max(0, time_ms - each.started_ms)),
+            ...(rights.shards && {
+              State: (each) => each.state,
+              "Waits for": (each) => (each.awaited_shards ? badge(shardNames(each.awaited_shards), "warning") : muted("its producer")),
+            }),
+            "#Open for": (each) => (each.state === "open" ? duration(Math.max(0, time_ms - each.started_ms)) : muted("–")),
             "#Timeout": (each) => duration(each.timeout_ms),
             Partitions: (each) =>
               some(each.partitions.map(({ topic, partition }) => `${topic}:${partition}`)) ||
               muted(each.partition_count ? count(each.partition_count) : "none yet"),
             Producer: (each) => h("code", {}, each.producer_id),
-            ...(rights.cluster.includes("administer") && { Action: (each) => button("Abort", () => abort(each, list.refresh), "danger") }),
+            ...(rights.cluster.includes("administer") && {
+              Action: (each) => each.state === "open" && button("Abort", () => abort(each, list.refresh), "danger"),
+            }),
           },
         ),
         muted("A transaction is aborted after its timeout."),
+        transactions.some((each) => each.awaited_shards) &&
+          muted("One that has ended keeps its outcome, and completes when its shards answer."),
       ];
     },
   );

@@ -16,7 +16,15 @@ const UNUSUAL_COUNT_MAX = 20_000;
 const TOO_LONG = "Too long to edit here. Leave this empty to send it unchanged. What you type replaces all of it.";
 
 /** @param {Topic} topic @returns {[string, string][]} */
-export const partitionChoices = (topic) => topic.partitions.map(({ partition }) => [String(partition), `Partition ${partition}`]);
+export const partitionChoices = (topic) =>
+  allPartitions(topic).map(({ partition, shard }) => [
+    String(partition),
+    `Partition ${partition}${shard == null ? "" : ` on shard ${shard}`}`,
+  ]);
+
+/** Include the partitions whose shards do not answer. @param {import("./browse.js").Topic} topic */
+export const allPartitions = ({ partitions, unavailable_partitions = [] }) =>
+  [...partitions, ...unavailable_partitions].sort((a, b) => a.partition - b.partition);
 
 /** @param {Data | null} data @returns {Bytes} */
 const stored = (data) => data && (data.base64 != null ? { base64: data.base64 } : { text: data.text });
@@ -127,7 +135,7 @@ function headersEditor(old) {
  */
 export async function write(name, old) {
   const [topic, schemas] = await Promise.all([
-    get("/v1/topics/{topic}", { topic: name }),
+    get("/v1/topics/{topic}", { topic: name, partial: true }),
     get("/v1/topics/{topic}/schemas", { topic: name }),
   ]);
   const key = schemaEditor(h("input", { name: "key", placeholder: !old?.key && "none" }), "Key", old?.key ?? null, schemas.key);

@@ -2,31 +2,40 @@
 
 The node asks the other members for their status through the relay.
 All viewers share one such survey for a moment, so more viewers cost the other nodes nothing.
+The leader of a further shard surveys its own members.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable
 from typing import Generic, TypeVar
+
+import msgspec
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.runtime import Clock, Network
 from distlog.cluster.relay import RelayedCall
-from distlog.errors import DistlogError, QuotaExceeded
+from distlog.errors import DistlogError, InvalidRequest, QuotaExceeded, ShardUnavailable
 from distlog.security.operations import Operation
 from distlog.server.common.findings import (
+    SHARD_REMEDIES,
     Finding,
     NodeAnswer,
     Survey,
     examine,
+    examine_shard,
+    examine_shards,
     unreachable_addresses,
 )
+from distlog.server.grpc.rpc_operations import OPERATIONS
 from distlog.server.http import schemas
 from distlog.server.http.gateway import Caller, Gateway
 from distlog.server.http.routing import Call, Route
 
 STATUS = "status"
+SURVEY = "survey"
 # How long a survey waits for a node, and how long viewers share it.
 ANSWER_TIMEOUT_S = 1.0
 SURVEY_AGE_MAX_S = 0.9
@@ -75,12 +84,15 @@ class ClusterRoutes:
         self._network = network
         self._survey = Shared(self._ask_all, SURVEY_AGE_MAX_S)
         self._probes = Shared(self._probe, PROBE_AGE_MAX_S)
+        self._further_surveys = Shared(self._ask_further_shards, SURVEY_AGE_MAX_S)
         gateway.handlers[STATUS] = self._own_status
+        gateway.handlers[SURVEY] = self._own_survey
         gateway.log.on_role_change(self._survey.forget)
         self.routes = [
             Route("GET", "/v1/cluster", self.describe_cluster),
             Route("GET", "/v1/cluster/findings", self.list_findings),
             Route("POST", "/v1/cluster/leader", self.transfer_leadership),
+            Route("GET", "/v1/shards", self.list_shards),
         ]
 
     async def describe_cluster(self, call: Call) -> schemas.Cluster:
@@ -91,16 +103,55 @@ class ClusterRoutes:
         self._check(call)
         survey = await self._survey.get()
         status = survey.status
-        return schemas.Cluster(
+        cluster = schemas.Cluster(
             cluster_id=status.cluster_id,
             node_id=self._gateway.node_id,
             leader_id=status.leader_id,
             term=str(status.term),
             level=status.level,
             time_ms=self._clock.wall_ms(),
-            nodes=[_node(member, survey.answers.get(member.node_id)) for member in survey.members],
+            nodes=_nodes(survey),
             traffic=_traffic(survey),
         )
+        if self._gateway.log.shards.is_sharded:
+            surveys = await self._further_surveys.get()
+            cluster.further_shards = [self._shard_nodes(*each) for each in surveys.items()]
+        return cluster
+
+    def _shard_nodes(self, number: int, survey: Survey | None) -> schemas.ShardNodes:
+        if survey is not None:
+            return schemas.ShardNodes(
+                number, survey.status.leader_id, _nodes(survey), _traffic(survey)
+            )
+        members = [
+            log_pb2.MemberStatus(
+                node_id=each.node_id,
+                learner=not each.is_voter,
+                client_address=each.client_address,
+                peer_address=each.peer_address,
+            )
+            for each in self._gateway.log.shards.links.view(number).nodes
+        ]
+        nodes = [msgspec.structs.replace(_node(each, None), role="") for each in members]
+        return schemas.ShardNodes(number, "", nodes, None)
+
+    async def list_shards(self, call: Call) -> schemas.Shards:
+        """List the shards as the leader of shard 0 knows them, and what is wrong with them."""
+        found = await self._gateway.call(call.caller, log_pb2.ListShardsRequest())
+        shards = [
+            schemas.Shard(
+                number=each.number,
+                state=each.state,
+                problem=each.problem,
+                leader_id=each.leader_id,
+                node_ids=[member.node_id for member in each.members],
+                partition_count=each.partition_count,
+                size=each.size if each.HasField("size") else None,
+                orders_behind=each.orders_behind,
+            )
+            for each in found.shards
+        ]
+        return schemas.Shards(shards, examine_shards(found.shards))
 
     async def list_findings(self, call: Call) -> schemas.Findings:
         """List what is wrong with the cluster, each with its remedy, as `distlog doctor` does."""
@@ -114,21 +165,52 @@ class ClusterRoutes:
             try:
                 async with asyncio.timeout(GROUPS_TIMEOUT_S):
                     groups = await self._gateway.call(
-                        call.caller, log_pb2.ListGroupsRequest(finds_stalls=True)
+                        call.caller,
+                        log_pb2.ListGroupsRequest(
+                            finds_stalls=True, partial=self._gateway.log.shards.is_sharded
+                        ),
                     )
                     queues = await self._gateway.call(call.caller, log_pb2.ListQueuesRequest())
             except QuotaExceeded:
                 # Operators need the other findings at once, above all during an overload.
                 unchecked.append(UNCHECKED)
+            except ShardUnavailable as error:
+                problem = f"Queues are not checked, because shard {error.shard} does not answer."
+                unchecked.append(Finding("queue", "warning", "", problem, "Mend that shard first."))
             except (DistlogError, TimeoutError):
                 pass
         found = examine(survey, unreachable, groups.groups, queues.queues)
+        if self._gateway.log.shards.is_sharded:
+            found += await self._examine_shards(call, unreachable)
+            found.sort(key=lambda each: each.severity)
         return schemas.Findings(found + unchecked)
 
+    async def _examine_shards(self, call: Call, unreachable: dict[str, str]) -> list[Finding]:
+        found = []
+        # Another finding explains a failure: shard 0 has no leader, or a quota is used up.
+        with contextlib.suppress(DistlogError, TimeoutError):
+            async with asyncio.timeout(ANSWER_TIMEOUT_S):
+                found = (await self.list_shards(call)).findings
+        for number, survey in (await self._further_surveys.get()).items():
+            subject = f"shard {number}"
+            if survey is not None:
+                found += examine_shard(number, survey, unreachable)
+            elif all(each.subject != subject for each in found):
+                problem = f"No leader of {subject} answers {self._gateway.node_id}."
+                found.append(Finding("shard", "error", subject, problem, SHARD_REMEDIES["silent"]))
+        return found
+
     async def transfer_leadership(self, call: Call, body: schemas.LeaderChange) -> schemas.Leader:
-        """Make another node the leader."""
+        """Make another node the leader of its shard."""
+        if body.shard:
+            # That shard checks the right too, but it may have old rules.
+            operation = OPERATIONS["log.v1.Cluster.TransferLeadership"]
+            self._gateway.access(call.caller, call.method, operation).check_cluster()
+            if body.shard not in self._gateway.log.shards.further:
+                raise InvalidRequest("shard", f"there is no shard {body.shard}: see /v1/shards")
         request = log_pb2.TransferLeadershipRequest(node_id=body.node_id)
-        return schemas.Leader((await self._gateway.call(call.caller, request)).leader_id)
+        found = await self._gateway.call(call.caller, request, shard=body.shard)
+        return schemas.Leader(found.leader_id)
 
     def _check(self, call: Call) -> None:
         # As for gRPC's Status: operators must see why a node does not join.
@@ -163,8 +245,39 @@ class ClusterRoutes:
         data: bytes = status.SerializeToString()
         return data
 
+    async def _ask_further_shards(self) -> dict[int, Survey | None]:
+        shards = self._gateway.log.shards.further
+        return dict(zip(shards, await asyncio.gather(*map(self._ask_shard, shards)), strict=True))
+
+    async def _ask_shard(self, shard: int) -> Survey | None:
+        data = await self._gateway.ask_shard(shard, SURVEY, 2 * ANSWER_TIMEOUT_S)
+        if data is None:
+            return None
+        rows = msgspec.msgpack.decode(data, type=list[tuple[bytes, int, int]])
+        answers = [
+            NodeAnswer(log_pb2.StatusResponse.FromString(status), asked_ms, answered_ms)
+            for status, asked_ms, answered_ms in rows
+        ]
+        return Survey({each.status.node_id: each for each in answers})
+
+    async def _own_survey(self, _caller: Caller, _request: bytes) -> bytes:
+        answers = (await self._survey.get()).answers.values()
+        return msgspec.msgpack.encode(
+            [(each.status.SerializeToString(), each.asked_ms, each.answered_ms) for each in answers]
+        )
+
     async def _probe(self) -> dict[str, str]:
-        return await unreachable_addresses(await self._survey.get(), self._network)
+        unreachable = await unreachable_addresses(await self._survey.get(), self._network)
+        if self._gateway.log.shards.is_sharded:
+            surveys = (await self._further_surveys.get()).values()
+            probes = [unreachable_addresses(each, self._network) for each in surveys if each]
+            for more in await asyncio.gather(*probes):
+                unreachable |= more
+        return unreachable
+
+
+def _nodes(survey: Survey) -> list[schemas.Node]:
+    return [_node(member, survey.answers.get(member.node_id)) for member in survey.members]
 
 
 def _node(member: log_pb2.MemberStatus, answer: NodeAnswer | None) -> schemas.Node:

@@ -72,13 +72,16 @@ class ExportRoutes:
         """
         access = await admit_reader(self._gateway, call, topic)
         call.held.enter_context(self._downloads.hold(call.caller.subject))
+        scanner = self._scanner
+        if self._log.shards.is_sharded:
+            scanner = await scanner.across_shards(call, topic, query.partition)
         name = TopicPartition(topic, query.partition)
         offset = int64("offset", query.offset)
         budget = budget_for(self._limits, 1, msgspec.UNSET)
-        scan = await self._scanner.scan(name, range(offset, offset + 1), EVERYTHING, budget)
+        scan = await scanner.scan(name, range(offset, offset + 1), EVERYTHING, budget)
         access.check_response()
         if not scan.records:
-            readable = self._scanner.readable(name)
+            readable = scanner.readable(name)
             if offset in readable:
                 raise InvalidRequest("offset", "has no record: it was compacted or aborted")
             raise OffsetOutOfRange(offset, readable.start, readable.stop)
@@ -109,9 +112,12 @@ class ExportRoutes:
         wanted = self._decoder.filter_of(call, query)
         access = await admit_reader(self._gateway, call, topic, is_stream=True)
         call.held.enter_context(self._downloads.hold(call.caller.subject))
+        scanner = self._scanner
+        if self._log.shards.is_sharded:
+            scanner = await scanner.across_shards(call, topic, query.partition)
         topic_id = self._log.reads.topic_id(topic)
-        ranges = await readable_ranges(self._gateway, self._scanner, topic, query.partition)
-        merge = Merge(self._scanner, ranges, wanted, is_gapless=True)
+        ranges = await readable_ranges(self._gateway, scanner, topic, query.partition)
+        merge = Merge(scanner, ranges, wanted, is_gapless=True)
 
         def check() -> None:
             call.caller.check_current()

@@ -8,6 +8,7 @@ import contextlib
 from msgspec import UNSET
 
 from distlog.api.log.v1 import log_pb2
+from distlog.cluster.reads.status import ForeignDescription
 from distlog.errors import InvalidRequest, NoLeader, TopicNotFound
 from distlog.server.http import schemas
 from distlog.server.http.gateway import Gateway
@@ -24,9 +25,10 @@ class GroupRoutes:
             Route("POST", "/v1/groups/{group}/reset", self.reset_group),
         ]
 
-    async def list_groups(self, call: Call) -> schemas.Groups:
+    async def list_groups(self, call: Call, query: schemas.PartialQuery) -> schemas.Groups:
         """List the groups that the caller may describe."""
-        found = await self._gateway.call(call.caller, log_pb2.ListGroupsRequest())
+        request = log_pb2.ListGroupsRequest(partial=query.partial)
+        found = await self._gateway.call(call.caller, request)
         groups = [
             schemas.GroupSummary(
                 each.group,
@@ -37,14 +39,18 @@ class GroupRoutes:
                 list(each.topics),
                 list(each.topic_lags),
                 each.offset_sum,
+                list(each.unavailable_shards) or UNSET,
             )
             for each in found.groups
         ]
         return schemas.Groups(self._gateway.log.clock.wall_ms(), groups)
 
-    async def describe_group(self, call: Call, group: str) -> schemas.Group:
+    async def describe_group(
+        self, call: Call, group: str, query: schemas.PartialQuery
+    ) -> schemas.Group:
         """Describe the members, the offsets and the lag of a group."""
-        found = await self._gateway.call(call.caller, log_pb2.DescribeGroupRequest(group=group))
+        request = log_pb2.DescribeGroupRequest(group=group, partial=query.partial)
+        found = await self._gateway.call(call.caller, request)
         members = []
         owners: dict[tuple[str, int], str] = {}
         for member in found.members:
@@ -65,6 +71,10 @@ class GroupRoutes:
             )
             for each in found.partitions
         ]
+        omitted, unavailable = await self._omitted(partitions)
+        unavailable.update(found.unavailable_shards)
+        if unavailable and not query.partial:
+            raise self._gateway.log.shards.owners.unavailable(min(unavailable))
         return schemas.Group(
             time_ms=self._gateway.log.clock.wall_ms(),
             name=found.group,
@@ -74,28 +84,42 @@ class GroupRoutes:
             lag=sum(each.lag for each in partitions),
             members=members,
             partitions=partitions,
-            omitted=await self._omitted(partitions),
+            omitted=omitted,
+            unavailable_shards=sorted(unavailable) or UNSET,
         )
 
-    async def _omitted(self, counted: list[schemas.GroupPartition]) -> list[schemas.OmittedTopic]:
-        """Return the partitions that the group's lag leaves out, in the topics that it uses."""
+    async def _omitted(
+        self, counted: list[schemas.GroupPartition]
+    ) -> tuple[list[schemas.OmittedTopic], set[int]]:
+        """Return the partitions that the group's lag leaves out, in the topics that it uses.
+
+        Also return the shards that have not described such partitions.
+        """
         numbers: dict[str, set[int]] = {}
         for each in counted:
             numbers.setdefault(each.topic, set()).add(each.partition)
-        reads = self._gateway.log.reads
-        omitted = []
-        for topic, known in numbers.items():
+        log = self._gateway.log
+        topics = []
+        for name, known in numbers.items():
             # This node may not have the topic yet, or not any more.
             with contextlib.suppress(TopicNotFound, NoLeader):
-                if reads.partition_count(topic) > len(known):
-                    counts = [
-                        each.high_watermark - each.start_offset
-                        for each in reads.topic(topic).partitions
-                        if each.partition not in known
-                    ]
-                    omitted.append(schemas.OmittedTopic(topic, len(counts), sum(counts)))
+                if log.reads.partition_count(name) > len(known):
+                    topics.append(log.reads.topic(name))
                     await asyncio.sleep(0)
-        return omitted
+        if log.shards.is_sharded:
+            topics = list(await log.shards.owners.complete(topics))
+        omitted = []
+        unavailable = set()
+        for topic in topics:
+            counts = []
+            for partition in topic.partitions:
+                if isinstance(partition, ForeignDescription):
+                    unavailable.add(partition.shard)
+                elif partition.partition not in numbers[topic.name]:
+                    counts.append(partition.high_watermark - partition.start_offset)
+            if counts:
+                omitted.append(schemas.OmittedTopic(topic.name, len(counts), sum(counts)))
+        return omitted, unavailable
 
     async def delete_group(self, call: Call, group: str) -> None:
         """Delete a group that has no members, and its offsets."""

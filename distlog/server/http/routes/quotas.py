@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import msgspec
+
 from distlog.api.log.v1 import log_pb2
 from distlog.cluster.relay import RelayedCall
 from distlog.errors import DistlogError
@@ -12,6 +14,7 @@ from distlog.server.http.gateway import Caller, Gateway
 from distlog.server.http.routing import Call, Route
 
 USAGE = "quota usage"
+SHARD_USAGE = "quota usage of a shard"
 ANSWER_TIMEOUT_S = 1.0
 
 
@@ -19,6 +22,7 @@ class QuotaRoutes:
     def __init__(self, gateway: Gateway) -> None:
         self._gateway = gateway
         gateway.handlers[USAGE] = self._own_usage
+        gateway.handlers[SHARD_USAGE] = self._shard_usage
         self.routes = [Route("GET", "/v1/quotas", self.list_quotas)]
 
     async def list_quotas(self, call: Call) -> schemas.Quotas:
@@ -27,11 +31,34 @@ class QuotaRoutes:
         Each node that answers reports up to 100 clients. Throttled clients come first.
         """
         found = await self._gateway.call(call.caller, log_pb2.ListQuotasRequest(), is_local=True)
-        members = self._gateway.log.status(with_topics=False).members if found.quotas else ()
+        quotas = schemas.Quotas(list(map(_quota_of, found.quotas)), [])
+        if found.quotas:
+            quotas.usage = await self._usage_of_members()
+            if self._gateway.log.shards.is_sharded:
+                await self._add_further_shards(quotas)
+        quotas.usage.sort(key=lambda each: (-each.throttled_percentage, -each.time_percentage))
+        return quotas
+
+    async def _add_further_shards(self, quotas: schemas.Quotas) -> None:
+        shards = self._gateway.log.shards.further
+        answers = await asyncio.gather(
+            *(self._gateway.ask_shard(each, SHARD_USAGE, 2 * ANSWER_TIMEOUT_S) for each in shards)
+        )
+        unavailable = []
+        for shard, answer in zip(shards, answers, strict=True):
+            if answer is None:
+                unavailable.append(shard)
+            else:
+                quotas.usage += msgspec.msgpack.decode(answer, type=list[schemas.QuotaUsage])
+        quotas.unavailable_shards = unavailable or msgspec.UNSET
+
+    async def _shard_usage(self, _caller: Caller, _request: bytes) -> bytes:
+        return msgspec.msgpack.encode(await self._usage_of_members())
+
+    async def _usage_of_members(self) -> list[schemas.QuotaUsage]:
+        members = self._gateway.log.status(with_topics=False).members
         answers = await asyncio.gather(*(self._usage_at(each.node_id) for each in members))
-        usage = [each for answer in answers for each in answer]
-        usage.sort(key=lambda each: (-each.throttled_percentage, -each.time_percentage))
-        return schemas.Quotas(list(map(_quota_of, found.quotas)), usage)
+        return [each for answer in answers for each in answer]
 
     async def _usage_at(self, node_id: str) -> list[schemas.QuotaUsage]:
         try:
@@ -42,6 +69,7 @@ class QuotaRoutes:
                 data = await self._gateway.relay.ask(node_id, asked, ANSWER_TIMEOUT_S)
         except DistlogError:
             return []
+        shards = self._gateway.log.shards
         return [
             schemas.QuotaUsage(
                 node_id,
@@ -50,6 +78,7 @@ class QuotaRoutes:
                 each.read_rate,
                 each.time_percentage,
                 each.throttled_percentage,
+                shards.number if shards.is_sharded else msgspec.UNSET,
             )
             for each in log_pb2.GetQuotaUsageResponse.FromString(data).clients
         ]

@@ -101,18 +101,18 @@ class ReadRoutes:
             raise InvalidRequest("query", "name only one of offset, time_ms and before")
         wanted = self._decoder.filter_of(call, query)
         name = TopicPartition(topic, query.partition or 0)
-        access = await self._admit(call, topic)
-        start = await self._start_at(name, query.time_ms)
+        access, scanner = await self._admit(call, topic, name.partition)
+        start = await _start_at(scanner, name, query.time_ms)
         stop = INT64_MAX
         if query.offset is not UNSET:
             start = int64("offset", query.offset)
         if query.before is not UNSET and query.before != "end":
             stop = int64("before", query.before)
-        readable = self._scanner.readable(name)
+        readable = scanner.readable(name)
         is_backward = query.before is not UNSET
         budget = self._budget(query.limit, query.size_max)
         offsets = range(start, min(stop, readable.stop))
-        scan = await self._scanner.scan(name, offsets, wanted, budget, is_backward=is_backward)
+        scan = await scanner.scan(name, offsets, wanted, budget, is_backward=is_backward)
         in_order = reversed(scan.records) if is_backward else scan.records
         found = [(name.partition, each) for each in in_order]
         records = await show(self._decoder, call, found, query)
@@ -135,16 +135,16 @@ class ReadRoutes:
             raise InvalidRequest("query", "name only one of cursor and time_ms")
         wanted = self._decoder.filter_of(call, query)
         is_backward = query.order == "newest"
-        access = await self._admit(call, topic)
+        access, scanner = await self._admit(call, topic, query.partition)
         topic_id = self._log.reads.topic_id(topic)
-        readable = await readable_ranges(self._gateway, self._scanner, topic, query.partition)
+        readable = await readable_ranges(self._gateway, scanner, topic, query.partition)
         starts = [each.start for each in readable.values()]
         stops = [each.stop for each in readable.values()]
         if query.time_ms is UNSET:
             firsts = []
             offsets = _origin(query, topic_id, readable)
         else:
-            firsts = await firsts_at(self._scanner, readable, query.time_ms)
+            firsts = await firsts_at(scanner, readable, query.time_ms)
             offsets = [each.offset for each in firsts]
         # Where the page begins in each partition, limited to the readable offsets.
         origin = [
@@ -153,7 +153,7 @@ class ReadRoutes:
         ]
         ranges = map(range, starts, origin) if is_backward else map(range, origin, stops)
         merge = Merge(
-            self._scanner,
+            scanner,
             dict(zip(readable, ranges, strict=True)),
             wanted,
             is_backward=is_backward,
@@ -173,13 +173,9 @@ class ReadRoutes:
             passed_count=distance(origin, stops if is_backward else starts),
             scanned_count=distance(origin, place),
             remaining_count=distance(place, starts if is_backward else stops),
-            held_count=self._held_count(readable),
+            held_count=_held_count(scanner, readable),
             undecoded=call.undecoded,
         )
-
-    def _held_count(self, names: Iterable[TopicPartition]) -> int:
-        extents = map(self._log.reads.extent, names)
-        return sum([each.high_watermark - each.stable_offset for each in extents])
 
     async def search_records(
         self, call: Call, topic: str, query: schemas.SearchQuery
@@ -193,7 +189,7 @@ class ReadRoutes:
         wanted = self._decoder.filter_of(call, msgspec.structs.replace(query, from_time_ms=UNSET))
         if wanted is EVERYTHING:
             raise InvalidRequest("query", 'lacks the parameter "q", or another filter')
-        access = await self._admit(call, topic)
+        access, scanner = await self._admit(call, topic, query.partition)
         cursor = self._cursor(topic, query.cursor)
         partitions = (
             range(cursor.partition_count) if query.partition is UNSET else [query.partition]
@@ -202,9 +198,9 @@ class ReadRoutes:
         budget = self._budget(query.limit, query.size_max)
         while cursor.done_count < len(partitions):
             name = TopicPartition(topic, partitions[cursor.done_count])
-            start = 0 if cursor.rest else await self._start_at(name, query.from_time_ms)
-            scan = await self._continue(
-                cursor, name, start, wanted, budget, query.order == "newest"
+            start = 0 if cursor.rest else await _start_at(scanner, name, query.from_time_ms)
+            scan = await _continue(
+                scanner, cursor, name, start, wanted, budget, query.order == "newest"
             )
             cursor.advance(scan.rest)
             found = [(name.partition, each) for each in scan.records]
@@ -216,8 +212,8 @@ class ReadRoutes:
                 step.scanned_count += len(covered)
             if budget.is_spent:
                 break
-        step.remaining_count, step.cursor = self._outlook(topic, partitions, cursor)
-        step.held_count = self._held_count(TopicPartition(topic, each) for each in partitions)
+        step.remaining_count, step.cursor = _outlook(scanner, topic, partitions, cursor)
+        step.held_count = _held_count(scanner, (TopicPartition(topic, each) for each in partitions))
         step.undecoded = call.undecoded
         access.check_response()
         return step
@@ -232,7 +228,7 @@ class ReadRoutes:
         the records decides.
         """
         key = bytes_of("key", query.key, query.encoding)
-        access = await self._admit(call, topic)
+        access, scanner = await self._admit(call, topic, UNSET)
         cursor = self._cursor(topic, query.cursor)
         conditions = schemas.FilterQuery(
             key=query.key,
@@ -251,7 +247,7 @@ class ReadRoutes:
             partition, offset = cursor.best
             name = TopicPartition(topic, partition)
             offsets = range(offset, offset + 1)
-            found = await self._scanner.scan(name, offsets, wanted, self._budget(1, UNSET))
+            found = await scanner.scan(name, offsets, wanted, self._budget(1, UNSET))
             best = next(iter(found.records), None)
             if best is None:
                 # Retention or compaction has removed the best match, so the search begins again.
@@ -259,7 +255,7 @@ class ReadRoutes:
         while cursor.done_count < count:
             name = TopicPartition(topic, partitions[cursor.done_count])
             budget = Budget(1, budget.size, budget.ends_at_s)
-            scan = await self._continue(cursor, name, 0, wanted, budget, is_backward=True)
+            scan = await _continue(scanner, cursor, name, 0, wanted, budget, is_backward=True)
             cursor.advance(range(0) if scan.records else scan.rest)
             for record in scan.records:
                 if best is None or record.timestamp_ms > best.timestamp_ms:
@@ -270,14 +266,19 @@ class ReadRoutes:
         latest = [(cursor.best[0], best)] if best and cursor.best else []
         shown = next(iter(await show(self._decoder, call, latest, query)), None)
         access.check_response()
-        remaining_count, next_cursor = self._outlook(topic, partitions, cursor)
-        held_count = self._held_count(TopicPartition(topic, each) for each in partitions)
+        remaining_count, next_cursor = _outlook(scanner, topic, partitions, cursor)
+        held_count = _held_count(scanner, (TopicPartition(topic, each) for each in partitions))
         return schemas.Latest(shown, remaining_count, next_cursor, held_count, call.undecoded)
 
-    async def _admit(self, call: Call, topic: str) -> Access:
+    async def _admit(
+        self, call: Call, topic: str, partition: int | UnsetType
+    ) -> tuple[Access, Scanner]:
         access = await admit_reader(self._gateway, call, topic)
         call.held.enter_context(self._reads.hold(call.caller.subject))
-        return access
+        scanner = self._scanner
+        if self._log.shards.is_sharded:
+            scanner = await scanner.across_shards(call, topic, partition)
+        return access, scanner
 
     def _budget(self, count: int, size_max: int | UnsetType) -> Budget:
         return budget_for(self._limits, count, size_max)
@@ -291,37 +292,45 @@ class ReadRoutes:
             raise TopicNotFound(f"{topic} with id {cursor.topic_id}")
         return cursor
 
-    async def _start_at(self, name: TopicPartition, time_ms: int | UnsetType) -> int:
-        return 0 if time_ms is UNSET else (await self._scanner.first_at(name, time_ms)).offset
 
-    async def _continue(
-        self,
-        cursor: SearchCursor,
-        name: TopicPartition,
-        start: int,
-        wanted: Filter,
-        budget: Budget,
-        is_backward: bool,
-    ) -> Scan:
-        await asyncio.sleep(0)
-        if cursor.rest and cursor.rest[1] > self._scanner.readable(name).stop:
-            raise InvalidRequest("cursor", AHEAD)
-        offsets = range(*cursor.rest) if cursor.rest else range(start, INT64_MAX)
-        return await self._scanner.scan(name, offsets, wanted, budget, is_backward=is_backward)
+async def _start_at(scanner: Scanner, name: TopicPartition, time_ms: int | UnsetType) -> int:
+    return 0 if time_ms is UNSET else (await scanner.first_at(name, time_ms)).offset
 
-    def _outlook(
-        self, topic: str, partitions: Sequence[int], cursor: SearchCursor
-    ) -> tuple[int, str | None]:
-        """Return the number of offsets that are left, and the next cursor, if there is one."""
-        if cursor.done_count >= len(partitions):
-            return 0, None
-        later = partitions[cursor.done_count :]
-        count = 0
-        if cursor.rest is not None:
-            count = len(range(*cursor.rest))
-            later = later[1:]
-        count += sum(len(self._scanner.readable(TopicPartition(topic, each))) for each in later)
-        return count, cursor.text()
+
+async def _continue(
+    scanner: Scanner,
+    cursor: SearchCursor,
+    name: TopicPartition,
+    start: int,
+    wanted: Filter,
+    budget: Budget,
+    is_backward: bool,
+) -> Scan:
+    await asyncio.sleep(0)
+    if cursor.rest and cursor.rest[1] > scanner.readable(name).stop:
+        raise InvalidRequest("cursor", AHEAD)
+    offsets = range(*cursor.rest) if cursor.rest else range(start, INT64_MAX)
+    return await scanner.scan(name, offsets, wanted, budget, is_backward=is_backward)
+
+
+def _outlook(
+    scanner: Scanner, topic: str, partitions: Sequence[int], cursor: SearchCursor
+) -> tuple[int, str | None]:
+    """Return the number of offsets that are left, and the next cursor, if there is one."""
+    if cursor.done_count >= len(partitions):
+        return 0, None
+    later = partitions[cursor.done_count :]
+    count = 0
+    if cursor.rest is not None:
+        count = len(range(*cursor.rest))
+        later = later[1:]
+    count += sum(len(scanner.readable(TopicPartition(topic, each))) for each in later)
+    return count, cursor.text()
+
+
+def _held_count(scanner: Scanner, names: Iterable[TopicPartition]) -> int:
+    extents = map(scanner.reads.extent, names)
+    return sum([each.high_watermark - each.stable_offset for each in extents])
 
 
 def _origin(

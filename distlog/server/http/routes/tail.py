@@ -28,6 +28,7 @@ from distlog.server.http.routes.reading import admit_reader, budget_for, show
 from distlog.server.http.routing import Call, EventStream, Route, Write, event
 from distlog.server.http.scan import Scanner
 from distlog.server.http.schemas import INT64_MAX, int64
+from distlog.server.http.shard_reads import ShardReads
 
 EVENT_ID = re.compile(r"([0-9]{1,19}):([0-9]{1,19}(?:,[0-9]{1,19})*)")
 EVENT_RECORD_COUNT_MAX = 500
@@ -72,8 +73,11 @@ class TailRoutes:
             # afterwards.
             call.unpaused_size = self._limits.page_size_max
         call.held.enter_context(self._tails.hold(call.caller.subject))
+        scanner = self._scanner
+        if self._log.shards.is_sharded:
+            scanner = await scanner.across_shards(call, topic, query.partition)
         topic_id = self._log.reads.topic_id(topic)
-        names = self._partitions(topic, query)
+        names = self._partitions(scanner, topic, query)
         if last_id := call.request.headers.get("last-event-id") or query.after:
             known_id, offsets = parse_event_id(last_id)
             if known_id != topic_id:
@@ -84,20 +88,23 @@ class TailRoutes:
             if query.partition is UNSET and len(names) > 1:
                 raise InvalidRequest("offset", "needs a partition")
             offsets = [int64("offset", query.offset)]
-            readable = self._scanner.readable(names[0])
-            if not readable.start <= offsets[0] <= self._log.reads.extent(names[0]).high_watermark:
+            readable = scanner.readable(names[0])
+            if not readable.start <= offsets[0] <= scanner.reads.extent(names[0]).high_watermark:
                 raise OffsetOutOfRange(offsets[0], readable.start, readable.stop)
         else:
-            ranges = map(self._scanner.readable, names)
+            ranges = map(scanner.readable, names)
             offsets = [max(each.start, each.stop - query.last) for each in ranges]
-        positions = dict(zip(names, offsets, strict=False))
-        return EventStream(partial(self._follow, call, access, query, topic_id, positions))
+        # Partitions that are newer than the last event begin at their start.
+        positions = dict.fromkeys(names, 0) | dict(zip(names, offsets, strict=False))
+        return EventStream(partial(self._follow, scanner, call, access, query, topic_id, positions))
 
-    def _partitions(self, topic: str, query: schemas.TailQuery) -> list[TopicPartition]:
+    def _partitions(
+        self, scanner: Scanner, topic: str, query: schemas.TailQuery
+    ) -> list[TopicPartition]:
         if query.partition is not UNSET:
             name = TopicPartition(topic, query.partition)
             # Raises TopicNotFound if there is no such partition.
-            self._log.reads.extent(name)
+            scanner.reads.extent(name)
             return [name]
         count = self._log.reads.partition_count(topic)
         count_max = self._limits.tail_partition_count_max
@@ -109,6 +116,7 @@ class TailRoutes:
 
     async def _follow(
         self,
+        scanner: Scanner,
         call: Call,
         access: Access,
         query: schemas.TailQuery,
@@ -137,34 +145,45 @@ class TailRoutes:
             while True:
                 check()
                 began_at_s = loop.time()
-                for name in self._partitions(topic, query):
-                    positions.setdefault(name, 0)
-                backlogs = self._backlogs(positions)
+                backlogs = self._backlogs(scanner, positions)
                 if query.sample:
                     allowance -= await self._send_sample(
-                        backlogs, allowance, positions, query, send
+                        scanner, backlogs, allowance, positions, query, send
                     )
                 else:
                     for name in backlogs:
-                        await send(await self._read(name, EVENT_RECORD_COUNT_MAX, positions, query))
+                        await send(
+                            await self._read(
+                                scanner, name, EVENT_RECORD_COUNT_MAX, positions, query
+                            )
+                        )
                 if not query.follow:
                     return
-                if query.sample or not self._backlogs(positions):
+                if query.sample or not self._backlogs(scanner, positions):
                     await asyncio.sleep(SAMPLE_PAUSE_S if query.sample and backlogs else PAUSE_S)
-                    await self._wait(positions, write)
+                    await self._wait(scanner, positions, write)
                 earned = query.sample * (loop.time() - began_at_s)
                 allowance = min(allowance_max, max(0, allowance) + earned)
+                if isinstance(scanner.reads, ShardReads):
+                    await scanner.reads.refresh()
+                elif self._log.shards.is_sharded:
+                    # The cluster has gained its first shard during this tail.
+                    scanner = await scanner.across_shards(call, topic, query.partition)
+                for name in self._partitions(scanner, topic, query):
+                    positions.setdefault(name, 0)
 
-    def _backlogs(self, positions: dict[TopicPartition, int]) -> dict[TopicPartition, range]:
+    def _backlogs(
+        self, scanner: Scanner, positions: dict[TopicPartition, int]
+    ) -> dict[TopicPartition, range]:
         """Return the unsent offsets of each partition that has some."""
         waiting = {
-            name: range(offset, self._scanner.readable(name).stop)
-            for name, offset in positions.items()
+            name: range(offset, scanner.readable(name).stop) for name, offset in positions.items()
         }
         return {name: offsets for name, offsets in waiting.items() if offsets}
 
     async def _send_sample(
         self,
+        scanner: Scanner,
         backlogs: dict[TopicPartition, range],
         allowance: float,
         positions: dict[TopicPartition, int],
@@ -180,14 +199,21 @@ class TailRoutes:
             counts = fair_shares(counts, query.sample)
         for name, offsets in backlogs.items():
             if counts[name] < len(offsets):
-                await send(await self._read(name, counts[name], positions, query, skips=True))
+                await send(
+                    await self._read(scanner, name, counts[name], positions, query, skips=True)
+                )
             # The size or the time of an event may end it early.
             while positions[name] < offsets.stop:
-                await send(await self._read(name, offsets.stop - positions[name], positions, query))
+                await send(
+                    await self._read(
+                        scanner, name, offsets.stop - positions[name], positions, query
+                    )
+                )
         return sum(counts.values())
 
     async def _read(
         self,
+        scanner: Scanner,
         name: TopicPartition,
         count: int,
         positions: dict[TopicPartition, int],
@@ -201,21 +227,23 @@ class TailRoutes:
             skips: Read the newest records instead, and skip the older ones.
         """
         offset = positions[name]
-        readable = self._scanner.readable(name)
+        readable = scanner.readable(name)
         if offset < readable.start and not query.sample:
             raise OffsetOutOfRange(offset, readable.start, readable.stop)
         budget = budget_for(self._limits, count, query.size_max)
-        scan = await self._scanner.scan(
+        scan = await scanner.scan(
             name, range(offset, INT64_MAX), EVERYTHING, budget, is_backward=skips
         )
         positions[name] = scan.covered.stop
         in_order = reversed(scan.records) if skips else scan.records
         return [(name.partition, each) for each in in_order]
 
-    async def _wait(self, positions: dict[TopicPartition, int], write: Write) -> None:
+    async def _wait(
+        self, scanner: Scanner, positions: dict[TopicPartition, int], write: Write
+    ) -> None:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(IDLE_S):
-                await self._log.reads.wait_for_any(positions)
+                await scanner.reads.wait_for_any(positions)
                 return
         await write(b":\n\n")
 

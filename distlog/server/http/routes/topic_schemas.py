@@ -65,7 +65,7 @@ class TopicSchemaRoutes:
         began_s = gateway.services.meters.now()
         records = []
         if gateway.access(call.caller, call.method, Operation.READ_RECORDS).allows(topic):
-            records = await self._newest_records(topic)
+            records = await self._newest_records(call, topic)
         if (meter := gateway.meter(call.caller)) is not None:
             meter.worked(gateway.services.meters.now() - began_s)
         decoded = await self._decoder.decode(call, records)
@@ -78,20 +78,28 @@ class TopicSchemaRoutes:
         values = self._latest(f"{topic}-value", values) + values
         return schemas.TopicSchemas(list(dict.fromkeys(keys)), list(dict.fromkeys(values)))
 
-    async def _newest_records(self, topic: str) -> list[KafkaRecord]:
+    async def _newest_records(self, call: Call, topic: str) -> list[KafkaRecord]:
+        found = self._log.reads.topic(topic)
+        shards = self._log.shards
+        if shards.is_sharded:
+            (found,) = await shards.owners.complete([found])
         partitions = heapq.nlargest(
             SAMPLED_PARTITION_COUNT,
-            self._log.reads.topic(topic).partitions,
+            found.described,
             key=lambda each: each.last_timestamp_ms,
         )
         records = []
         for each in partitions:
             name = TopicPartition(topic, each.partition)
             budget = budget_for(self._limits, SAMPLED_RECORD_COUNT, UNSET)
-            offsets = self._scanner.readable(name)
-            # Damage, or an object store that is down, must not keep the caller from writing.
+            # Damage, or an object store or a shard that is down, must not keep the caller from
+            # writing.
             with contextlib.suppress(DistlogError):
-                scan = await self._scanner.scan(name, offsets, EVERYTHING, budget, is_backward=True)
+                scanner = self._scanner
+                if each.shard:
+                    scanner = await scanner.across_shards(call, topic, each.partition)
+                offsets = scanner.readable(name)
+                scan = await scanner.scan(name, offsets, EVERYTHING, budget, is_backward=True)
                 records += scan.records
         return records
 

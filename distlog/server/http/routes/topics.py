@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator, Sequence
 from contextlib import nullcontext
 from typing import Any
 
@@ -10,22 +11,24 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import asdict
 
 from distlog.api.log.v1 import log_pb2
-from distlog.cluster.reads.status import TopicDescription
+from distlog.cluster.reads.status import ForeignDescription, TopicDescription
 from distlog.errors import InvalidRequest, TopicNotFound
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import after_change, confirm
 from distlog.server.common.topic_configs import further_configs
 from distlog.server.grpc.cluster_service import COMPACTED
 from distlog.server.grpc.requests import check_topic
-from distlog.server.grpc.topic_descriptions import visible_topics
+from distlog.server.grpc.topic_descriptions import TOPICS_PER_STEP, visible_topics
 from distlog.server.http import schemas
 from distlog.server.http.gateway import LEADER_WAIT_S, Gateway
 from distlog.server.http.routing import Call, Route
 from distlog.server.http.schemas import int64
 from distlog.server.http.throttling import be_patient
+from distlog.state.configs import PLACEMENT
 
 # Partitions that are emptied side by side.
 TRIMS_AT_ONCE = 32
+WHOLE = schemas.PartialQuery()
 
 
 class TopicRoutes:
@@ -41,7 +44,7 @@ class TopicRoutes:
             Route("DELETE", "/v1/topics/{topic}/records", self.empty_topic, 204),
         ]
 
-    async def list_topics(self, call: Call) -> schemas.Topics:
+    async def list_topics(self, call: Call, query: schemas.PartialQuery) -> schemas.Topics:
         """List the topics that the caller may describe.
 
         A caller who may describe the cluster gets all topics.
@@ -52,16 +55,45 @@ class TopicRoutes:
         kept = self._log.admin.topic_defaults.retention
         defaults = schemas.Settings(str(kept.size), str(kept.age_ms))
         found = schemas.Topics(self._log.clock.wall_ms(), [], defaults)
-        async for page in visible_topics(self._log, access):
-            found.topics += map(_summary, page)
+        pages = visible_topics(self._log, access)
+        if self._log.shards.is_sharded:
+            pages = self._completed_pages(pages, query)
+        async for page in pages:
+            found.topics += map(self._summary, page)
         return found
 
-    async def describe_topic(self, call: Call, topic: str) -> schemas.Topic:
+    async def _completed_pages(
+        self, pages: AsyncIterator[Sequence[TopicDescription]], query: schemas.PartialQuery
+    ) -> AsyncIterator[Sequence[TopicDescription]]:
+        """Ask each shard only once, so that a shard that hangs costs one timeout."""
+        topics = await self._completed([each async for page in pages for each in page], query)
+        for first in range(0, len(topics), TOPICS_PER_STEP):
+            yield topics[first : first + TOPICS_PER_STEP]
+            await asyncio.sleep(0)
+
+    async def _completed(
+        self, topics: Sequence[TopicDescription], query: schemas.PartialQuery
+    ) -> Sequence[TopicDescription]:
+        """Add what other shards know.  Raises ShardUnavailable, unless the query is partial."""
+        owners = self._log.shards.owners
+        topics = await owners.complete(topics)
+        if not query.partial:
+            for topic in topics:
+                if lacking := _unavailable(topic):
+                    raise owners.unavailable(lacking[0].shard)
+        return topics
+
+    async def describe_topic(
+        self, call: Call, topic: str, query: schemas.PartialQuery = WHOLE
+    ) -> schemas.Topic:
         """Describe a topic and its partitions."""
         check_topic(topic)
         await self._gateway.confirm()
         self._gateway.access(call.caller, call.method, Operation.DESCRIBE_TOPIC).check(topic)
         found = self._log.reads.topic(topic)
+        is_sharded = self._log.shards.is_sharded
+        if is_sharded:
+            (found,) = await self._completed([found], query)
         partitions = [
             schemas.Partition(
                 each.partition,
@@ -70,17 +102,23 @@ class TopicRoutes:
                 each.unstable_count,
                 each.size,
                 each.last_timestamp_ms,
+                each.shard if is_sharded else UNSET,
             )
-            for each in found.partitions
+            for each in found.described
         ]
         return schemas.Topic(
-            **asdict(_summary(found)), time_ms=self._log.clock.wall_ms(), partitions=partitions
+            **asdict(self._summary(found)),
+            time_ms=self._log.clock.wall_ms(),
+            partitions=partitions,
+            unavailable_partitions=(is_sharded and _unavailable(found)) or UNSET,
         )
 
     async def create_topic(self, call: Call, body: schemas.NewTopic) -> schemas.Topic:
         """Create a topic."""
         fields = _fields_of(body.settings)
         fields.pop("reset_configs", None)
+        if body.shards:
+            fields.setdefault("configs", {})[PLACEMENT] = body.shards
         request = log_pb2.CreateTopicRequest(
             topic=body.name,
             partition_count=body.partition_count or 0,
@@ -99,7 +137,12 @@ class TopicRoutes:
         If either change is refused, the topic stays as it was.
         """
         count = 0 if body.partition_count is UNSET else body.partition_count
+        if body.shards and not count:
+            raise InvalidRequest("shards", "needs partition_count: existing partitions never move")
         if fields := _fields_of(body.settings):
+            if body.shards:
+                # One call must make both changes, and it places partitions by this setting.
+                fields.setdefault("configs", {})[PLACEMENT] = body.shards
             request = log_pb2.ConfigureTopicRequest(
                 topic=topic, partition_count=count, force=body.force, **fields
             )
@@ -117,7 +160,7 @@ class TopicRoutes:
             if count in (0, described.partition_count):
                 return described
             more = log_pb2.AddPartitionsRequest(
-                topic=topic, partition_count=count, force=body.force
+                topic=topic, partition_count=count, force=body.force, shards=body.shards
             )
             await self._gateway.call(call.caller, more)
         return await self._describe_changed(call, topic)
@@ -160,8 +203,10 @@ class TopicRoutes:
         await confirm(self._log, LEADER_WAIT_S)
         self._gateway.access(call.caller, call.method, Operation.CHANGE_TOPIC).check(topic)
         found = self._log.reads.topic(topic)
+        if self._log.shards.is_sharded:
+            (found,) = await self._completed([found], WHOLE)
         topic_id = int64("topic_id", query.topic_id) or found.topic_id
-        ends = [(each, each.high_watermark - each.unstable_count) for each in found.partitions]
+        ends = [(each, each.high_watermark - each.unstable_count) for each in found.described]
         requests = [
             log_pb2.TrimTopicRequest(topic=topic, partition=each.partition, start_offset=end)
             for each, end in ends
@@ -171,7 +216,11 @@ class TopicRoutes:
         async def trim(some: list[log_pb2.TrimTopicRequest]) -> None:
             if self._log.reads.topic_id(topic) != topic_id:
                 raise TopicNotFound(f"{topic} with id {topic_id}")
-            await asyncio.gather(*(self._gateway.call(call.caller, each) for each in some))
+            calls = [
+                self._gateway.call(call.caller, each, shard=found.partitions[each.partition].shard)
+                for each in some
+            ]
+            await asyncio.gather(*calls)
 
         # Trim one partition first: if that is refused, nothing has changed.
         await trim(requests[:1])
@@ -179,6 +228,33 @@ class TopicRoutes:
         with after_change("some partitions were emptied"):
             for first in range(1, len(requests), TRIMS_AT_ONCE):
                 await trim(requests[first : first + TRIMS_AT_ONCE])
+
+    def _summary(self, topic: TopicDescription) -> schemas.TopicSummary:
+        known = topic.described
+        written_count = sum([each.high_watermark for each in known])
+        summary = schemas.TopicSummary(
+            name=topic.name,
+            topic_id=str(topic.topic_id),
+            partition_count=topic.partition_count,
+            size=topic.size,
+            record_count=written_count - sum([each.start_offset for each in known]),
+            records_written=written_count,
+            last_timestamp_ms=max([each.last_timestamp_ms for each in known], default=0),
+            settings=schemas.Settings(
+                retention_size=str(topic.retention.size),
+                retention_age_ms=str(topic.retention.age_ms),
+                segment_size_max=str(topic.limits.store_size_max),
+                segment_record_count_max=str(topic.limits.row_count_max),
+                record_size_max=str(topic.settings.record_size_max),
+                configs=dict(further_configs(topic.settings)),
+            ),
+        )
+        if self._log.shards.is_sharded:
+            summary.shards = sorted({each.shard for each in topic.partitions})
+            summary.unavailable_shards = (
+                sorted({each.shard for each in _unavailable(topic)}) or UNSET
+            )
+        return summary
 
 
 def _fields_of(settings: schemas.Settings | UnsetType) -> dict[str, Any]:
@@ -194,22 +270,9 @@ def _fields_of(settings: schemas.Settings | UnsetType) -> dict[str, Any]:
     return fields
 
 
-def _summary(topic: TopicDescription) -> schemas.TopicSummary:
-    written_count = sum([each.high_watermark for each in topic.partitions])
-    return schemas.TopicSummary(
-        name=topic.name,
-        topic_id=str(topic.topic_id),
-        partition_count=topic.partition_count,
-        size=topic.size,
-        record_count=written_count - sum([each.start_offset for each in topic.partitions]),
-        records_written=written_count,
-        last_timestamp_ms=max([each.last_timestamp_ms for each in topic.partitions]),
-        settings=schemas.Settings(
-            retention_size=str(topic.retention.size),
-            retention_age_ms=str(topic.retention.age_ms),
-            segment_size_max=str(topic.limits.store_size_max),
-            segment_record_count_max=str(topic.limits.row_count_max),
-            record_size_max=str(topic.settings.record_size_max),
-            configs=dict(further_configs(topic.settings)),
-        ),
-    )
+def _unavailable(topic: TopicDescription) -> list[schemas.UnavailablePartition]:
+    return [
+        schemas.UnavailablePartition(each.partition, each.shard)
+        for each in topic.partitions
+        if isinstance(each, ForeignDescription)
+    ]

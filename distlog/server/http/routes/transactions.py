@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 
+from msgspec import UNSET
+
 from distlog.api.log.v1 import log_pb2
 from distlog.errors import TransactionNotFound
 from distlog.server.http import schemas
@@ -25,7 +27,10 @@ class TransactionRoutes:
         ]
 
     async def list_transactions(self, call: Call) -> schemas.Transactions:
-        """List the open transactions that the caller may describe, the oldest first."""
+        """List the open transactions that the caller may describe, the oldest first.
+
+        An ended transaction stays in the list while it waits for a shard.
+        """
         found = await self._gateway.call(call.caller, log_pb2.ListTransactionsRequest())
         now_ms = self._gateway.log.clock.wall_ms()
         transactions = [
@@ -38,6 +43,7 @@ class TransactionRoutes:
                 partition_count=each.partition_count,
                 held_count=each.held_count,
                 partitions=[],
+                awaited_shards=list(each.awaited_shards) or UNSET,
             )
             for each in found.transactions
         ]

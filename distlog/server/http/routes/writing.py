@@ -8,11 +8,17 @@ also after a restart or at another leader.
 
 A batch for several partitions is one atomic command.  Its producer's epoch is the topic's number of
 partitions, so that a repeat finds the same partitions even if the topic has gained some.
+
+With shards, the node that gets a request chooses the shard.  If the topic has gained partitions, an
+earlier attempt may be at another shard, so those shards get the request first, and either recognise
+it or refuse it.  Each leader insists on the partitions by which the node has chosen.  So once a
+shard has refused, no late attempt can be written there.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 from collections.abc import Sequence
 from itertools import count
@@ -22,14 +28,25 @@ import msgspec
 from msgspec import UNSET
 
 from distlog.api.log.v1 import log_pb2
+from distlog.cluster.replica.attachment import not_found
 from distlog.cluster.writes import ATOMIC_APPEND_COUNT_MAX, NewAppend
-from distlog.errors import DistlogError, InvalidRequest, NoLeader, Overloaded, UpgradeNeeded
+from distlog.errors import (
+    DistlogError,
+    InvalidRequest,
+    NoLeader,
+    Overloaded,
+    ShardUnavailable,
+    TopicNotFound,
+    UpgradeNeeded,
+    WrongShard,
+)
 from distlog.records.block import Block
 from distlog.records.delays import DELIVER_AT
 from distlog.records.partitions import TopicPartition, partition_of_key
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import (
     RETRY_DELAY_S,
+    catch_up,
     confirm,
     confirmed_refusal,
     write_deadline,
@@ -39,16 +56,20 @@ from distlog.server.grpc.blocks import block_of, block_of_records
 from distlog.server.grpc.requests import FIELD_COUNT_MAX, check_topic, parse
 from distlog.server.http import schemas
 from distlog.server.http.encoding import bytes_of, encode_records
-from distlog.server.http.gateway import Caller, Gateway
+from distlog.server.http.gateway import LEADER_WAIT_S, Caller, Gateway
 from distlog.server.http.limits import ConsoleLimits
 from distlog.server.http.routing import Call, Route
 from distlog.state.commands import ProducerStamp
+from distlog.state.ids import index_of, shard_of
 from distlog.state.kafka_producers import ID_BITS
 from distlog.state.quotas import WRITE
 
 APPEND = "append"
 KEY_HEADER = "Idempotency-Key"
 KEY_LENGTH_MAX = 255
+# The reply of a leader that knows other partitions than the asking node.  Nothing was written.
+OUTDATED = b""
+ATTEMPT_COUNT_MAX = 3
 
 
 class AppendCall(msgspec.Struct, array_like=True):
@@ -62,6 +83,8 @@ class AppendCall(msgspec.Struct, array_like=True):
     idempotency_key: str
     # The leader turns the delay into a header, so that a repeated request has the same records.
     delay_ms: int = 0
+    # With shards: the id of the topic's last partition, as the asking node knows it.
+    last_partition_id: int = 0
 
 
 class AppendReply(msgspec.Struct):
@@ -135,15 +158,95 @@ class WriteRoutes:
             raise InvalidRequest(KEY_HEADER, f"must have at most {KEY_LENGTH_MAX} characters")
         encoded = log_pb2.ProduceBatchRequest(topic=topic, records=records).SerializeToString()
         request = AppendCall(call.method, encoded, partition, key, options.delay_ms)
-        response = await self._gateway.at_leader(
-            call.caller, APPEND, msgspec.msgpack.encode(request)
-        )
+        if self._log.shards.is_sharded:
+            response = await self._send_to_owner(call.caller, topic, records, request)
+        else:
+            data = msgspec.msgpack.encode(request)
+            try:
+                response = await self._gateway.at_leader(call.caller, APPEND, data)
+            except WrongShard:
+                raise NoLeader("this node does not know the shards yet", RETRY_DELAY_S) from None
         found = msgspec.msgpack.decode(response, type=AppendReply)
         places = found.records or [
             schemas.Place(found.partition, str(int(found.offset) + number))
             for number in range(len(records))
         ]
         return schemas.Appended(found.partition, found.offset, found.duplicate, places)
+
+    async def _send_to_owner(
+        self, caller: Caller, topic: str, records: list[log_pb2.NewRecord], call: AppendCall
+    ) -> bytes:
+        """Return the reply of the shard that takes the records, or has them already."""
+        for _ in range(ATTEMPT_COUNT_MAX):
+            ids = await self._admitted_ids(caller, topic, call)
+            planned = msgspec.structs.replace(call, last_partition_id=ids[-1])
+            *earlier, owner = self._choose_shards(topic, records, planned, ids)
+            data = msgspec.msgpack.encode(planned)
+            for shard in earlier:
+                with contextlib.suppress(WrongShard):
+                    response = await self._gateway.at_leader(caller, APPEND, data, shard)
+                    break
+            else:
+                response = await self._gateway.at_leader(caller, APPEND, data, owner)
+            if response != OUTDATED:
+                return response
+            await confirm(self._log, LEADER_WAIT_S)
+        raise NoLeader("the topic is gaining partitions", RETRY_DELAY_S)
+
+    async def _admitted_ids(self, caller: Caller, topic: str, call: AppendCall) -> list[int]:
+        """Return the ids of a topic's partitions, if the caller may write to it.
+
+        The leader checks the right too, but a further shard may have old rules.  Besides, a refusal
+        of this node must not tell a stranger where a topic is.
+        """
+        access = self._gateway.access(caller, call.method, Operation.WRITE_RECORDS)
+        with contextlib.suppress(TopicNotFound):
+            ids = self._log.reads.partition_ids(topic)
+            if access.allows(topic) and (call.partition or 0) < len(ids):
+                return ids
+        # This node may lack the newest rules or partitions.
+        await catch_up(self._log, LEADER_WAIT_S)
+        access.check(topic)
+        ids = self._log.reads.partition_ids(topic)
+        if call.partition is not None and call.partition >= len(ids):
+            raise not_found(TopicPartition(topic, call.partition))
+        return ids
+
+    def _choose_shards(
+        self, topic: str, records: list[log_pb2.NewRecord], call: AppendCall, ids: list[int]
+    ) -> list[int]:
+        """Return the shards that may have an earlier attempt, and last the one that writes now.
+
+        If any partition will do, choose one in `call`.  Raises InvalidRequest.
+        """
+        if call.partition is not None:
+            return [shard_of(ids[call.partition])]
+        shards = sorted(set(map(shard_of, ids)))
+        if len(shards) == 1:
+            return shards
+        if len(records) > 1:
+            # The keys at hand do not count, or a program would pass its tests by luck.
+            problem = (
+                f"a batch is atomic only within a shard, and {topic} is on the shards "
+                f'{", ".join(map(str, shards))}: name a "partition", or send one record at a time'
+            )
+            raise InvalidRequest("records", problem)
+        if not call.idempotency_key and not records[0].HasField("key"):
+            led = [each for each in shards if self._log.shards.links.view(each).leader_id] or shards
+            choices = [number for number, each in enumerate(ids) if shard_of(each) in led]
+            call.partition = choices[next(self._turns) % len(choices)]
+        counts = [*_earlier_counts(ids), len(ids)] if call.idempotency_key else [len(ids)]
+        *earlier, owner = [
+            shard_of(ids[self._partitions(call, records, each)[0]]) for each in counts
+        ]
+        return [*sorted(set(earlier) - {owner}), owner]
+
+    def _is_outdated(self, topic: str, call: AppendCall) -> bool:
+        """Tell whether this node knows other partitions than the node that has chosen the shard."""
+        try:
+            return self._log.reads.partition_ids(topic)[-1] != call.last_partition_id
+        except TopicNotFound:
+            return True
 
     async def _append_as_leader(
         self, caller: Caller, data: bytes, is_second_try: bool = False
@@ -154,6 +257,11 @@ class WriteRoutes:
         if not self._log.is_leader:
             # A new leader may not have applied the newest rules and topics yet.
             await confirm(self._log, limits.read_timeout_s)
+        shards = self._log.shards
+        if shards.closed_because:
+            raise ShardUnavailable(shards.closed_because, RETRY_DELAY_S, shards.number)
+        if shards.number and self._is_outdated(request.topic, call):
+            await shards.catch_up()
         access = self._gateway.access(caller, call.method, Operation.WRITE_RECORDS)
         access.check(request.topic)
         if not is_second_try and (meter := self._gateway.meter(caller)) is not None:
@@ -163,6 +271,8 @@ class WriteRoutes:
             caller.check_current()
             access.check(request.topic)
             meter.wrote(len(call.records), GRPC_REQUEST_S + RECORD_S * len(request.records))
+        if call.last_partition_id and self._is_outdated(request.topic, call):
+            return OUTDATED
         try:
             partitions, stamp = self._place(caller, call, request)
             if call.delay_ms:
@@ -315,6 +425,14 @@ class WriteRoutes:
                 raise Overloaded(f"{name}, for anonymous callers,", limit // 2)
             self._anonymous_key_count += key_count
         self._key_count += key_count
+
+
+def _earlier_counts(ids: list[int]) -> list[int]:
+    """Return the numbers of partitions that a topic has had before.
+
+    The partitions of one entry share the index in their ids.
+    """
+    return [each for each in range(1, len(ids)) if index_of(ids[each]) != index_of(ids[each - 1])]
 
 
 def _producer_id(identity: tuple[object, ...]) -> int:

@@ -1,0 +1,60 @@
+// The shards of the cluster, and what other views say about a shard that does not answer.
+
+import { get } from "./api.js";
+import { h } from "./dom.js";
+import { count, size } from "./format.js";
+import { badge, heading, live, muted, stats, table, withCode } from "./parts.js";
+
+/** @param {number[]} numbers */
+export const shardNames = (numbers) => `shard${numbers.length === 1 ? "" : "s"} ${numbers.join(", ")}`;
+
+/**
+ * Return a figure, unless it lacks the partitions of a shard.
+ * @param {{unavailable_shards?: number[]}} whole @param {import("./dom.js").Child} figure
+ */
+export const ifWhole = ({ unavailable_shards }, figure) => (unavailable_shards?.length ? muted("unknown") : figure);
+
+/** @param {{unavailable_shards?: number[]}[]} wholes @param {string} consequence */
+export function outageNotice(wholes, consequence) {
+  const numbers = [...new Set(wholes.flatMap((each) => each.unavailable_shards ?? []))].sort((a, b) => a - b);
+  // The element is always there, so that the links behind it keep their focus.
+  return h(
+    "div",
+    { class: "notice warning", hidden: !numbers.length },
+    numbers.length > 0 && [h("strong", {}, `There is no answer from ${shardNames(numbers)}.`), h("p", {}, consequence)],
+  );
+}
+
+/** @param {import("./api.js").Got<"/v1/cluster/findings">["findings"][number]} finding */
+export const findingNotice = ({ severity, problem, remedy }) =>
+  h("div", { class: `notice ${severity}` }, h("strong", {}, withCode(problem)), h("p", {}, withCode(remedy)));
+
+/** @param {import("./parts.js").Place} place */
+export function shardsView({ root, signal }) {
+  const list = live(signal, () => get("/v1/shards", {}, signal), drawShards);
+  root.append(heading("Shards", "Groups of nodes that each store and lead their own partitions"), list.element);
+}
+
+/** @param {import("./api.js").Got<"/v1/shards">} result */
+function drawShards({ shards, findings }) {
+  return [
+    ...findings.map(findingNotice),
+    stats({
+      "Shards ok": `${shards.filter((each) => each.state === "ok").length} of ${shards.length}`,
+      Partitions: count(shards.reduce((sum, each) => sum + each.partition_count, 0)),
+      Size: shards.some((each) => each.size == null) ? muted("unknown") : size(shards.reduce((sum, each) => sum + (each.size ?? 0), 0)),
+    }),
+    ...table(shards, {
+      Shard: (each) => h("strong", {}, String(each.number)),
+      State: (each) => badge(each.state, each.state === "ok" ? "good" : "error"),
+      Leader: (each) => each.leader_id || muted("none"),
+      Members: (each) => each.node_ids.join(", "),
+      "#Partitions": (each) => count(each.partition_count),
+      "#Size": (each) => (each.size == null ? muted("unknown") : size(each.size)),
+      "#Orders behind": (each) => (each.number ? count(each.orders_behind) : muted("–")),
+    }),
+    muted(
+      "Shard 0 decides on topics, users and transactions, and sends its decisions to the others as orders. Sizes are as last reported.",
+    ),
+  ];
+}

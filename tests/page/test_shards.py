@@ -1,0 +1,84 @@
+"""A user works with the console of two shards, also while one of them is down."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from confluent_kafka import Producer
+from playwright.async_api import expect
+
+from tests.page.browser import console, fill_in, follow, needs_chromium, press, shows
+from tests.support.console import Api
+
+pytestmark = [needs_chromium, pytest.mark.full_only]
+
+
+def fill(node):
+    """Write to all partitions, and return a producer with an open transaction in each."""
+    api = Api(node.console_url)
+    for number in range(8):
+        api.call("POST", "topics/clicks/records", data=f"click {number}")
+    api.call("POST", "groups/counters/reset", {"to": "earliest", "topic": "clicks"})
+    producer = Producer({"bootstrap.servers": node.kafka_address, "transactional.id": "billing"})
+    producer.init_transactions(30)
+    producer.begin_transaction()
+    for partition in range(2):
+        producer.produce("clicks", b"open", partition=partition)
+    assert producer.flush(30) == 0
+    return producer
+
+
+async def test_console_outlasts_a_shard(make_cluster):
+    cluster = make_cluster(["n1"])
+    second = cluster.add_shard()
+    cluster.serve_console()
+    cluster.serve_kafka()
+    cluster.start()
+    await cluster.all_ready()
+    node = cluster["n1"]
+    refusal = await asyncio.to_thread(Api(cluster["s1n1"].console_url).send, "GET", "topics")
+    assert node.console_url in refusal.text
+    async with console(node.console_url) as page:
+        records = page.locator(".opens")
+        await page.goto("/")
+        await shows(page, "Shards with a leader2 of 2")
+        await follow(page, "Shards")
+        await shows(page, "Shards ok2 of 2")
+        await follow(page, "Topics")
+        await fill_in(page, "Create topic", "Create", name="clicks", partitions="2", shards="all")
+        await follow(page, "Live tail")
+        await shows(page, "the tail skips some")
+        await expect(page.locator("#view .badge")).to_have_text("live")
+        producer = await asyncio.to_thread(fill, node)
+        await expect(records).to_have_count(8)
+        await shows(page, "holds back 2 records")
+
+        second.kill("s1n1")
+        await expect(page.locator("#sidebar")).to_contain_text("No leader in shard 1")
+        await follow(page, "Stop the tail")
+        await shows(page, "Shard 1 is not available")
+        await page.get_by_label("Partition", exact=True).select_option(
+            label="Partition 1 on shard 0"
+        )
+        await expect(records).to_have_count(4)
+        await follow(page, "Partitions")
+        await shows(page, "01unknown")
+        for name in ("Topics", "Groups", "counters"):
+            await follow(page, name)
+            await expect(page.locator("h1")).to_have_text(name)
+            await shows(page, "There is no answer from shard 1.")
+        await follow(page, "Transactions")
+        await shows(page, "billingopenshard 1")
+        await press(page, "Abort")
+        await press(page.get_by_role("dialog"), "Abort")
+        await shows(page, "billingabortedshard 1")
+        await page.keyboard.press("Escape")
+        for name in ("Cluster", "Shards"):
+            await follow(page, name)
+            await shows(page, "Shard 1 is silent")
+        second.start()
+        await shows(page, "Shards ok2 of 2")
+        await follow(page, "Transactions")
+        await shows(page, "No open transactions")
+        del producer
