@@ -190,10 +190,9 @@ tests:
           - exp_labels:
               severity: warning
               job: distlog
-              instance: n1
               group: workers
             exp_annotations:
-              summary: "consumer group workers falls behind: 4500 records"
+              summary: "consumer group workers has fallen 1500 records further behind"
               runbook: docs/operate/alerts.md#distloggrouplaggrows
   - name: LeaderChanges
     interval: 1m
@@ -761,3 +760,205 @@ tests:
         alertname: DistlogNamesInConflict
       - eval_time: 30m
         alertname: DistlogTwoClusters
+  - name: ShardSilent
+    interval: 1m
+    input_series:
+      - {series: 'distlog_shard_silent{job="distlog", instance="n1", shard="1"}', values: '0 1x10'}
+      - {series: 'distlog_shard_silent{job="distlog", instance="n1", shard="2"}', values: '0 1 0x9'}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: DistlogShardSilent
+      - eval_time: 4m
+        alertname: DistlogShardSilent
+        exp_alerts:
+          - exp_labels: {severity: critical, job: distlog, shard: "1"}
+            exp_annotations:
+              summary: "shard 1 does not call shard 0"
+              runbook: docs/operate/alerts.md#distlogshardsilent
+  - name: ShardRightsBehind
+    interval: 1m
+    input_series:
+      - {series: 'distlog_shard_rights_behind{job="distlog", instance="n1", shard="1"}', values: '0 1x10'}
+      - {series: 'distlog_shard_rights_behind{job="distlog", instance="n1", shard="2"}', values: '0 1 0x9'}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: DistlogShardRightsBehind
+      - eval_time: 4m
+        alertname: DistlogShardRightsBehind
+        exp_alerts:
+          - exp_labels: {severity: critical, job: distlog, shard: "1"}
+            exp_annotations:
+              summary: "a change of users or rules has not reached shard 1"
+              runbook: docs/operate/alerts.md#distlogshardrightsbehind
+  - name: ShardNotObeying
+    interval: 1m
+    input_series:
+      - {series: 'distlog_shard_obeying{job="distlog", instance="s1n1", shard="1"}', values: '1 0x10'}
+      - {series: 'distlog_shard_obeying{job="distlog", instance="s2n1", shard="2"}', values: '1 0 1x9'}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: DistlogShardNotObeying
+      - eval_time: 4m
+        alertname: DistlogShardNotObeying
+        exp_alerts:
+          - exp_labels: {severity: critical, job: distlog, shard: "1"}
+            exp_annotations:
+              summary: "shard 1 applies no orders of shard 0"
+              runbook: docs/operate/alerts.md#distlogshardnotobeying
+  - name: ShardNotAccepted
+    interval: 1m
+    input_series:
+      - {series: 'distlog_shard_accepted{job="distlog", instance="s1n1", shard="1"}', values: '1 0x10'}
+      - {series: 'distlog_shard_accepted{job="distlog", instance="s2n1", shard="2"}', values: '1 0 1x9'}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: DistlogShardNotAccepted
+      - eval_time: 4m
+        alertname: DistlogShardNotAccepted
+        exp_alerts:
+          - exp_labels: {severity: critical, job: distlog, shard: "1"}
+            exp_annotations:
+              summary: "shard 1 is not accepted as a part of the cluster"
+              runbook: docs/operate/alerts.md#distlogshardnotaccepted
+  - name: ShardListFull
+    interval: 1m
+    input_series:
+      - {series: 'distlog_shard_list_full{job="distlog", instance="n1", shard="1"}', values: '0 1x10'}
+      - {series: 'distlog_shard_list_full{job="distlog", instance="n1", shard="2"}', values: '0 1 0x9'}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: DistlogShardListFull
+      - eval_time: 4m
+        alertname: DistlogShardListFull
+        exp_alerts:
+          - exp_labels: {severity: warning, job: distlog, shard: "1"}
+            exp_annotations:
+              summary: "the list of orders for shard 1 is full"
+              runbook: docs/operate/alerts.md#distlogshardlistfull
+  - name: shard 0 was recovered
+    interval: 1m
+    input_series:
+      - {series: 'distlog_shard_accepted{job="distlog", instance="n1"}', values: '0x10'}
+      - {series: 'distlog_shard_accepted{job="distlog", instance="s1n1", shard="1"}', values: '1x10'}
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: DistlogShardNotAccepted
+        exp_alerts:
+          - exp_labels: {severity: critical, job: distlog}
+            exp_annotations:
+              summary: "shard 0 is not accepted as a part of the cluster"
+              runbook: docs/operate/alerts.md#distlogshardnotaccepted
+  - name: the leader of shard 0 does not stand in for that of shard 1
+    interval: 1m
+    input_series:
+      - {series: 'up{job="distlog", instance="n1"}', values: '1x10'}
+      - {series: 'up{job="distlog", instance="s1n1"}', values: '1x10'}
+      - {series: 'distlog_raft_is_leader{job="distlog", instance="n1"}', values: '1x10'}
+      - {series: 'distlog_raft_is_leader{job="distlog", instance="s1n1", shard="1"}', values: '1x3 0x7'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: DistlogNoLeader
+      - eval_time: 6m
+        alertname: DistlogNoLeader
+        exp_alerts:
+          - exp_labels: {severity: critical, job: distlog, shard: "1"}
+            exp_annotations:
+              summary: "shard 1 has no leader, so writes fail"
+              runbook: docs/operate/alerts.md#distlognoleader
+  - name: shard 0 is down, and shard 1 has a leader
+    interval: 1m
+    input_series:
+      - {series: 'up{job="distlog", instance="n1"}', values: '0x10'}
+      - {series: 'up{job="distlog", instance="s1n1"}', values: '1x10'}
+      - {series: 'distlog_raft_is_leader{job="distlog", instance="s1n1", shard="1"}', values: '1x10'}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: DistlogNoLeader
+        exp_alerts:
+          - exp_labels: {severity: critical, job: distlog}
+            exp_annotations:
+              summary: "the cluster has no leader, so writes fail"
+              runbook: docs/operate/alerts.md#distlognoleader
+  - name: each shard needs its own majority
+    interval: 1m
+    input_series:
+      - {series: 'distlog_ready{job="distlog", instance="n1"}', values: '1x10'}
+      - {series: 'distlog_ready{job="distlog", instance="n2"}', values: '1x10'}
+      - {series: 'distlog_ready{job="distlog", instance="n3"}', values: '1x10'}
+      - {series: 'distlog_ready{job="distlog", instance="s1n1", shard="1"}', values: '1x10'}
+      - {series: 'distlog_ready{job="distlog", instance="s1n2", shard="1"}', values: '1x10'}
+      - {series: 'distlog_raft_is_voter{job="distlog", instance="n1"}', values: '1x10'}
+      - {series: 'distlog_raft_is_voter{job="distlog", instance="n2"}', values: '1x10'}
+      - {series: 'distlog_raft_is_voter{job="distlog", instance="n3"}', values: '1x10'}
+      - {series: 'distlog_raft_is_voter{job="distlog", instance="s1n1", shard="1"}', values: '1x10'}
+      - {series: 'distlog_raft_is_voter{job="distlog", instance="s1n2", shard="1"}', values: '1x10'}
+      - {series: 'distlog_members{job="distlog", instance="n1", kind="voter"}', values: '3x10'}
+      - {series: 'distlog_members{job="distlog", instance="s1n1", shard="1", kind="voter"}', values: '3x10'}
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: DistlogMajorityAtRisk
+        exp_alerts:
+          - exp_labels: {severity: warning, job: distlog, shard: "1"}
+            exp_annotations:
+              summary: "writes stop if one more node of shard 1 fails"
+              runbook: docs/operate/alerts.md#distlogmajorityatrisk
+  - name: each shard has its own cluster id
+    interval: 1m
+    input_series:
+      - {series: 'distlog_node_info{job="distlog", instance="n1", cluster_id="a"}', values: '1x10'}
+      - {series: 'distlog_node_info{job="distlog", instance="s1n1", shard="1", cluster_id="b"}', values: '1x10'}
+      - {series: 'distlog_node_info{job="distlog", instance="s1n2", shard="1", cluster_id="c"}', values: '_x5 1x5'}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: DistlogTwoClusters
+      - eval_time: 8m
+        alertname: DistlogTwoClusters
+        exp_alerts:
+          - exp_labels: {severity: critical, job: distlog, shard: "1"}
+            exp_annotations:
+              summary: "the nodes belong to different clusters"
+              runbook: docs/operate/alerts.md#distlogtwoclusters
+  - name: the lag adds up over shards, but not over a shard's leaders, or with a shard that returns
+    interval: 1m
+    input_series:
+      - {series: 'distlog_group_lag_records{job="distlog", instance="n1", group="workers"}', values: '0+50x80'}
+      - {series: 'distlog_group_lag_records{job="distlog", instance="s1n1", shard="1", group="workers"}', values: '0+50x50 stale'}
+      - {series: 'distlog_group_lag_records{job="distlog", instance="s1n2", shard="1", group="workers"}', values: '_x51 2550+50x29'}
+      - {series: 'distlog_group_lag_records{job="distlog", instance="n1", group="steady"}', values: '5000x80'}
+      - {series: 'distlog_group_lag_records{job="distlog", instance="s1n1", shard="1", group="steady"}', values: '_x40 5000x40'}
+    alert_rule_test:
+      - eval_time: 60m
+        alertname: DistlogGroupLagGrows
+        exp_alerts:
+          - exp_labels: {severity: warning, job: distlog, group: workers}
+            exp_annotations:
+              summary: "consumer group workers has fallen 1500 records further behind"
+              runbook: docs/operate/alerts.md#distloggrouplaggrows
+  - name: backups leave a shard out
+    interval: 1m
+    input_series:
+      - {series: 'distlog_backup_timestamp_seconds{job="distlog", instance="n1"}', values: '1x10'}
+      - {series: 'distlog_backup_timestamp_seconds{job="distlog", instance="s1n1", shard="1"}', values: '-100000x10'}
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: DistlogBackupOld
+        exp_alerts:
+          - exp_labels: {severity: warning, job: distlog, shard: "1"}
+            exp_annotations:
+              summary: "the newest backup of distlog is more than 26 hours old"
+              runbook: docs/operate/alerts.md#distlogbackupold
+  - name: a transaction stays open only at shard 1
+    interval: 1m
+    input_series:
+      - {series: 'distlog_raft_is_leader{job="distlog", instance="n1"}', values: '1x5'}
+      - {series: 'distlog_raft_is_leader{job="distlog", instance="s1n1", shard="1"}', values: '1x5'}
+      - {series: 'distlog_transaction_oldest_age_seconds{job="distlog", instance="n1"}', values: '0x5'}
+      - {series: 'distlog_transaction_oldest_age_seconds{job="distlog", instance="s1n1", shard="1"}', values: '660x5'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: DistlogTransactionOld
+        exp_alerts:
+          - exp_labels: {severity: warning, job: distlog, shard: "1"}
+            exp_annotations:
+              summary: "a transaction has held readers back for 11m 0s"
+              runbook: docs/operate/alerts.md#distlogtransactionold

@@ -1,6 +1,7 @@
 # The alerts for distlog.  docs/operate/alerts.md says what to do about each.
 # Targets with job="distlog" and the same labels `namespace` and `release` are the nodes of one cluster.  The Helm chart sets all three.
 # Without the chart, give each cluster that one Prometheus scrapes its own `release`: docs/operate/monitoring.md.
+# The nodes of further shards add the label `shard` to their metrics.  Shard 0 has no such label, and neither has `up`.
 groups:
   - name: distlog
     rules:
@@ -24,21 +25,21 @@ groups:
           runbook: docs/operate/alerts.md#distlognotready
       - alert: DistlogNoLeader
         expr: >-
-          max by (job, namespace, release) (distlog_raft_is_leader) < 1 or (max by (job, namespace, release) (up{job="distlog"}) unless max by (job, namespace, release) (distlog_raft_is_leader)) or (absent(distlog_raft_is_leader) unless on () up{job="distlog"})
+          max by (job, namespace, release, shard) (distlog_raft_is_leader) < 1 or (max by (job, namespace, release) (up{job="distlog"}) unless max by (job, namespace, release) (distlog_raft_is_leader{shard=""})) or (absent(distlog_raft_is_leader) unless on () up{job="distlog"})
         for: 30s
         labels:
           severity: critical
         annotations:
-          summary: "the cluster has no leader, so writes fail"
+          summary: "{{ with $labels.shard }}shard {{ . }}{{ else }}the cluster{{ end }} has no leader, so writes fail"
           runbook: docs/operate/alerts.md#distlognoleader
       - alert: DistlogMajorityAtRisk
         expr: >-
-          sum by (job, namespace, release) (distlog_ready * (distlog_raft_is_voter or distlog_ready * 0) * (1 - (distlog_storage_full or distlog_ready * 0))) < floor(max by (job, namespace, release) (distlog_members{kind="voter"} > 2) / 2) + 2
+          sum by (job, namespace, release, shard) (distlog_ready * (distlog_raft_is_voter or distlog_ready * 0) * (1 - (distlog_storage_full or distlog_ready * 0))) < floor(max by (job, namespace, release, shard) (distlog_members{kind="voter"} > 2) / 2) + 2
         for: 2m
         labels:
           severity: warning
         annotations:
-          summary: "writes stop if one more node fails"
+          summary: "writes stop if one more node{{ with $labels.shard }} of shard {{ . }}{{ end }} fails"
           runbook: docs/operate/alerts.md#distlogmajorityatrisk
       - alert: DistlogStorageFull
         expr: >-
@@ -77,13 +78,14 @@ groups:
           summary: "{{ $labels.follower }} is {{ $value }} entries behind"
           runbook: docs/operate/alerts.md#distlogfollowerlags
       - alert: DistlogGroupLagGrows
+        # Each shard's leader reports the lag in its own partitions.  The sum leaves out a shard that reported nothing 30 minutes ago.
         expr: >-
-          min_over_time(distlog_group_lag_records[15m]) > 1000 + max_over_time(distlog_group_lag_records[15m] offset 30m)
+          sum by (job, namespace, release, group) (min by (job, namespace, release, shard, group) (min_over_time(distlog_group_lag_records[15m])) - max by (job, namespace, release, shard, group) (max_over_time(distlog_group_lag_records[15m] offset 30m))) > 1000
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "consumer group {{ $labels.group }} falls behind: {{ $value }} records"
+          summary: "consumer group {{ $labels.group }} has fallen {{ $value }} records further behind"
           runbook: docs/operate/alerts.md#distloggrouplaggrows
       - alert: DistlogLeaderChanges
         expr: >-
@@ -133,7 +135,7 @@ groups:
       - alert: DistlogHistoryLost
         # A new leader reports 0 until it has listed the store, so this looks back.
         expr: >-
-          max by (job, namespace, release) (max_over_time(distlog_archive_missing_segments[5m])) > 0
+          max by (job, namespace, release, shard) (max_over_time(distlog_archive_missing_segments[5m])) > 0
         for: 1m
         labels:
           severity: critical
@@ -143,7 +145,7 @@ groups:
       - alert: DistlogBackupOld
         # A node forgets its backups when it restarts, so this looks back.
         expr: >-
-          time() - max by (job, namespace, release) (max_over_time(distlog_backup_timestamp_seconds[14d]) != 0) > 26 * 3600
+          time() - max by (job, namespace, release, shard) (max_over_time(distlog_backup_timestamp_seconds[14d]) != 0) > 26 * 3600
         for: 5m
         labels:
           severity: warning
@@ -187,7 +189,7 @@ groups:
           runbook: docs/operate/alerts.md#distlogclockwrong
       - alert: DistlogTransactionOld
         expr: >-
-          max by (job, namespace, release) (distlog_transaction_oldest_age_seconds and distlog_raft_is_leader == 1) > 600
+          max by (job, namespace, release, shard) (distlog_transaction_oldest_age_seconds and distlog_raft_is_leader == 1) > 600
         for: 0m
         labels:
           severity: warning
@@ -214,7 +216,7 @@ groups:
           runbook: docs/operate/alerts.md#distlogqueuetablefull
       - alert: DistlogJobsLost
         expr: >-
-          sum by (job, namespace, release) (increase(distlog_queue_events_total{event="lost"}[10m])) > 0
+          sum by (job, namespace, release, shard) (increase(distlog_queue_events_total{event="lost"}[10m])) > 0
         for: 0m
         labels:
           severity: critical
@@ -286,10 +288,55 @@ groups:
           runbook: docs/operate/alerts.md#distlognamesinconflict
       - alert: DistlogTwoClusters
         expr: >-
-          count by (job, namespace, release) (count by (job, namespace, release, cluster_id) (distlog_node_info{cluster_id!=""})) > 1
+          count by (job, namespace, release, shard) (count by (job, namespace, release, shard, cluster_id) (distlog_node_info{cluster_id!=""})) > 1
         for: 1m
         labels:
           severity: critical
         annotations:
           summary: "the nodes belong to different clusters"
           runbook: docs/operate/alerts.md#distlogtwoclusters
+      - alert: DistlogShardSilent
+        expr: >-
+          max by (job, namespace, release, shard) (distlog_shard_silent) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "shard {{ $labels.shard }} does not call shard 0"
+          runbook: docs/operate/alerts.md#distlogshardsilent
+      - alert: DistlogShardRightsBehind
+        expr: >-
+          max by (job, namespace, release, shard) (distlog_shard_rights_behind) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "a change of users or rules has not reached shard {{ $labels.shard }}"
+          runbook: docs/operate/alerts.md#distlogshardrightsbehind
+      - alert: DistlogShardNotObeying
+        expr: >-
+          max by (job, namespace, release, shard) (distlog_shard_obeying) == 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "shard {{ $labels.shard }} applies no orders of shard 0"
+          runbook: docs/operate/alerts.md#distlogshardnotobeying
+      - alert: DistlogShardNotAccepted
+        expr: >-
+          max by (job, namespace, release, shard) (distlog_shard_accepted) == 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "shard {{ or $labels.shard 0 }} is not accepted as a part of the cluster"
+          runbook: docs/operate/alerts.md#distlogshardnotaccepted
+      - alert: DistlogShardListFull
+        expr: >-
+          max by (job, namespace, release, shard) (distlog_shard_list_full) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the list of orders for shard {{ $labels.shard }} is full"
+          runbook: docs/operate/alerts.md#distlogshardlistfull

@@ -25,6 +25,7 @@ from distlog.base.histogram import Histogram
 from distlog.base.tracing.spans import SpanCounts
 from distlog.base.version import __version__
 from distlog.cluster.coordinators.group_coordinator import GroupCoordinator
+from distlog.cluster.coordinators.group_progress import PartitionProgress
 from distlog.cluster.coordinators.transaction_coordinator import TransactionCoordinator
 from distlog.cluster.discovery.view import Liveness
 from distlog.cluster.reads.status import STATES
@@ -33,6 +34,7 @@ from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import DistlogError, GroupNotFound
 from distlog.node.logs import LogMemory
 from distlog.node.monitoring import metrics
+from distlog.node.monitoring.shard_lags import ShardLags
 from distlog.node.node import Node
 from distlog.server.common.limits import ServerLimits
 from distlog.server.common.quotas import Meters
@@ -201,9 +203,11 @@ class NodeCollector(Collector):
         self._topics = TopicTotals()
         self._groups = GroupTotals()
         self._queues = QueueTotals()
+        self._shard_lags = ShardLags(sources.node.replicated_log)
 
     def collect(self) -> Iterator[Metric]:
         samples = MetricSamples()
+        shards = self._sources.node.replicated_log.shards
         _node(samples, self._sources)
         _security(samples, self._sources.security)
         if self._sources.spans is not None:
@@ -218,7 +222,13 @@ class NodeCollector(Collector):
         if replica is not None:
             _records(samples, self._sources.node, replica.state_machine)
             self._topics.put(samples, list(replica.state_machine.topics()))
-            self._groups.put(samples, self._sources.node.replicated_log.groups)
+            if shards.number:
+                for name, lag in Counter(self._shard_lags.scrape()).most_common(LAG_COUNT_MAX):
+                    samples.put("group_lag_records", lag, name)
+            else:
+                self._groups.put(samples, self._sources.node.replicated_log.groups)
+            if shards.is_sharded:
+                _shards(samples, self._sources.node.replicated_log, replica)
             self._queues.put(samples, self._sources.node.replicated_log)
             _transactions(samples, self._sources.node.replicated_log.transactions)
             _on_their_way(samples, self._sources.node, replica)
@@ -231,6 +241,24 @@ class NodeCollector(Collector):
         _backups(samples, self._sources.node)
         _archive(samples, self._sources.node)
         return samples.families()
+
+
+class ShardLabel(Collector):
+    """Adds the label `shard` to all metrics of a node of a further shard.
+
+    Shard 0 has no such label, so that its series go on when the cluster gains a shard.
+    """
+
+    def __init__(self, collector: Collector, shard: int) -> None:
+        self._collector = collector
+        self._label = {"shard": str(shard)}
+
+    def collect(self) -> Iterator[Metric]:
+        for family in self._collector.collect():
+            family.samples = [
+                each._replace(labels=each.labels | self._label) for each in family.samples
+            ]
+            yield family
 
 
 def _node(samples: MetricSamples, sources: MetricSources) -> None:
@@ -385,7 +413,9 @@ class TopicTotals:
         """Add the values of all topics, which are in the order of their creation."""
         samples.put("topics", len(topics))
         for topic in topics[:TOPIC_COUNT_MAX]:
-            partitions = topic.partitions
+            partitions = topic.own_partitions
+            if not partitions:
+                continue
             name = topic.name
             start_offset = sum([each.start_offset for each in partitions])
             high_watermark = sum([each.log.next_offset for each in partitions])
@@ -395,7 +425,7 @@ class TopicTotals:
             samples.put("topic_records", high_watermark - start_offset, name)
         if len(topics) > TOPIC_COUNT_MAX:
             others = topics[TOPIC_COUNT_MAX:]
-            self._refresh_some([partition for topic in others for partition in topic.partitions])
+            self._refresh_some([each for topic in others for each in topic.own_partitions])
         if len(topics) > TOPIC_COUNT_MAX and self._others is not None:
             size, record_count = self._others
             samples.put("topic_size_bytes", size, OTHERS)
@@ -561,6 +591,20 @@ def _peers(samples: MetricSamples, node: Node) -> None:
     samples.put("discovery_conflicts", len(discovery.conflicts()) if discovery else 0)
 
 
+def _shards(samples: MetricSamples, log: ReplicatedLog, replica: Replica) -> None:
+    shards = log.shards
+    bound = replica.state_machine.shards.by_number.get(shards.number)
+    is_bound = bound is not None and bound.cluster_id == replica.configuration.cluster_id
+    samples.put("shard_accepted", is_bound and not shards.closed_because)
+    if shards.number and log.is_leader:
+        samples.put("shard_obeying", not shards.problem and not shards.links.problem(0))
+    for number, report in shards.reports().items():
+        samples.put("shard_silent", report.is_silent, str(number))
+        samples.put("shard_orders_behind", report.orders_behind, str(number))
+        samples.put("shard_rights_behind", report.lacks_rights, str(number))
+        samples.put("shard_list_full", report.is_list_full, str(number))
+
+
 def _clock(samples: MetricSamples, node: Node) -> None:
     clock = node.replicated_log.clock
     samples.put("clock_skew_seconds", clock.skew_ms / 1000)
@@ -648,7 +692,9 @@ class GroupTotals:
         self._states[view.state] += 1
         self._member_count += len(view.members)
         progress = groups.progress(view)
-        self._lags.append((sum(each.lag for each in progress), name))
+        own = [each for each in progress if isinstance(each, PartitionProgress)]
+        if own or not progress:
+            self._lags.append((sum(each.lag for each in own), name))
         return len(progress)
 
 
@@ -707,13 +753,17 @@ class QueueTotals:
         if self._found is None:
             return
         count, fullness, queues = self._found
-        samples.put("queues", count)
+        # Only shard 0 knows all queues and workers.
+        is_first = log.shards.number == 0
+        if is_first:
+            samples.put("queues", count)
         samples.put("queue_table_fill_ratio", fullness)
         for each in queues:
             for state in ("waiting", "locked", "delayed", "dead"):
                 samples.put("queue_jobs", getattr(each, state), each.name, state)
             samples.put("queue_oldest_age_seconds", each.age_ms / 1000, each.name)
-            samples.put("queue_workers", each.worker_count, each.name)
+            if is_first:
+                samples.put("queue_workers", each.worker_count, each.name)
 
     def _refresh(self, log: ReplicatedLog) -> None:
         if not self._left:

@@ -664,6 +664,39 @@ CHAPTERS = (
         ),
     ),
     MetricGroup(
+        "Shards",
+        (
+            _gauge(
+                "shard_accepted",
+                "Whether the group of this node is accepted as its shard. The metrics of shards "
+                "are absent in a cluster without shards.",
+            ),
+            _gauge(
+                "shard_obeying",
+                "Whether this shard reaches shard 0, and applies its orders. Only the leaders of "
+                "further shards report it.",
+            ),
+            _gauge(
+                "shard_silent",
+                "Whether a shard has not called shard 0 for 10 s. Only the leader of shard 0 "
+                "reports it, and the following ones.",
+                "shard",
+            ),
+            _gauge("shard_orders_behind", "Orders that a shard has not applied yet.", "shard"),
+            _gauge(
+                "shard_rights_behind",
+                "Whether a shard lacks a change of the users or the rules.",
+                "shard",
+            ),
+            _gauge(
+                "shard_list_full",
+                "Whether the list of orders for a shard is full, so that it needs a new copy of "
+                "the catalogue.",
+                "shard",
+            ),
+        ),
+    ),
+    MetricGroup(
         "The clock",
         (
             _gauge(
@@ -725,6 +758,10 @@ def document() -> Iterator[str]:
         "leader knows the lag of followers. Counters",
         "start at 0 with the process. Those of consensus start again when a node replaces its "
         "state by a copied one.",
+        "",
+        "The nodes of further shards add the label `shard` to every metric; those of shard 0 do "
+        "not. The metrics of topics, lag and queues",
+        "cover only the partitions of the node's own shard, so add them up over the shards.",
     )
     for chapter in CHAPTERS:
         yield from (

@@ -10,6 +10,7 @@ from typing import Any
 
 from prometheus_client import CollectorRegistry, ProcessCollector
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
+from prometheus_client.registry import Collector
 
 from distlog.base.runtime import Network
 from distlog.base.tracing.spans import SpanCounts
@@ -23,6 +24,7 @@ from distlog.node.monitoring.collector import (
     MetricSources,
     NodeCollector,
     SecurityCounters,
+    ShardLabel,
 )
 from distlog.node.self_report import ProcessFacts
 from distlog.server.http.hosts import HostNames
@@ -71,9 +73,12 @@ class Monitor:
             kafka=kafka,
             spans=spans,
         )
-        self.registry.register(NodeCollector(sources))
+        collectors: list[Collector] = [NodeCollector(sources)]
         if with_process:
-            ProcessCollector(namespace="distlog", registry=self.registry)
+            collectors.append(ProcessCollector(namespace="distlog", registry=None))
+        shard = self._node.replicated_log.shards.number
+        for each in collectors:
+            self.registry.register(ShardLabel(each, shard) if shard else each)
         pages = pages_of(self, self.exposition)
         self._app = MonitoringApp(pages, process.clock, () if is_open else GUARDED)
         self._server = HttpServer(self._app, limits)
@@ -121,21 +126,23 @@ class Monitor:
         topics = replica.state_machine.topics() if replica is not None else ()
         # The topics are in the order of their creation.
         shown = sorted(islice(topics, TOPIC_COUNT_MAX), key=lambda topic: topic.name)
+        shards = self._node.replicated_log.shards
         return {
+            **({"shard": shards.number} if shards.is_sharded else {}),
             "version": __version__,
             "topic_count": len(topics),
-            "topics": [_summary(describe(topic)) for topic in shown],
+            "topics": [_summary(describe(topic)) for topic in shown if topic.own_partitions],
             **dataclasses.asdict(self._process.about()),
         }
 
 
 def _summary(topic: TopicDescription) -> dict[str, Any]:
-    """Return a topic with the totals of its partitions, as the metrics have them.
+    """Return a topic with the totals of this shard's partitions, as the metrics have them.
 
     The partitions themselves are left out, because there may be too many to list.
     """
-    partitions = topic.partitions
-    return {
+    partitions = topic.described
+    summary = {
         "topic_id": topic.topic_id,
         "name": topic.name,
         "start_offset": sum([each.start_offset for each in partitions]),
@@ -148,6 +155,9 @@ def _summary(topic: TopicDescription) -> dict[str, Any]:
         "configs": dict(topic.settings.configs.pairs),
         "partition_count": topic.partition_count,
     }
+    if len(partitions) < topic.partition_count:
+        summary["own_partition_count"] = len(partitions)
+    return summary
 
 
 # --- The pages ------------------------------------------------------------------------------------

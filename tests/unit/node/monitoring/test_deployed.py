@@ -56,7 +56,7 @@ def test_queried_labels_exist() -> None:
             base = re.sub(r"_(bucket|sum|count)$", "", name)
             labels = METRICS[name if name in METRICS else base].labels
             asked = re.findall(r"(\w+)(?:=|!=|=~|!~)\"", matchers)
-            assert set(asked) <= {*labels, *LABELS_OF_TARGETS, "le"}, expression
+            assert set(asked) <= {*labels, *LABELS_OF_TARGETS, "le", "shard"}, expression
 
 
 def test_panels_work_with_one_scrape_per_minute() -> None:
@@ -87,12 +87,16 @@ def test_alerts_and_runbooks_match() -> None:
     assert runbooks == [f"docs/operate/alerts.md#{alert.lower()}" for alert in ALERTS]
 
 
-def test_configuration_scrapes_procfile_nodes() -> None:
-    procfile = (ROOT / "Procfile").read_text("utf-8")
-    ports = re.findall(r"^n\d: .*node\.sh \S+ \d+ \d+ (\d+)\b", procfile, re.MULTILINE)
-    asked = re.findall(r'"(127\.0\.0\.1:\d+)"', (DEPLOY / "prometheus.yml").read_text("utf-8"))
+@pytest.mark.parametrize(
+    ("path", "configuration", "count"),
+    [("Procfile", "prometheus.yml", 3), ("deploy/Procfile.shards", "prometheus.shards.yml", 6)],
+)
+def test_configuration_scrapes_procfile_nodes(path, configuration, count) -> None:
+    procfile = (ROOT / path).read_text("utf-8")
+    ports = re.findall(r"^\w*n\d: .*node\.sh \S+ \d+ \d+ (\d+)\b", procfile, re.MULTILINE)
+    asked = re.findall(r'"(127\.0\.0\.1:\d+)"', (DEPLOY / configuration).read_text("utf-8"))
     assert asked == [f"127.0.0.1:{port}" for port in ports]
-    assert len(asked) == 3
+    assert len(asked) == count
 
 
 def test_panels_do_not_overlap() -> None:

@@ -26,7 +26,9 @@ async def status_at(address: str, host: str | None, path: str = "/livez") -> int
         sockets = [SimpleNamespace(getsockname=lambda: name)]
         return SimpleNamespace(sockets=sockets, close=server.close)
 
-    parts: Any = SimpleNamespace(failed=asyncio.Future(), listen=listen)
+    shards = SimpleNamespace(number=0, links=SimpleNamespace(serve=lambda *_: None))
+    log = SimpleNamespace(shards=shards)
+    parts: Any = SimpleNamespace(failed=asyncio.Future(), listen=listen, replicated_log=log)
     monitor = Monitor(ProcessFacts(parts, SystemClock(), LogMemory()), parts, with_process=False)
     port = await monitor.start(parts, address, 0, lambda: {"n1.example", "*.proxy.example"})
     reader, writer = await asyncio.open_connection("127.0.0.1", port)

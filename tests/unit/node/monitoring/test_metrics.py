@@ -48,6 +48,7 @@ DEFENCES = {
 }
 ELSEWHERE = (
     DEFENCES
+    | {name for name in METRICS if name.startswith("distlog_shard_")}
     | {
         name
         for name in METRICS
@@ -186,7 +187,7 @@ class Kept:
     def __init__(self, number: int, looked_at: list[int]) -> None:
         self.name = f"t{number}"
         self.log = self
-        self.partitions = [self]
+        self.own_partitions = [self]
         self.start_offset = 0
         self.next_offset = 2
         self._number = number

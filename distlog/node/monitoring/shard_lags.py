@@ -1,0 +1,104 @@
+"""The lag of consumer groups in the partitions of a further shard.
+
+Shard 0 has the committed offsets, and a scrape cannot wait for it.  So each scrape of the further
+shard's leader starts a fetch, and reports the result of the fetch before.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+import msgspec
+
+from distlog.cluster.coordinators.group_progress import ForeignProgress, progress_in
+from distlog.cluster.replicated_log import ReplicatedLog
+from distlog.cluster.shards.links import Method, Origin
+from distlog.errors import DistlogError, GroupNotFound, TopicNotFound
+from distlog.state.groups.stored import CommittedOffset
+
+FETCH_TIMEOUT_S = 3.0
+# Shard 0 ends a page once it has looked at this many groups and offsets.
+PAGE_WORK_MAX = 2000
+
+# By partition id.  None: a member has the partition, but nothing is committed.
+Offsets = dict[int, CommittedOffset | None]
+
+
+class OffsetsPage(msgspec.Struct, array_like=True):
+    # Only the groups that use the asking shard.
+    by_group: dict[str, Offsets]
+    # The group with which the next page begins, or "".
+    next_group: str = ""
+
+
+# Takes the name of the first group.
+GROUP_OFFSETS = Method("GroupOffsets", str, OffsetsPage)
+
+
+class ShardLags:
+    """Both ends of the fetch.  As on shard 0, many groups take several scrapes."""
+
+    def __init__(self, log: ReplicatedLog) -> None:
+        self._log = log
+        self._fetching: asyncio.Task[None] | None = None
+        # The pass through all groups that is under way.
+        self._next_group = ""
+        self._adding: dict[str, int] = {}
+        # The result of the last complete pass.
+        self._found: dict[str, int] = {}
+        log.shards.links.serve(GROUP_OFFSETS, self._answer)
+
+    def scrape(self) -> dict[str, int]:
+        """Return the last known lag of each group, and fetch the next page."""
+        if not self._log.is_leader:
+            self._end_pass({})
+        elif self._fetching is None or self._fetching.done():
+            self._fetching = asyncio.create_task(self._fetch())
+        return self._found
+
+    async def _fetch(self) -> None:
+        links = self._log.shards.links
+        try:
+            page = await links.call(0, GROUP_OFFSETS, self._next_group, FETCH_TIMEOUT_S)
+            for group, offsets in page.by_group.items():
+                self._adding[group] = self._lag(offsets)
+        except DistlogError:
+            # An old lag must not pass for the present one.
+            self._end_pass({})
+            return
+        self._next_group = page.next_group
+        if not page.next_group:
+            self._end_pass(self._adding)
+
+    def _end_pass(self, found: dict[str, int]) -> None:
+        self._found = found
+        self._next_group = ""
+        self._adding = {}
+
+    def _lag(self, offsets: Offsets) -> int:
+        lag = 0
+        for partition_id, committed in offsets.items():
+            with contextlib.suppress(TopicNotFound):
+                name = self._log.reads.partition_name(partition_id)
+                extent = self._log.reads.extent(name)
+                bounds = extent.start_offset, extent.stable_offset, extent.high_watermark
+                lag += progress_in(name, committed, *bounds).lag
+        return lag
+
+    async def _answer(self, origin: Origin, first_group: str) -> OffsetsPage:
+        groups = self._log.groups
+        by_group: dict[str, Offsets] = {}
+        work = 0
+        for name in sorted(each for each in groups.names() if each >= first_group):
+            if work >= PAGE_WORK_MAX:
+                return OffsetsPage(by_group, name)
+            try:
+                progress = groups.progress(groups.describe(name))
+            except GroupNotFound:
+                continue
+            work += 1 + len(progress)
+            for each in progress:
+                if isinstance(each, ForeignProgress) and each.shard == origin.shard:
+                    by_group.setdefault(name, {})[each.partition_id] = each.committed
+        return OffsetsPage(by_group)
