@@ -202,7 +202,7 @@ class ReplicatedLog:
             rate_max=settings.compaction_rate_max,
         )
         self.backups = Backups(lambda: attachment.replica, archive)
-        self.write_pause = WritePause(attachment, lambda: writes.proposals)
+        self.write_pause = WritePause(attachment)
 
     def _make_coordinators(self) -> tuple[GroupCoordinator, TransactionCoordinator]:
         attachment = self._attachment

@@ -263,8 +263,6 @@ def _check_checkpoint(
     except ValueError as error:
         fault = Fault(path, 0, None, str(error), Invariant.CHECKPOINT_READABLE)
         directory_survey.faults.append(fault)
-    if directory_survey.shards.by_number:
-        compared.append(("shard numbers", directory_survey.shards.number, directory.shard))
     if configuration.raft_index == FIRST_INDEX:
         # node.json has the first voters, so compare them only with the first configuration.
         compared.insert(0, ("voters", dict(configuration.voters), directory.voters))

@@ -9,12 +9,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
 from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.replica.attachment import Attachment
-from distlog.cluster.replica.proposals import Proposals
 from distlog.cluster.replica.replica import Replica
 
 logger = logging.getLogger("distlog.consensus.backup")
@@ -27,7 +26,6 @@ POLL_INTERVAL_S = 0.001
 @dataclass(slots=True)
 class _Pause:
     replica: Replica
-    proposals: Proposals
     began_at: float
     expiry: asyncio.TimerHandle
     holder_count: int = 0
@@ -36,9 +34,8 @@ class _Pause:
 class WritePause:
     """Lets backups pause the writes.  Concurrent backups share one pause and its time limit."""
 
-    def __init__(self, attachment: Attachment, proposals: Callable[[], Proposals]) -> None:
+    def __init__(self, attachment: Attachment) -> None:
         self._attachment = attachment
-        self._proposals = proposals
         self._current: _Pause | None = None
 
     @contextlib.asynccontextmanager
@@ -67,8 +64,8 @@ class WritePause:
     def _begin(self) -> _Pause:
         loop = asyncio.get_running_loop()
         expiry = loop.call_later(PAUSE_MAX_S, self._end)
-        self._current = _Pause(self._attachment.replica, self._proposals(), loop.time(), expiry)
-        self._current.proposals.is_paused = True
+        self._current = _Pause(self._attachment.replica, loop.time(), expiry)
+        self._current.replica.is_paused = True
         return self._current
 
     def _end(self) -> None:
@@ -76,7 +73,7 @@ class WritePause:
         assert pause is not None
         self._current = None
         pause.expiry.cancel()
-        pause.proposals.is_paused = False
+        pause.replica.is_paused = False
         pause.replica.kick()
         duration_s = asyncio.get_running_loop().time() - pause.began_at
         logger.info("a backup has paused the writes duration_ms=%.0f", 1000 * duration_s)

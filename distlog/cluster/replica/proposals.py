@@ -167,8 +167,6 @@ class Proposals:
         self._proposed: dict[int, list[Proposal]] = {}
         self._entry_count = 0
         self.gathering = Gathering(clock, kick)
-        # While a backup of shards has paused the writes, all commands wait.
-        self.is_paused = False
         # Total bytes of the commands in `waiting` and `_proposed`.
         self._size = 0
         # The journal bytes of the commands that finish work, counted since the leader began to
@@ -300,7 +298,7 @@ class Proposals:
         The disk reserve limits the number of entries.
         The remaining commands keep waiting, or are refused if the disk is now full.
         """
-        if not self.waiting or self.is_paused or not self._may_propose_now:
+        if not self.waiting or not self._may_propose_now:
             return ()
         room = self._space.room_to_propose()
         if self._space.refuses_writes:

@@ -234,6 +234,8 @@ class Replica:
         self._stopped = False
         # Set when `stop` begins.  The replica then ignores messages from peers.
         self._draining = False
+        # While a backup of shards has paused the writes, all commands wait.
+        self.is_paused = False
         # The number of leader changes seen, including re-elections of the same node.
         self.leader_change_count = 0
         # The leadership as last announced to the service.
@@ -528,7 +530,7 @@ class Replica:
                 # Start writing the leader's new entries now, in parallel with applying the
                 # committed ones.
                 self.journal_sync.start()
-            may_propose = raft.is_leader and self._transfer.under_way is None
+            may_propose = raft.is_leader and self._transfer.under_way is None and not self.is_paused
             if may_propose and service is not None and service.proposals.waiting:
                 for payload, done in service.proposals.take_entries():
                     raft.propose(payload, done)
@@ -648,7 +650,7 @@ class Replica:
     def _maintain(self) -> None:
         self._interfaces.leader_clock.tick()
         self.checkpoints.tick()
-        if self._transfer.under_way is None and not self._draining:
+        if self._transfer.under_way is None and not self._draining and not self.is_paused:
             self.checkpoints.roll_if_due()
         if self.service is not None:
             self.service.ticked()

@@ -17,7 +17,6 @@ from random import Random
 from distlog.base.disk import RealDisk
 from distlog.base.reserve import Reserve
 from distlog.base.runtime import SystemClock, ThreadWorker
-from distlog.cluster.replica.replica import Replica
 from distlog.errors import DataDirectoryInUse, DataDirectoryUnusable, DistlogError
 from distlog.node.config import ServeConfig
 from distlog.node.embedded.address import ADDRESS
@@ -105,10 +104,7 @@ class EmbeddedNode:
         )
         opened = cls(node, services, worker)
         try:
-            await node.start(ADDRESS)
-            assert node.replica is not None, "a node that is alone forms its cluster at its start"
-            node.replica.stalls.are_logged = False
-            await _refuse_first_shard(node, node.replica)
+            await _start_alone(node)
         except BaseException:
             await opened.close()
             raise
@@ -191,18 +187,30 @@ def belongs_to_shard(path: str, shard: int) -> DataDirectoryUnusable:
     return DataDirectoryUnusable(path, problem)
 
 
-async def _refuse_first_shard(node: Node, replica: Replica) -> None:
-    """Raise DataDirectoryUnusable if a node that has started is shard 0 of several shards."""
-    state = replica.state_machine
-    last_index = replica.journal.last_index
+async def _start_alone(node: Node) -> None:
+    """Start a node.  Raises DataDirectoryUnusable if it has peers, or is shard 0 of several."""
+    try:
+        await node.start(ADDRESS)
+    except DataDirectoryUnusable:
+        _refuse_first_shard(node)
+        raise
+    replica = node.replica
+    assert replica is not None, "a node that is alone forms its cluster at its start"
+    replica.stalls.are_logged = False
     # After a crash, only the journal may know of the other shards.
-    deadline = asyncio.get_running_loop().time() + REPLAY_TIMEOUT_S
-    while not state.shards.lists:
-        is_late = asyncio.get_running_loop().time() > deadline
-        if state.last_applied_index >= last_index or node.failed.done() or is_late:
-            return
+    last_index = replica.journal.last_index
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + REPLAY_TIMEOUT_S
+    while replica.state_machine.last_applied_index < last_index:
+        if node.failed.done() or loop.time() > deadline:
+            break
         await asyncio.sleep(REPLAY_POLL_S)
-    raise belongs_to_shard(node.settings.data_dir, 0)
+    _refuse_first_shard(node)
+
+
+def _refuse_first_shard(node: Node) -> None:
+    if node.replica is not None and node.replica.state_machine.shards.lists:
+        raise belongs_to_shard(node.settings.data_dir, 0) from None
 
 
 class NoNetwork:

@@ -1,0 +1,253 @@
+"""A backup of several shards is one instant, and its restore is a cluster of its own."""
+
+import asyncio
+import itertools
+
+import pytest
+
+from distlog.api.log.v1 import log_pb2
+from distlog.backup import common_instant
+from distlog.backup.node_stream import NodeCall, NodeFailed
+from distlog.client.admin import routing_of
+from distlog.cluster.maintenance.write_pause import PAUSE_MAX_S, WritePause
+from distlog.cluster.shards import issuer
+from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable
+from tests.simulation.backups.instants import ignore
+from tests.simulation.shards.backups import (
+    Transactions,
+    back_up,
+    beside,
+    instants_of,
+    restore_group,
+    restored,
+)
+from tests.simulation.shards.python_clients import any_client, spread, values_in
+from tests.simulation.tiered import SETTINGS
+from tests.support.backup_load import BEYOND, NO_RESULT, TORN, BackupLoad, flaws_in
+from tests.support.faulty_store import FaultyStore
+from tests.support.running import run_by
+from tests.support.simulated_shards import sharded
+from tests.support.stories import led
+
+
+def delay_freezing(monkeypatch, delays_s):
+    """Let the request that fixes the instant reach each shard late."""
+    ask = NodeCall.ask
+
+    async def late(call, request, timeout_s):
+        if request.step == log_pb2.BACKUP_STEP_DESCRIBE:
+            await asyncio.sleep(delays_s[call.shard])
+        return await ask(call, request, timeout_s)
+
+    monkeypatch.setattr(NodeCall, "ask", late)
+
+
+async def flaws_under_load(shards):
+    async def transact():
+        transactions = Transactions(shards, "ledger")
+        for number in itertools.count():
+            await transactions.write(b"%d" % number)
+            await transactions.end(commit=number % 4 > 0)
+            if number % 4:
+                load.done["ledger"].append(b"%d" % number)
+
+    async with any_client(shards) as client:
+        load = BackupLoad(client)
+        await load.create_topics()
+        async with load.running(transact()):
+            await load.advance(6)
+            await asyncio.sleep(shards.random.uniform(0, 0.1))
+            acknowledged = load.acknowledged()
+            repository = await back_up(shards)
+            await load.advance(1)
+    async with any_client(await restored(shards, repository)) as client:
+        return await flaws_in(client, acknowledged)
+
+
+@pytest.mark.seeds(100, sample=2)
+def test_restore_is_one_instant(seed, monkeypatch):
+    async def story(shards):
+        delay_freezing(monkeypatch, [shards.random.uniform(0, 1) for _ in shards])
+        assert await flaws_under_load(shards) == set()
+
+    sharded(story, 3, seed)
+
+
+@run_by(sharded, 0, node_count=1)
+async def test_without_the_pause_work_is_lost(shards, *, monkeypatch):
+    begin = WritePause._begin
+
+    def go_on(self):
+        pause = begin(self)
+        pause.replica.is_paused = False
+        return pause
+
+    monkeypatch.setattr(WritePause, "_begin", go_on)
+    monkeypatch.setattr(common_instant, "_check_indexes", ignore)
+    # Otherwise shard 0 drops orders that the others lack, and the restore does not even start.
+    monkeypatch.setattr(issuer, "UPKEEP_INTERVAL_S", 1000.0)
+    delay_freezing(monkeypatch, [1.0, 0.0, 0.5])
+    await shards.start(3)
+    await shards.ready()
+    assert await flaws_under_load(shards) == {TORN, BEYOND, NO_RESULT}
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_pause_expires_and_its_instant_is_refused(shards, *, monkeypatch):
+    delay_freezing(monkeypatch, [0, PAUSE_MAX_S + 1])
+    async with any_client(shards) as client:
+        await client.create_topic("t", shards=[1])
+        leader = await led(shards[1])
+        taking = asyncio.create_task(instants_of(shards))
+        await shards.wait_until(lambda: shards[1].leader().replica.is_paused, "the pause")
+        began_at = shards.loop.time()
+        await asyncio.sleep(1)
+        # A second backup does not prolong the pause.
+        async with leader.write_pause.held():
+            await client.produce(b"waits", topic="t")
+        assert shards.loop.time() - began_at == pytest.approx(PAUSE_MAX_S, abs=0.4)
+        with pytest.raises(NodeFailed) as caught:
+            await taking
+        assert caught.value.shard == 1
+        await shards.wait_until(lambda: not leader.backups.open_count, "the files are released")
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_shard_that_is_down_pauses_no_other(shards, *, monkeypatch):
+    monkeypatch.delattr(WritePause, "_begin")
+    shards[0].kill_all()
+    with pytest.raises(NodeFailed) as caught:
+        await instants_of(shards)
+    assert caught.value.shard == 0
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_caller_must_name_the_shard(shards):
+    async with any_client(shards) as client:
+        for shard, reason in ((None, "would read only one"), (1, "state of shard 1")):
+            call = NodeCall(routing_of(client), shards[0].leader().address, shard)
+            with pytest.raises(InvalidRequest, match=reason):
+                await call.ask(log_pb2.BackupRequest(), 5)
+
+
+@pytest.mark.parametrize("is_decided", [False, True])
+@run_by(sharded, 3, node_count=1)
+async def test_transaction_ends_as_shard_0_says(shards, *, is_decided):
+    async with any_client(shards) as client:
+        await spread(client)
+    transactions = Transactions(shards, "t")
+    await transactions.write(b"in doubt")
+    shards.cut(0, 1)
+    if is_decided:
+        with pytest.raises(OutcomeUnknown):
+            await transactions.end(commit=True)
+    new = await restored(shards, await back_up(shards))
+    later = Transactions(new, "t")
+    await later.write(b"later")
+    await later.end(commit=True)
+    async with any_client(new) as client:
+        expected = [b"in doubt", b"later"] if is_decided else [b"later"]
+        assert sorted(await values_in(client)) == sorted(3 * expected)
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_drill_never_learns_an_old_address(shards):
+    # Shard 1 misses the order that has the address of shard 2.
+    shards.cut(0, 1)
+    await shards.create().start()
+    await shards.wait_until(lambda: shards.machines["s2n1"].log.readiness().is_ready, "shard 2")
+    repository = await back_up(shards)
+    shards.heal()
+    new = beside(shards)
+    known = set()
+
+    def watch(machine):
+        table = machine.replica.state_machine.shards
+
+        def note():
+            known.update(name for each in table.by_number.values() for name, _ in each.nodes)
+
+        note()
+        table.changed.append(note)
+
+    new.started.append(watch)
+    groups = [restore_group(new, repository, each, f"r{each}") for each in range(3)]
+    for group in reversed(groups):
+        await group.start()
+    await new.ready()
+    assert known == {"r0", "r1", "r2"}
+    await shards.ready()
+    for cluster, value in ((new, b"drill"), (shards, b"production")):
+        async with any_client(cluster) as client:
+            await client.create_topic("t", shards=[1])
+            await client.produce(value, topic="t")
+            assert await values_in(client) == [value]
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_only_one_group_of_the_same_backup_is_accepted(shards):
+    async def refusal_of(group, first):
+        group.first_shard = first.names
+        await group.start()
+        log = await led(group)
+        await shards.wait_until(lambda: log.shards.problem, "a refusal")
+        assert "was restored from" in log.shards.closed_because
+        problem = log.shards.problem
+        group.kill_all()
+        return problem
+
+    earlier = await back_up(shards)
+    repository = await back_up(shards)
+    new = beside(shards)
+    await restore_group(new, repository, 0, "r0").start()
+    other = restore_group(new, earlier, 1, "other")
+    assert repository.choose(None).name in await refusal_of(other, new[0])
+    twin = restore_group(new, repository, 1, "twin")
+    assert "shard 1 is the group" in await refusal_of(twin, shards[0])
+    await restore_group(new, repository, 1, "r1").start()
+    await new.ready()
+    assert "shard 1 is the group" in await refusal_of(twin, new[0])
+    await shards.ready()
+
+
+@run_by(sharded, 3, node_count=1)
+async def test_chosen_topic_needs_only_its_shards(shards):
+    async with any_client(shards) as client:
+        for topic, shard in (("wanted", 2), ("beside", 2), ("elsewhere", 1)):
+            await client.create_topic(topic, shards=[shard], retention_age_ms=3_600_000)
+            await client.produce(b"value", topic=topic)
+    repository = await back_up(shards)
+    new = await restored(shards, repository, (0, 2), topics={"wanted"}, keeps_old_records=True)
+    async with any_client(new, timeout_s=5) as client:
+        assert await values_in(client, "wanted") == [b"value"]
+        assert not (await client.describe_topic("wanted")).retention_age_ms
+        emptied = await client.describe_topic("beside")
+        assert (emptied.start_offset, emptied.high_watermark) == (1, 1)
+        with pytest.raises(ShardUnavailable):
+            await client.describe_topic("elsewhere")
+
+
+@pytest.mark.parametrize("has_store", [False, True])
+def test_history_of_a_further_shard_is_restored(has_store):
+    store = FaultyStore()
+    values = [b"%d" % number + bytes(30_000) for number in range(7)]
+
+    async def story(shards):
+        async with any_client(shards) as client:
+            configs = {"remote.storage.enable": "true", "local.retention.bytes": 0}
+            await client.create_topic("t", shards=[1], segment_size_max=65536, configs=configs)
+            for value in values:
+                await client.produce(value, topic="t")
+        (partition,) = shards[1].leader().replica.state_machine.partitions()
+        await shards.wait_until(lambda: partition.log.start_offset == 6, "the history is archived")
+        repository = await back_up(shards)
+        new = await restored(shards, repository, **({"history": store} if has_store else {}))
+        async with any_client(shards) as client:
+            await client.delete_topic("t")
+        old_id = shards[1].configuration().cluster_id
+        await shards.wait_until(lambda: not list(store.list(f"{old_id}/0/")), "the sweep")
+        async with any_client(new) as client:
+            assert await values_in(client, "t") == values
+
+    stores = dict.fromkeys(("n1", "s1n1"), store)
+    sharded(story, 2, node_count=1, stores=stores, replicated_log=SETTINGS)
