@@ -435,7 +435,7 @@ class ProcessCluster:
         return answer
 
     async def servers(self, node_id: str) -> list[log_pb2.Server] | None:
-        """Return the servers of the node's shard as it lists them; None while it does not answer."""
+        """Return the servers of the node's own shard; None while it does not answer."""
         answer = await self._call(
             node_id, lambda log, _: log.GetServers(log_pb2.GetServersRequest(), **CALL)
         )
