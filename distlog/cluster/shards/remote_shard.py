@@ -41,7 +41,7 @@ class RemoteShard:
         self._endpoints: dict[str, Endpoint] = {}
         # The group that the catalogue binds to the number; None without a catalogue.
         self._cluster_id: str | None = None
-        # Describes only the bound group.  Its term falls only if the group was replaced or set back.
+        # Describes only the bound group.  Its term falls only after a replacement or rollback.
         self.view = ShardView()
         # Whether all links to that group have closed since the view last had a leader.
         self._was_silent = False

@@ -137,7 +137,7 @@ async def test_shard_without_the_policy_file_serves_nobody(make_cluster, tmp_pat
     await says(node, "shard 1 differs from shard 0 in --acl-policy")
 
     async with cluster.channel("s1n1") as channel:
-        for method in ("Log/Produce", "Log/Consume", "Cluster/ListUsers"):
+        for method in ("Log/Produce", "Log/Consume", "Cluster/TransferLeadership"):
             call = channel.unary_unary(f"/log.v1.{method}")(b"")
             assert "shard 1 has not received" in await call.details()
     kafka = kafka_server.Client(*await asyncio.open_connection(node.host, node.kafka_port))
