@@ -20,6 +20,8 @@ def fill(node):
     for number in range(8):
         api.call("POST", "topics/clicks/records", data=f"click {number}")
     api.call("POST", "groups/counters/reset", {"to": "earliest", "topic": "clicks"})
+    api.call("PATCH", "queues/mail", {})
+    api.call("POST", "queues/mail/take", {"topic": "clicks"})
     producer = Producer({"bootstrap.servers": node.kafka_address, "transactional.id": "billing"})
     producer.init_transactions(30)
     producer.begin_transaction()
@@ -64,7 +66,7 @@ async def test_console_outlasts_a_shard(make_cluster):
         await expect(records).to_have_count(4)
         await follow(page, "Partitions")
         await shows(page, "01unknown")
-        for name in ("Topics", "Groups", "counters"):
+        for name in ("Topics", "Queues", "Groups", "counters"):
             await follow(page, name)
             await expect(page.locator("h1")).to_have_text(name)
             await shows(page, "There is no answer from shard 1.")

@@ -51,6 +51,13 @@ class QueueAdminCalls:
         names = self._log.queue_admin.names()
         if access is not None:
             names = sorted(await access.allowed(access.allows_group, names))
+        if request.partial and self._log.shards.is_sharded:
+            for name in names:
+                shards = self._log.queue_admin.further_shards(name)
+                if lacking := sorted(filter(self._log.shards.links.problem, shards)):
+                    response.queues.add(name=name, unavailable_shards=lacking)
+                await asyncio.sleep(0)
+            names = sorted(set(names) - {each.name for each in response.queues})
         async for view in self._log.whole_queues.describe_all(names):
             response.queues.append(_summary(view, await _visible(view, access)))
             await asyncio.sleep(0)

@@ -233,8 +233,9 @@ class Gateway:
                     return await self.log.shards.links.relay(shard, call, REPLY_TIMEOUT_S)
                 return await self._try_at_leader(caller, method, request)
             except ShardUnavailable:
-                # The links have waited for a leader already.
-                raise
+                # The links have waited for a leader already, but a service at shard 0 has not.
+                if shard or loop.time() >= gives_up_at_s:
+                    raise
             except (NotLeader, NoLeader) as error:
                 if loop.time() >= gives_up_at_s:
                     problem = error.problem if isinstance(error, NoLeader) else "the leader changes"

@@ -831,8 +831,14 @@ class QueueSummary(JobCounts):
     problem: str
 
 
+class UnavailableQueue(Struct):
+    name: str
+    unavailable_shards: list[int]
+
+
 class Queues(Struct):
     queues: list[QueueSummary]
+    unavailable_queues: list[UnavailableQueue] | UnsetType = UNSET
 
 
 class QueueMember(Struct):

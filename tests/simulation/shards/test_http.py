@@ -312,6 +312,10 @@ async def test_dead_shard_fails_only_what_needs_it(site, *, fault):
     await site.ok("POST", "groups/h/reset", {"to": "earliest", "topic": "t", "partitions": [kept]})
     assert [each["lag"] for each in (await site.get("groups"))["groups"]] == [3, 1]
     assert (await site.get("groups/h"))["omitted"][0]["record_count"] == 2
+    await site.ok("PATCH", "queues/far", {})
+    await site.ok("POST", "queues/far/take", {"topic": "t"})
+    await site.ok("PATCH", "queues/near", {})
+    await site.ok("POST", "queues/near/take", {"topic": "default"})
     if fault == "kill":
         site.shards[2].kill_all()
     else:
@@ -333,6 +337,9 @@ async def test_dead_shard_fails_only_what_needs_it(site, *, fault):
     topics = (await site.get("topics?partial=true"))["topics"]
     assert [each.get("unavailable_shards") for each in topics] == [None, [2]]
     assert (await site.get("groups/g?partial=true"))["unavailable_shards"] == [2]
+    queues = await site.get("queues?partial=true")
+    assert [each["name"] for each in queues["queues"]] == ["near"]
+    assert queues["unavailable_queues"] == [{"name": "far", "unavailable_shards": [2]}]
     further = (await site.get("cluster"))["further_shards"]
     assert [each["leader_id"] for each in further] == ["s1n1", ""]
     findings = (await site.get("cluster/findings"))["findings"]

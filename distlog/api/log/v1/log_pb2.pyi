@@ -1732,8 +1732,10 @@ class SettleJobsResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class ListQueuesRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("partial",)
+    PARTIAL_FIELD_NUMBER: _ClassVar[int]
+    partial: bool
+    def __init__(self, partial: _Optional[bool] = ...) -> None: ...
 
 class ListQueuesResponse(_message.Message):
     __slots__ = ("queues",)
@@ -1742,7 +1744,7 @@ class ListQueuesResponse(_message.Message):
     def __init__(self, queues: _Optional[_Iterable[_Union[QueueSummary, _Mapping]]] = ...) -> None: ...
 
 class QueueSummary(_message.Message):
-    __slots__ = ("name", "topics", "worker_count", "waiting_count", "locked_count", "delayed_count", "dead_count", "oldest_age_ms", "fullness", "problem", "delay_fullness")
+    __slots__ = ("name", "topics", "worker_count", "waiting_count", "locked_count", "delayed_count", "dead_count", "oldest_age_ms", "fullness", "problem", "delay_fullness", "unavailable_shards")
     NAME_FIELD_NUMBER: _ClassVar[int]
     TOPICS_FIELD_NUMBER: _ClassVar[int]
     WORKER_COUNT_FIELD_NUMBER: _ClassVar[int]
@@ -1754,6 +1756,7 @@ class QueueSummary(_message.Message):
     FULLNESS_FIELD_NUMBER: _ClassVar[int]
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
     DELAY_FULLNESS_FIELD_NUMBER: _ClassVar[int]
+    UNAVAILABLE_SHARDS_FIELD_NUMBER: _ClassVar[int]
     name: str
     topics: _containers.RepeatedScalarFieldContainer[str]
     worker_count: int
@@ -1765,7 +1768,8 @@ class QueueSummary(_message.Message):
     fullness: float
     problem: str
     delay_fullness: float
-    def __init__(self, name: _Optional[str] = ..., topics: _Optional[_Iterable[str]] = ..., worker_count: _Optional[int] = ..., waiting_count: _Optional[int] = ..., locked_count: _Optional[int] = ..., delayed_count: _Optional[int] = ..., dead_count: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ..., fullness: _Optional[float] = ..., problem: _Optional[str] = ..., delay_fullness: _Optional[float] = ...) -> None: ...
+    unavailable_shards: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, name: _Optional[str] = ..., topics: _Optional[_Iterable[str]] = ..., worker_count: _Optional[int] = ..., waiting_count: _Optional[int] = ..., locked_count: _Optional[int] = ..., delayed_count: _Optional[int] = ..., dead_count: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ..., fullness: _Optional[float] = ..., problem: _Optional[str] = ..., delay_fullness: _Optional[float] = ..., unavailable_shards: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class DescribeQueueRequest(_message.Message):
     __slots__ = ("group",)

@@ -21,6 +21,7 @@ import {
   stats,
   table,
 } from "./parts.js";
+import { outageNotice } from "./shards.js";
 
 /** @typedef {import("./api.js").Got<"/v1/queues/{group}">} Queue */
 /** @typedef {Pick<Queue, "waiting_count" | "locked_count" | "delayed_count" | "dead_count" | "oldest_age_ms">} Counts */
@@ -42,10 +43,11 @@ const topicLink = (topic) => h("a", { href: url("/topics/{topic}", { topic }) },
 export function queuesView({ root, signal }) {
   const list = live(
     signal,
-    () => get("/v1/queues", {}, signal),
-    ({ queues }) => {
-      if (!queues.length) return empty("No queues", "A queue appears when its first worker joins.", "distlog queue configure mail");
-      return table(filtered(queues), {
+    () => get("/v1/queues", { partial: true }, signal),
+    ({ queues, unavailable_queues = [] }) => {
+      if (!queues.length && !unavailable_queues.length)
+        return empty("No queues", "A queue appears when its first worker joins.", "distlog queue configure mail");
+      const rows = table(filtered(queues), {
         Name: (each) => [
           h("a", { href: url("/queues/{group}", { group: each.name }) }, each.name),
           (!!each.problem || each.fullness >= 1) && [" ", badge("stuck", "error")],
@@ -54,6 +56,13 @@ export function queuesView({ root, signal }) {
         "#Workers": (each) => count(each.worker_count),
         Topics: (each) => some(each.topics),
       });
+      return [
+        outageNotice(
+          unavailable_queues,
+          `The list lacks the queues with jobs there: ${some(unavailable_queues.map((each) => each.name))}.`,
+        ),
+        ...rows,
+      ];
     },
   );
   root.append(heading("Queues", "Workers that take and settle single jobs"), filterBox("Filter queues", list.redraw), list.element);

@@ -17,7 +17,7 @@ import msgspec
 from distlog.api.log.v1 import log_pb2
 from distlog.base.runtime import Clock, Network
 from distlog.cluster.relay import RelayedCall
-from distlog.errors import DistlogError, InvalidRequest, QuotaExceeded, ShardUnavailable
+from distlog.errors import DistlogError, InvalidRequest, QuotaExceeded
 from distlog.security.operations import Operation
 from distlog.server.common.findings import (
     SHARD_REMEDIES,
@@ -161,26 +161,24 @@ class ClusterRoutes:
         groups = log_pb2.ListGroupsResponse()
         queues = log_pb2.ListQueuesResponse()
         unchecked = []
+        is_sharded = self._gateway.log.shards.is_sharded
         if survey.status.leader_id:
             try:
                 async with asyncio.timeout(GROUPS_TIMEOUT_S):
                     groups = await self._gateway.call(
                         call.caller,
-                        log_pb2.ListGroupsRequest(
-                            finds_stalls=True, partial=self._gateway.log.shards.is_sharded
-                        ),
+                        log_pb2.ListGroupsRequest(finds_stalls=True, partial=is_sharded),
                     )
-                    queues = await self._gateway.call(call.caller, log_pb2.ListQueuesRequest())
+                    queues = await self._gateway.call(
+                        call.caller, log_pb2.ListQueuesRequest(partial=is_sharded)
+                    )
             except QuotaExceeded:
                 # Operators need the other findings at once, above all during an overload.
                 unchecked.append(UNCHECKED)
-            except ShardUnavailable as error:
-                problem = f"Queues are not checked, because shard {error.shard} does not answer."
-                unchecked.append(Finding("queue", "warning", "", problem, "Mend that shard first."))
             except (DistlogError, TimeoutError):
                 pass
         found = examine(survey, unreachable, groups.groups, queues.queues)
-        if self._gateway.log.shards.is_sharded:
+        if is_sharded:
             found += await self._examine_shards(call, unreachable)
             found.sort(key=lambda each: each.severity)
         return schemas.Findings(found + unchecked)

@@ -32,12 +32,17 @@ class QueueRoutes:
             Route("POST", "/v1/queues/{group}/redrive", self.redrive_queue),
         ]
 
-    async def list_queues(self, call: Call) -> schemas.Queues:
+    async def list_queues(self, call: Call, query: schemas.PartialQuery) -> schemas.Queues:
         """List the queues that the caller may describe."""
-        found = await self._gateway.call(call.caller, log_pb2.ListQueuesRequest())
-        return schemas.Queues(
-            [_shown(schemas.QueueSummary, each, topics=list(each.topics)) for each in found.queues]
-        )
+        request = log_pb2.ListQueuesRequest(partial=query.partial)
+        queues = []
+        unavailable = []
+        for each in (await self._gateway.call(call.caller, request)).queues:
+            if shards := list(each.unavailable_shards):
+                unavailable.append(schemas.UnavailableQueue(each.name, shards))
+            else:
+                queues.append(_shown(schemas.QueueSummary, each, topics=list(each.topics)))
+        return schemas.Queues(queues, unavailable or UNSET)
 
     async def describe_queue(self, call: Call, group: str) -> schemas.Queue:
         """Describe the jobs, the workers and the settings of a queue."""
