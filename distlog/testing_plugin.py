@@ -9,6 +9,8 @@ is slow.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from importlib import import_module
+from secrets import token_hex
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -104,6 +106,13 @@ def distlog_cluster(request: pytest.FixtureRequest, distlog_nodes: Cluster) -> C
     All of them run when a test begins.
     """
     return _prepared(distlog_nodes, request)
+
+
+@pytest.fixture
+def distlog_broker_url(distlog: Cluster) -> str:
+    """Return a `broker_url` for Celery at a real node, with queues that only this test uses."""
+    import_module("distlog.celery")
+    return f"distlog://{distlog.address}/test-{token_hex(6)}"
 
 
 def _running(

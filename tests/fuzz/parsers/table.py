@@ -8,6 +8,7 @@ from typing import Any
 
 from tests.fuzz.parsers.archive import archive_parsers
 from tests.fuzz.parsers.backups import backup_parsers
+from tests.fuzz.parsers.celery_records import celery_parsers
 from tests.fuzz.parsers.console import console_parsers
 from tests.fuzz.parsers.files import file_parsers
 from tests.fuzz.parsers.frames import frame_parsers
@@ -44,6 +45,7 @@ def parsers(directory: Path) -> dict[str, Parser[Any]]:
             *setting_parsers(directory),
             *argument_parsers(),
             *security_parsers(directory),
+            *celery_parsers(),
             *token_parsers(),
             *schema_parsers(),
             *frame_parsers(),

@@ -1,0 +1,33 @@
+"""Makes distlog a broker for Celery.  After this import, `distlog://HOST:PORT` is a broker's URL.
+
+Celery forks while it is connected, and gRPC survives no fork.  So the client runs in a process of
+its own, the *bridge*, which a program shares with the children that it forks.
+
+    Celery's processes                           the bridge
+    transport -> channel -> link  == sockets ==  session -> broker -> Client
+
+    transport   kombu's entry point: connects, and joins Celery's event loop
+    channel     AMQP's methods, as requests to the bridge
+    envelope    a message as the value of a record
+    tasks       reads Celery's own fields: due times and revocations
+    settings    the URL and the options
+    link        the sockets of one connection
+    launcher    starts the bridge, and passes sockets to it
+    protocol    the messages on these sockets
+    bridge/     exchanges and queues, made of topics
+
+Invariants
+- Celery's processes load no gRPC and start no thread for distlog, so gevent works too.
+- The bridge listens at no address.  Only the program and its children can use its login.
+- A requeued task is the same job with one more attempt, never a copy.
+
+Only the import is public, not the modules.
+"""
+
+try:
+    from kombu.transport import TRANSPORT_ALIASES
+except ModuleNotFoundError as error:
+    error.add_note("distlog.celery needs the extra `celery`: pip install '.[celery]' in a clone")
+    raise
+
+TRANSPORT_ALIASES["distlog"] = "distlog.celery.transport:Transport"

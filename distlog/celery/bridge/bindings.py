@@ -1,0 +1,132 @@
+"""The exchanges, task queues and bindings of a broker, in a compacted topic.
+
+Each key is a JSON list:
+
+    ["exchange", NAME]                      the value is the kind
+    ["queue", NAME]
+    ["binding", EXCHANGE, PATTERN, QUEUE]
+    ["private", EXCHANGE]                   a private queue was once bound to the exchange
+
+Private queues have no rows of their own, because a crash would leave those behind.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import lru_cache
+
+import msgspec
+
+from distlog.celery.bridge.failures import NotDeclared
+from distlog.client import Table
+from distlog.errors import InvalidRequest
+
+KINDS = ("direct", "topic", "fanout")
+
+
+class Bindings:
+    """The table of one broker.  Lookups may lag behind other programs until `refresh`."""
+
+    def __init__(self, table: Table) -> None:
+        self._table = table
+
+    async def refresh(self) -> None:
+        await self._table.latest(b"[]")
+
+    def has(self, *row: str) -> bool:
+        return msgspec.json.encode(row) in self._table
+
+    async def add(self, *row: str) -> None:
+        if not self.has(*row):
+            await self._table.put(msgspec.json.encode(row), b"true")
+
+    async def remove(self, *row: str) -> None:
+        await self._table.delete(msgspec.json.encode(row))
+
+    async def has_queue(self, queue: str) -> bool:
+        if not self.has("queue", queue):
+            await self.refresh()
+        return self.has("queue", queue)
+
+    async def kind_of(self, exchange: str) -> str:
+        """Return the kind of an exchange.  Raises NotDeclared."""
+        if not self.has("exchange", exchange):
+            await self.refresh()
+        value = self._table.get(msgspec.json.encode(("exchange", exchange)), b"")
+        kind = value.decode(errors="replace")
+        if kind not in KINDS:
+            raise NotDeclared(f"exchange {exchange!r}")
+        return kind
+
+    async def declare_exchange(self, exchange: str, kind: str) -> None:
+        if kind not in KINDS:
+            raise InvalidRequest("exchange", f"its type must be one of {KINDS}, not {kind!r}")
+        try:
+            present = await self.kind_of(exchange)
+        except NotDeclared:
+            await self._table.put(msgspec.json.encode(("exchange", exchange)), kind.encode())
+            return
+        if present != kind:
+            raise InvalidRequest("exchange", f"{exchange!r} has the type {present}, not {kind}")
+
+    async def delete_exchange(self, exchange: str, *, if_unused: bool) -> None:
+        await self.refresh()
+        for source, pattern, queue in self._all():
+            if source == exchange:
+                if if_unused:
+                    raise InvalidRequest("exchange", f"{queue!r} is bound to {exchange!r}")
+                await self.remove("binding", source, pattern, queue)
+        await self.remove("private", exchange)
+        await self.remove("exchange", exchange)
+
+    async def delete_queue(self, queue: str) -> None:
+        await self.refresh()
+        for exchange, pattern, target in self._all():
+            if target == queue:
+                await self.remove("binding", exchange, pattern, target)
+        await self.remove("queue", queue)
+
+    def queues_for(self, exchange: str, kind: str, routing_key: str) -> set[str]:
+        """Return the task queues that get a message."""
+        return {
+            queue
+            for source, pattern, queue in self._all()
+            if source == exchange and matches(kind, pattern, routing_key)
+        }
+
+    def _all(self) -> Iterator[tuple[str, str, str]]:
+        """Yield the exchange, the pattern and the queue of each binding."""
+        for key in self._table:
+            match texts_in(key):
+                case ("binding", exchange, pattern, queue):
+                    yield exchange, pattern, queue
+
+    def close(self) -> None:
+        self._table.close()
+
+
+@lru_cache(maxsize=10_000)
+def texts_in(key: bytes) -> tuple[str, ...]:
+    """Return the texts of a JSON list; none if another program has written something else."""
+    try:
+        return msgspec.json.decode(key, type=tuple[str, ...])
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return ()
+
+
+def matches(kind: str, pattern: str, routing_key: str) -> bool:
+    """Tell whether a binding of an exchange of this kind takes a message.
+
+    For a topic exchange, `*` stands for one word, and `#` for any number of words, also for none.
+    """
+    if kind != "topic":
+        return kind == "fanout" or pattern == routing_key
+    words = routing_key.split(".") if routing_key else []
+    # The numbers of words that the pattern so far can cover.
+    covered = {0}
+    for part in pattern.split(".") if pattern else ():
+        if part == "#" and covered:
+            covered = set(range(min(covered), len(words) + 1))
+        else:
+            covered = {at + 1 for at in covered if at < len(words) and part in ("*", words[at])}
+    return len(words) in covered

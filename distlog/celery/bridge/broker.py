@@ -1,0 +1,172 @@
+"""The exchanges and queues under one prefix, which is what AMQP calls a virtual host."""
+
+from __future__ import annotations
+
+import asyncio
+
+from distlog.celery import protocol
+from distlog.celery.bridge.bindings import Bindings
+from distlog.celery.bridge.failures import NotDeclared
+from distlog.celery.bridge.private_queues import PrivateQueue, PrivateQueues
+from distlog.celery.bridge.revocations import Revocations
+from distlog.celery.bridge.task_queues import TaskQueue
+from distlog.celery.bridge.topics import FOREVER, ensure_topic
+from distlog.client import Client
+from distlog.errors import InvalidRequest
+
+
+class Broker:
+    """Shared by the sessions with the same settings.  The methods raise NotDeclared."""
+
+    def __init__(self, client: Client, settings: protocol.Open) -> None:
+        self._client = client
+        self.settings = settings
+        self.session_count = 0
+        self.revocations = Revocations(client, settings.prefix)
+        self.private = PrivateQueues(client, settings.prefix)
+        self._bindings: Bindings | None = None
+        self._opening = asyncio.Lock()
+
+    async def connect(self) -> None:
+        """Check that the cluster answers, and read the bindings."""
+        topic = f"{self.settings.prefix}.bindings"
+        await ensure_topic(self._client, topic, "compact", FOREVER)
+        async with self._opening:
+            if self._bindings is None:
+                self._bindings = Bindings(await self._client.table(topic))
+
+    @property
+    def bindings(self) -> Bindings:
+        assert self._bindings is not None, "a session connects first"
+        return self._bindings
+
+    async def queue(self, name: str) -> TaskQueue | PrivateQueue:
+        if name in self.private.by_name:
+            return self.private.by_name[name]
+        if not await self.bindings.has_queue(name):
+            raise NotDeclared(f"queue {name!r}")
+        return self._task_queue(name)
+
+    def _task_queue(self, name: str) -> TaskQueue:
+        return TaskQueue(self._client, self.settings, name)
+
+    async def declare_queue(self, request: protocol.DeclareQueue, owner: object) -> protocol.Counts:
+        name = request.queue
+        if request.is_passive:
+            pass
+        elif request.is_private:
+            # Nobody addresses a worker's queue of commands by its name, and workers should not
+            # read the replies of all others.
+            if not name.endswith(protocol.CONTROL_SUFFIX):
+                await self.private.listen("direct")
+            self.private.declare(name, owner)
+        else:
+            await self._task_queue(name).ensure()
+            await self.bindings.refresh()
+            await self.bindings.add("queue", name)
+        return await (await self.queue(name)).counts()
+
+    async def delete_queue(self, request: protocol.DeleteQueue) -> None:
+        try:
+            queue = await self.queue(request.queue)
+        except NotDeclared:
+            return
+        if request.if_unused and (await queue.counts()).consumer_count:
+            raise InvalidRequest("queue", f"{request.queue!r} has consumers")
+        if request.if_empty and await queue.unfinished_count():
+            raise InvalidRequest("queue", f"{request.queue!r} is not empty")
+        if isinstance(queue, PrivateQueue):
+            del self.private.by_name[queue.name]
+        else:
+            await queue.delete()
+            await self.bindings.delete_queue(request.queue)
+
+    async def bind(self, request: protocol.Bind) -> None:
+        exchange = request.exchange
+        kind = await self.bindings.kind_of(exchange)
+        queue = await self.queue(request.queue)
+        if isinstance(queue, TaskQueue):
+            change = self.bindings.add if request.is_bound else self.bindings.remove
+            await change("binding", exchange, request.pattern, request.queue)
+        elif request.is_bound:
+            await self.private.listen(kind)
+            await self.bindings.add("private", exchange)
+            queue.bindings.add((exchange, request.pattern))
+        else:
+            queue.bindings.discard((exchange, request.pattern))
+
+    async def publish(self, request: protocol.Publish) -> None:
+        """Write a message to its queues.  As in AMQP, a message without any queue is dropped."""
+        if request.exchange:
+            await self._route(request)
+        elif await self.bindings.has_queue(request.routing_key):
+            await self._task_queue(request.routing_key).publish(request)
+        else:
+            await self.private.publish("direct", request)
+
+    async def _route(self, request: protocol.Publish) -> None:
+        kind = await self.bindings.kind_of(request.exchange)
+        is_event = request.is_transient and kind == "topic"
+        if not is_event:
+            # A queue that another program has just bound must get the message.
+            await self.bindings.refresh()
+        for name in self.bindings.queues_for(request.exchange, kind, request.routing_key):
+            await self._task_queue(name).publish(request)
+        if not self.bindings.has("private", request.exchange):
+            return
+        if is_event:
+            await self.private.publish_event(request)
+        else:
+            await self.private.publish(kind, request)
+
+    async def close(self) -> None:
+        if self._bindings is not None:
+            self._bindings.close()
+        self.revocations.close()
+        await self.private.close()
+
+
+class Brokers:
+    """The brokers that have sessions, and their client."""
+
+    def __init__(self, settings: protocol.ClientSettings) -> None:
+        self._settings = settings
+        # Made by the first session, which can report an error in the settings.
+        self._client: Client | None = None
+        self._open: dict[protocol.Open, Broker] = {}
+
+    def acquire(self, settings: protocol.Open) -> Broker:
+        self._client = self._client or _client_of(self._settings)
+        if settings not in self._open:
+            self._open[settings] = Broker(self._client, settings)
+        broker = self._open[settings]
+        broker.session_count += 1
+        return broker
+
+    async def release(self, broker: Broker) -> None:
+        broker.session_count -= 1
+        if not broker.session_count:
+            del self._open[broker.settings]
+            await broker.close()
+
+    async def close(self) -> None:
+        if self._client is not None:
+            await self._client.close()
+
+
+def _client_of(settings: protocol.ClientSettings) -> Client:
+    credentials = None
+    if (tls := settings.tls) is not None:
+        # Imported here, because the code for certificates slows the start.
+        from distlog.client.tls import tls_credentials
+
+        credentials = tls_credentials(tls.ca, tls.cert, tls.key)
+    return Client(
+        settings.addresses,
+        timeout_s=settings.timeout_s,
+        credentials=credentials,
+        user=settings.user,
+        password=settings.password,
+        token_file=settings.token_file,
+        insecure_passwords=settings.insecure_passwords,
+    )

@@ -1,0 +1,27 @@
+"""Errors as AMQP's reply codes, which tell kombu whether to connect again."""
+
+from __future__ import annotations
+
+from distlog import errors
+from distlog.celery import protocol
+
+# Another attempt cannot succeed after these errors.
+FINAL = {
+    errors.NotAuthenticated: protocol.ACCESS_REFUSED,
+    errors.NotAuthorized: protocol.ACCESS_REFUSED,
+    errors.ConfigurationInvalid: protocol.PRECONDITION_FAILED,
+    errors.GroupProtocolMismatch: protocol.PRECONDITION_FAILED,
+    errors.InvalidRequest: protocol.PRECONDITION_FAILED,
+    errors.RecordTooLarge: protocol.PRECONDITION_FAILED,
+}
+
+
+class NotDeclared(Exception):
+    """A request names an exchange or a queue that does not exist."""
+
+
+def failure_of(error: errors.DistlogError | NotDeclared) -> protocol.Failure:
+    if isinstance(error, NotDeclared):
+        return protocol.Failure(f"NOT_FOUND - no {error}", protocol.NOT_FOUND)
+    codes = (code for kind, code in FINAL.items() if isinstance(error, kind))
+    return protocol.Failure(f"{error.reason}: {error}", next(codes, protocol.CONNECTION_FORCED))

@@ -1,0 +1,222 @@
+"""The queues of one program: for commands, their replies, events, broadcasts and `rpc://`.
+
+Celery makes such queues all the time, so they exist only in the memory of their bridge.  Their
+messages go through one topic for each kind of exchange, and every reader picks its own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import math
+from collections import deque
+from dataclasses import dataclass
+from datetime import timedelta
+
+import msgspec
+
+from distlog.celery.bridge.bindings import matches, texts_in
+from distlog.celery.bridge.topics import ensure_topic
+from distlog.celery.protocol import Counts, Publish
+from distlog.client import Client, Producer, Record
+from distlog.errors import DistlogError, OffsetOutOfRange, TopicNotFound
+
+logger = logging.getLogger("distlog.celery")
+
+# By the kind of the exchange.
+TOPICS = {"fanout": "broadcasts", "topic": "events", "direct": "replies"}
+KEPT = timedelta(minutes=10)
+# Beyond this size, a queue drops its oldest messages.
+QUEUE_SIZE_MAX = 32 << 20
+# Beyond this count, the longest unused queue goes.  `rpc://` declares one for each thread.
+QUEUE_COUNT_MAX = 10_000
+
+
+@dataclass(slots=True)
+class PrivateJob:
+    """A message of a private queue, with the outcomes of a `Job`."""
+
+    queue: PrivateQueue
+    value: bytes
+    attempt: int = 1
+
+    def accept(self) -> None:
+        """Do nothing: the queue has already forgotten the message."""
+
+    def reject(self, reason: str) -> None:
+        """Do nothing: private queues have no dead letters."""
+
+    def retry(self, delay_s: float, reason: str) -> None:
+        self.attempt += 1
+        self.give_back()
+
+    def give_back(self) -> None:
+        self.queue.put(self, is_first=True)
+
+
+class PrivateQueue:
+    """The bindings and the waiting messages of one queue."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        # Pairs of exchange and pattern.
+        self.bindings: set[tuple[str, str]] = set()
+        # The sessions that use the queue.  It ends with the last of them.
+        self.owners: set[object] = set()
+        self.consumer_count = 0
+        self._jobs: deque[PrivateJob] = deque()
+        self._size = 0
+        self._has_overflowed = False
+        self._changed = asyncio.Event()
+        # The error for the consumers that wait; None while messages can come.
+        self._failure: DistlogError | None = None
+
+    def put(self, job: PrivateJob, *, is_first: bool = False) -> None:
+        while self._jobs and self._size + len(job.value) > QUEUE_SIZE_MAX:
+            self.pop(1)
+            if not self._has_overflowed:
+                self._has_overflowed = True
+                logger.warning("an unread queue drops its oldest messages queue=%r", self.name)
+        if is_first:
+            self._jobs.appendleft(job)
+        else:
+            self._jobs.append(job)
+        self._size += len(job.value)
+        self._changed.set()
+
+    def pop(self, count_max: int) -> list[PrivateJob]:
+        jobs = [self._jobs.popleft() for _ in range(min(count_max, len(self._jobs)))]
+        self._size -= sum(len(job.value) for job in jobs)
+        return jobs
+
+    async def take(self, count_max: int) -> list[PrivateJob]:
+        while not self._jobs:
+            if self._failure is not None:
+                raise self._failure
+            self._changed.clear()
+            await self._changed.wait()
+        return self.pop(count_max)
+
+    def fail(self, error: DistlogError) -> None:
+        self._failure = error
+        self._changed.set()
+
+    async def counts(self) -> Counts:
+        return Counts(len(self._jobs), self.consumer_count)
+
+    async def unfinished_count(self) -> int:
+        return len(self._jobs)
+
+    async def purge(self) -> int:
+        return len(self.pop(len(self._jobs)))
+
+
+class PrivateQueues:
+    """The private queues of one broker in this bridge, and the topics that feed them."""
+
+    def __init__(self, client: Client, prefix: str) -> None:
+        self._client = client
+        self._topics = {kind: f"{prefix}.{name}" for kind, name in TOPICS.items()}
+        # In the order of their last declarations.
+        self.by_name: dict[str, PrivateQueue] = {}
+        # By the kind of the exchange.
+        self._readers: dict[str, asyncio.Task[None]] = {}
+        self._events: Producer | None = None
+        self._opening = asyncio.Lock()
+
+    def declare(self, name: str, owner: object) -> None:
+        queue = self.by_name.pop(name, None) or PrivateQueue(name)
+        if len(self.by_name) >= QUEUE_COUNT_MAX:
+            unused = (each.name for each in self.by_name.values() if not each.consumer_count)
+            self.by_name.pop(next(unused, name), None)
+        self.by_name[name] = queue
+        queue.owners.add(owner)
+
+    def release(self, owner: object) -> None:
+        for queue in list(self.by_name.values()):
+            queue.owners.discard(owner)
+            if not queue.owners:
+                del self.by_name[queue.name]
+
+    # --- Reading ---
+
+    async def listen(self, kind: str) -> None:
+        """Receive all later messages of the exchanges of one kind."""
+        async with self._opening:
+            if kind not in self._readers:
+                await self._ensure_topic(kind)
+                end = (await self._client.describe_topic(self._topics[kind])).high_watermark
+                self._readers[kind] = asyncio.create_task(self._read(kind, end))
+
+    async def _read(self, kind: str, start: int) -> None:
+        try:
+            while True:
+                start = await self._read_from(kind, start)
+        except DistlogError as error:
+            # The consumers connect again, and declare their queues anew.
+            del self._readers[kind]
+            for queue in self.by_name.values():
+                queue.fail(error)
+            self.by_name.clear()
+
+    async def _read_from(self, kind: str, start: int) -> int:
+        """Read until the retention overtakes the reader.  Return where to continue."""
+        topic = self._topics[kind]
+        records = self._client.consume(topic, partition=0, start=start, outage_timeout_s=math.inf)
+        try:
+            async with records:
+                while True:
+                    self._distribute(kind, await anext(records))
+        except OffsetOutOfRange as error:
+            # After a restore the topic may also be shorter.  Old commands must not run again.
+            return min(max(error.offset, error.start_offset), error.high_watermark)
+
+    def _distribute(self, kind: str, record: Record) -> None:
+        match texts_in(record.key or b""):
+            case ("", name):
+                if (queue := self.by_name.get(name)) is not None:
+                    queue.put(PrivateJob(queue, record.value))
+            case (exchange, routing_key):
+                for queue in self.by_name.values():
+                    patterns = (each for source, each in queue.bindings if source == exchange)
+                    if any(matches(kind, each, routing_key) for each in patterns):
+                        queue.put(PrivateJob(queue, record.value))
+
+    # --- Writing ---
+
+    async def publish(self, kind: str, request: Publish) -> None:
+        topic = self._topics[kind]
+        # Readers create the topic, so without it nobody waits for the message.
+        with contextlib.suppress(TopicNotFound):
+            await self._client.produce(topic, request.value, key=_key(request), partition=0)
+
+    async def publish_event(self, request: Publish) -> None:
+        """Send a message in order, but do not wait for the cluster, as the worker's loop would."""
+        async with self._opening:
+            if self._events is None or self._events.failure is not None:
+                await self._close_events()
+                await self._ensure_topic("topic")
+                self._events = await self._client.open_producer(self._topics["topic"], partition=0)
+        await self._events.produce(request.value, key=_key(request))
+
+    async def _ensure_topic(self, kind: str) -> None:
+        await ensure_topic(self._client, self._topics[kind], "delete", KEPT)
+
+    async def _close_events(self) -> None:
+        producer = self._events
+        self._events = None
+        try:
+            if producer is not None:
+                await producer.close()
+        except DistlogError as error:
+            logger.warning("some of Celery's events were lost problem=%r", str(error))
+
+    async def close(self) -> None:
+        for reader in self._readers.values():
+            reader.cancel()
+        await self._close_events()
+
+
+def _key(request: Publish) -> bytes:
+    return msgspec.json.encode((request.exchange, request.routing_key))

@@ -1,0 +1,59 @@
+"""The bridge's main program.  Its standard input is the control socket (launcher.py)."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import resource
+import socket
+
+import msgspec
+import uvloop
+
+from distlog.celery.bridge.broker import Brokers
+from distlog.celery.bridge.session import Session
+from distlog.celery.protocol import SIZE, ClientSettings
+
+logger = logging.getLogger("distlog.celery")
+
+
+def main() -> None:
+    logging.basicConfig(format="[%(asctime)s: %(levelname)s/distlog] %(message)s")
+    # The connections of all children add up here.
+    _, descriptor_count_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with contextlib.suppress(ValueError, OSError):
+        resource.setrlimit(resource.RLIMIT_NOFILE, (descriptor_count_max, descriptor_count_max))
+    control = socket.socket(fileno=os.dup(0))
+    control.setblocking(True)
+    (size,) = SIZE.unpack(control.recv(SIZE.size, socket.MSG_WAITALL))
+    settings = msgspec.msgpack.decode(control.recv(size, socket.MSG_WAITALL), type=ClientSettings)
+    uvloop.run(_accept(control, Brokers(settings)))
+
+
+async def _accept(control: socket.socket, brokers: Brokers) -> None:
+    """Serve connections until no process has the control socket any more."""
+    async with asyncio.TaskGroup() as sessions:
+        while True:
+            data, descriptors, _, _ = await asyncio.to_thread(socket.recv_fds, control, 1, 2)
+            if not data:
+                break
+            sockets = [socket.socket(fileno=each) for each in descriptors]
+            sessions.create_task(_serve(brokers, sockets))
+    await brokers.close()
+
+
+async def _serve(brokers: Brokers, sockets: list[socket.socket]) -> None:
+    streams = []
+    try:
+        for each in sockets:
+            streams.append(await asyncio.open_unix_connection(sock=each))
+        (requests, replies), (_, deliveries) = streams
+        await Session(brokers, deliveries).run(requests, replies)
+    except Exception:
+        # The other connections keep their tasks, and kombu replaces this one.
+        logger.exception("a connection of Celery failed: please report this")
+    finally:
+        for _, writer in streams:
+            writer.transport.abort()

@@ -1,0 +1,143 @@
+"""The queues that workers share.  Each is a topic, and a queue of distlog with the same name."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import math
+import re
+from functools import partial
+
+from distlog.celery.bridge.revocations import STAMP_HEADER
+from distlog.celery.protocol import Counts, Open, Publish
+from distlog.client import Client, QueueWorker
+from distlog.errors import GroupNotEmpty, GroupNotFound, NotAuthorized, TopicNotFound
+
+UNUSUAL = re.compile(r"[^A-Za-z0-9._-]")
+NAME_LENGTH_MAX = 150
+# The prefetch counts of all workers add up, so a queue gets the highest limit of locks.
+LOCK_COUNT_MAX = 10_000
+PURGE_STEP_COUNT = 2000
+# How long to wait for a job that the leader has counted.  A new leader holds jobs back for 3 s.
+TAKE_TIMEOUT_S = 4.0
+
+
+class TaskQueue:
+    """One queue.  All its state is in the cluster."""
+
+    def __init__(self, client: Client, settings: Open, name: str) -> None:
+        self._client = client
+        self._settings = settings
+        self._topic = f"{settings.prefix}.queue.{topic_part(name)}"
+        self._dead_letters = f"{settings.prefix}.dead.{topic_part(name)}"
+
+    async def ensure(self) -> None:
+        """Create the topics if they are missing."""
+        try:
+            await self._client.describe_topic(self._topic)
+        except TopicNotFound:
+            # The topic of the tasks comes last, so that it proves the existence of both.
+            await self._create(self._dead_letters, {"errors.deadletterqueue.group.enable": "true"})
+            await self._create(self._topic, {})
+
+    async def _create(self, topic: str, configs: dict[str, str]) -> None:
+        given = dict(self._settings.topic_configs)
+        await self._client.create_topic(
+            topic,
+            partition_count=self._settings.partition_count,
+            # The nodes' default retention would delete waiting tasks.
+            retention_age_ms=0,
+            retention_size=0,
+            configs={"distlog.trim.finished.enable": "true", **given, **configs},
+            exist_ok=True,
+        )
+
+    async def publish(self, request: Publish) -> None:
+        produce = partial(
+            self._client.produce,
+            self._topic,
+            request.value,
+            key=request.task_id.encode() if request.task_id else None,
+            headers=[(STAMP_HEADER, each) for each in request.stamps],
+            deliver_at_ms=request.due_ms,
+        )
+        try:
+            await produce()
+        except TopicNotFound:
+            await self.ensure()
+            await produce()
+
+    async def join(self, prefetch: int | None = 0) -> QueueWorker:
+        """Return a new worker, which keeps its jobs for as long as it reaches the cluster."""
+        worker = self._client.queue(
+            self._topic,
+            group=self._topic,
+            dead_letters=self._dead_letters,
+            attempts=self._settings.attempts,
+            lock_s=self._settings.lock_s,
+            time_limit_s=math.inf,
+            outage_timeout_s=math.inf,
+            prefetch=prefetch,
+            configs={"share.partition.max.record.locks": LOCK_COUNT_MAX},
+        )
+        return await worker.__aenter__()
+
+    async def counts(self) -> Counts:
+        with contextlib.suppress(GroupNotFound):
+            queue = await self._client.describe_queue(self._topic)
+            if queue.partitions:
+                return Counts(queue.waiting_count, queue.worker_count)
+        # No worker has come yet.
+        return Counts((await self._client.describe_topic(self._topic)).record_count, 0)
+
+    async def unfinished_count(self) -> int:
+        with contextlib.suppress(GroupNotFound):
+            queue = await self._client.describe_queue(self._topic)
+            if queue.partitions:
+                return queue.waiting_count + queue.delayed_count + queue.locked_count
+        return (await self.counts()).message_count
+
+    async def purge(self) -> int:
+        """Finish the waiting tasks, and without workers also the delayed ones.  Return how many.
+
+        A trim would be simpler, but would lose the tasks that workers have and then requeue.
+        """
+        count = await self.unfinished_count()
+        if not count:
+            return 0
+        try:
+            await self._client.configure_queue(self._topic)
+            await self._client.reset_queue(self._topic, "latest", topic=self._topic)
+        except (GroupNotEmpty, NotAuthorized):
+            return await self._accept_waiting()
+        return count
+
+    async def _accept_waiting(self) -> int:
+        found = await self._client.describe_topic(self._topic)
+        ends = {each.partition: each.high_watermark for each in found.partitions}
+        async with await self.join() as worker:
+            while (await self.counts()).message_count:
+                jobs = await worker.take(PURGE_STEP_COUNT, timeout_s=TAKE_TIMEOUT_S)
+                # The end of the block gives back the tasks that were sent during the purge.
+                old = [job for job in jobs if job.offset < ends.get(job.partition, 0)]
+                if not old:
+                    break
+                for job in old:
+                    job.accept()
+                await worker.flush()
+        return worker.confirmed_count
+
+    async def delete(self) -> None:
+        """Delete the tasks, but keep the dead letters."""
+        with contextlib.suppress(TopicNotFound):
+            await self._client.delete_topic(self._topic)
+        with contextlib.suppress(GroupNotFound, GroupNotEmpty):
+            await self._client.delete_queue(self._topic)
+
+
+def topic_part(queue: str) -> str:
+    """Return a queue's name in a form that topics allow.  Different names stay different."""
+    plain = UNUSUAL.sub("_", queue)[:NAME_LENGTH_MAX]
+    if plain == queue:
+        return queue
+    return f"{plain}-{hashlib.sha256(queue.encode()).hexdigest()[:12]}"

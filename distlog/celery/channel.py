@@ -1,0 +1,281 @@
+"""The methods of an AMQP channel that kombu calls, as requests to the bridge."""
+
+from __future__ import annotations
+
+import logging
+import re
+import uuid
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+from amqp.exceptions import RecoverableConnectionError
+from amqp.protocol import queue_declare_ok_t
+from kombu.message import Message
+from kombu.transport.base import StdChannel, to_rabbitmq_queue_arguments
+
+from distlog.celery import protocol, tasks
+from distlog.celery.envelope import Envelope, decode_envelope
+from distlog.celery.link import Link
+from distlog.celery.protocol import Action, Delivery
+
+logger = logging.getLogger("distlog.celery")
+
+UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+# The reasons in dead letters.
+REQUEUED = "The task was requeued at its last attempt: its process died, or it raised Reject."
+REJECTED = "The worker rejected the task. Its log has the cause."
+
+
+class Parent(Protocol):
+    """The part of a connection that its channels use."""
+
+    channels: list[Channel]
+    ids: Iterator[int]
+
+    @property
+    def link(self) -> Link: ...
+
+    @property
+    def is_inherited(self) -> bool: ...
+
+
+@dataclass(slots=True)
+class Consumer:
+    name: str
+    callback: Callable[[Message], object]
+    no_ack: bool
+    # The tag of the last delivery that the callback got.
+    last_tag: int = 0
+
+
+class Channel(StdChannel):  # type: ignore[misc]
+    """Consumers and their unacknowledged messages.  kombu defines the arguments of the methods."""
+
+    def __init__(self, connection: Parent) -> None:
+        # None after `close`.
+        self.connection: Parent | None = connection
+        self.channel_id = next(connection.ids)
+        # By consumer id.
+        self.consumers: dict[int, Consumer] = {}
+        # The consumer ids for `basic_get`, by queue.
+        self._getters: dict[str, int] = {}
+        # The consumer ids of the unacknowledged messages, by tag.
+        self._unacknowledged: dict[int, int] = {}
+        self._prefetch_count = 0
+        self._ids = connection.ids
+
+    @property
+    def _link(self) -> Link:
+        if self.connection is None:
+            raise RecoverableConnectionError("the channel is closed")
+        return self.connection.link
+
+    # --- Exchanges and queues ---
+
+    def exchange_declare(
+        self, exchange: str, type: str = "direct", passive: bool = False, **_: Any
+    ) -> None:
+        self._link.call(protocol.DeclareExchange(exchange, type or "direct", bool(passive)))
+
+    def exchange_delete(self, exchange: str, if_unused: bool = False, **_: Any) -> None:
+        self._link.call(protocol.DeleteExchange(exchange, bool(if_unused)))
+
+    def exchange_bind(self, *_: Any, **__: Any) -> None:
+        raise NotImplementedError("distlog binds only queues to exchanges")
+
+    exchange_unbind = exchange_bind
+
+    def prepare_queue_arguments(self, arguments: dict[str, Any], **options: Any) -> Any:
+        return to_rabbitmq_queue_arguments(arguments, **options)
+
+    def queue_declare(self, queue: str = "", passive: bool = False, **options: Any) -> Any:
+        queue = queue or f"amq.gen-{uuid.uuid4()}"
+        request = protocol.DeclareQueue(queue, _is_private(queue, options), bool(passive))
+        counts = self._link.call(request)
+        return queue_declare_ok_t(queue, counts.message_count, counts.consumer_count)
+
+    def queue_bind(self, queue: str, exchange: str, routing_key: str = "", **_: Any) -> None:
+        self._link.call(protocol.Bind(exchange, routing_key or "", queue, is_bound=True))
+
+    def queue_unbind(self, queue: str, exchange: str, routing_key: str = "", **_: Any) -> None:
+        self._link.call(protocol.Bind(exchange, routing_key or "", queue, is_bound=False))
+
+    def queue_purge(self, queue: str, **_: Any) -> int:
+        return int(self._link.call(protocol.Purge(queue)))
+
+    def queue_delete(
+        self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any
+    ) -> None:
+        self._link.call(protocol.DeleteQueue(queue, bool(if_unused), bool(if_empty)))
+
+    def after_reply_message_received(self, queue: str) -> None:
+        self.queue_delete(queue)
+
+    # --- Publishing ---
+
+    def prepare_message(
+        self,
+        body: str | bytes,
+        priority: int | None = None,
+        content_type: str | None = None,
+        content_encoding: str | None = None,
+        headers: dict[str, Any] | None = None,
+        properties: dict[str, Any] | None = None,
+    ) -> Envelope:
+        envelope = Envelope.of(body)
+        envelope.content_type = content_type
+        envelope.content_encoding = content_encoding
+        envelope.headers = headers or {}
+        # Not a copy: kombu changes `reply_to` after this call.
+        envelope.properties = properties or {}
+        envelope.properties["priority"] = priority or 0
+        return envelope
+
+    def basic_publish(
+        self, message: Envelope, exchange: str = "", routing_key: str = "", **_: Any
+    ) -> None:
+        message.exchange = exchange or ""
+        message.routing_key = routing_key or ""
+        if (revocation := tasks.revocation_in(message)) is not None:
+            self._link.call(revocation)
+        self._link.call(tasks.publish_request(message))
+
+    # --- Consuming ---
+
+    def basic_qos(
+        self, prefetch_size: int = 0, prefetch_count: int = 0, *_: Any, **__: Any
+    ) -> None:
+        self._prefetch_count = prefetch_count
+        for consumer_id, consumer in list(self.consumers.items()):
+            if not consumer.no_ack:
+                self._link.notify(protocol.SetPrefetch(consumer_id, prefetch_count))
+
+    def basic_consume(
+        self,
+        queue: str,
+        no_ack: bool,
+        callback: Callable[[Message], object],
+        consumer_tag: str = "",
+        **_: Any,
+    ) -> str:
+        link = self._link
+        consumer_id = next(self._ids)
+        name = consumer_tag or f"distlog-{consumer_id}"
+        self.consumers[consumer_id] = Consumer(name, callback, no_ack)
+        link.call(protocol.Consume(consumer_id, queue, 0 if no_ack else self._prefetch_count))
+        return name
+
+    def basic_cancel(self, consumer_tag: str, **_: Any) -> None:
+        for consumer_id, consumer in list(self.consumers.items()):
+            if consumer.name == consumer_tag:
+                self.consumers.pop(consumer_id, None)
+                self._link.notify(protocol.Cancel(consumer_id, consumer.last_tag))
+
+    def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Message | None:
+        link = self._link
+        consumer_id = self._getters.setdefault(queue, next(self._ids))
+        while (delivery := link.call(protocol.Get(consumer_id, queue))) is not None:
+            if (message := self._open(delivery, no_ack)) is not None:
+                return message
+        return None
+
+    def deliver(self, delivery: Delivery) -> bool:
+        """Give a delivery to its consumer.  Return False if no consumer of this channel got it."""
+        consumer = self.consumers.get(delivery.consumer_id)
+        if consumer is None:
+            return False
+        consumer.last_tag = delivery.tag
+        message = self._open(delivery, consumer.no_ack)
+        if message is not None:
+            consumer.callback(message)
+        return message is not None
+
+    def _open(self, delivery: Delivery, no_ack: bool) -> Message | None:
+        """Return the message of a delivery.  A record that is no message becomes a dead letter."""
+        self._unacknowledged[delivery.tag] = delivery.consumer_id
+        try:
+            envelope = decode_envelope(delivery.value)
+            body = envelope.raw_body()
+        except ValueError as error:
+            logger.warning("rejected a record that is no message of kombu problem=%r", str(error))
+            self._settle(delivery.tag, Action.REJECT, f"The record is no message: {error!a}")
+            return None
+        if no_ack:
+            self._settle(delivery.tag, Action.ACCEPT)
+        if delivery.is_revoked:
+            tasks.mark_revoked(envelope)
+        return Message(
+            body,
+            channel=self,
+            delivery_tag=delivery.tag,
+            content_type=envelope.content_type,
+            content_encoding=envelope.content_encoding,
+            headers=envelope.headers,
+            properties=envelope.properties,
+            delivery_info={
+                "exchange": envelope.exchange,
+                "routing_key": envelope.routing_key,
+                "redelivered": delivery.attempt > 1,
+            },
+        )
+
+    def message_to_python(self, message: Message) -> Message:
+        return message
+
+    def basic_ack(self, delivery_tag: int, multiple: bool = False) -> None:
+        if multiple:
+            for tag in [each for each in self._unacknowledged if each < delivery_tag]:
+                self._settle(tag, Action.ACCEPT)
+        self._settle(delivery_tag, Action.ACCEPT)
+
+    def basic_reject(self, delivery_tag: int, requeue: bool = False) -> None:
+        if requeue:
+            self._settle(delivery_tag, Action.REQUEUE, REQUEUED)
+        else:
+            self._settle(delivery_tag, Action.REJECT, REJECTED)
+
+    def basic_recover(self, requeue: bool = False) -> None:
+        for tag in list(self._unacknowledged):
+            self._settle(tag, Action.GIVE_BACK)
+
+    def _settle(self, tag: int, action: Action, reason: str = "") -> None:
+        link = self._link
+        if (consumer_id := self._unacknowledged.pop(tag, None)) is not None:
+            link.notify(protocol.Settle(consumer_id, tag, action, reason))
+
+    # --- Closing ---
+
+    def forget(self) -> None:
+        """Drop the consumers and messages, which belong to the process that has forked this one."""
+        self.consumers.clear()
+        self._getters.clear()
+        self._unacknowledged.clear()
+
+    def close(self) -> None:
+        """Store the acknowledgements, and give back all other messages."""
+        if self.connection is None:
+            return
+        try:
+            if not self.connection.is_inherited:
+                ids = {*self.consumers, *self._getters.values(), *self._unacknowledged.values()}
+                for consumer_id in ids:
+                    self._link.notify(protocol.Cancel(consumer_id, last_tag=0))
+                self._link.call(protocol.Flush())
+        finally:
+            self.connection.channels.remove(self)
+            self.connection = None
+            self.forget()
+
+
+def _is_private(queue: str, options: dict[str, Any]) -> bool:
+    """Tell whether a queue serves only the program that declares it.
+
+    `auto_delete` alone does not say so: workers may share such a queue, and each would then get all
+    tasks.  Celery puts a UUID into the names of its queues for events, broadcasts and results.
+    """
+    if options.get("exclusive") or queue.endswith(protocol.CONTROL_SUFFIX):
+        return True
+    is_temporary = options.get("auto_delete") or "x-expires" in (options.get("arguments") or ())
+    # The direct queue of a worker has a UUID if the worker's name has one.
+    return bool(is_temporary and UUID.search(queue) and not queue.endswith(".dq2"))

@@ -1,0 +1,106 @@
+"""Starts the bridge, and passes the sockets of new connections to it.
+
+The sockets go through the *control socket*, which forked children inherit.  So a new child connects
+without starting anything.  The bridge ends when the last of these processes has ended.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import subprocess
+import sys
+from collections.abc import Sequence
+
+from distlog.celery.protocol import ClientSettings, frame
+
+# systemd signals all processes of a service, but a warm shutdown needs the bridge until its end.
+PROGRAM = """\
+import json, signal, sys
+for each in signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP:
+    signal.signal(each, signal.SIG_IGN)
+sys.path[:] = json.loads(sys.argv[1])
+from distlog.celery.bridge.process import main
+main()
+"""
+
+
+class Bridge:
+    """This process's end of a control socket."""
+
+    def __init__(self, control: socket.socket) -> None:
+        self.control = control
+        self.process: subprocess.Popen[bytes] | None = None
+        self._identity = os.fstat(control.fileno())
+
+    def hand_over(self, sockets: Sequence[socket.socket]) -> bool:
+        """Pass sockets to the bridge.  Return False if this process can no longer reach it."""
+        if not self._is_intact():
+            self.control.detach()
+            return False
+        try:
+            socket.send_fds(self.control, [b"."], [each.fileno() for each in sockets])
+        except ConnectionError:
+            self.control.close()
+            if self.process is not None:
+                self.process.poll()
+            return False
+        return True
+
+    def _is_intact(self) -> bool:
+        """Tell whether the descriptor is still the control socket.
+
+        Daemons and `celery worker --beat` close all descriptors after their fork.
+        """
+        try:
+            return os.path.samestat(os.fstat(self.control.fileno()), self._identity)
+        except OSError:
+            return False
+
+
+# Global, because kombu gives its connections nothing in common.  It has no lock, which a fork or
+# gevent's patches could leave locked for ever.
+BRIDGES: dict[ClientSettings, Bridge] = {}
+
+
+def start_bridge(settings: ClientSettings) -> Bridge:
+    """Return the bridge for these settings, and start it if needed.  Raises OSError."""
+    if (found := BRIDGES.get(settings)) is not None:
+        return found
+    ours, theirs = socket.socketpair()
+    with theirs:
+        ours.settimeout(settings.timeout_s)
+        # Not as an argument, because every user of the machine could read the password there.
+        ours.sendall(frame(settings))
+        bridge = BRIDGES.setdefault(settings, Bridge(ours))
+        if bridge.control is not ours:
+            ours.close()
+            return bridge
+        paths = json.dumps([each for each in sys.path if isinstance(each, str)])
+        bridge.process = subprocess.Popen(
+            [_interpreter(), "-P", "-c", PROGRAM, paths],
+            stdin=theirs.fileno(),
+            stdout=subprocess.DEVNULL,
+            env={**os.environ, "OPENBLAS_NUM_THREADS": "1"},
+            start_new_session=True,
+        )
+    return bridge
+
+
+def hand_over(settings: ClientSettings, sockets: Sequence[socket.socket]) -> None:
+    """Pass a connection's sockets to its bridge, and replace a dead bridge.  Raises OSError."""
+    for _ in range(2):
+        bridge = start_bridge(settings)
+        if bridge.hand_over(sockets):
+            return
+        if BRIDGES.get(settings) is bridge:
+            BRIDGES.pop(settings, None)
+    raise ConnectionResetError("it does not start")
+
+
+def _interpreter() -> str:
+    """Return the path of Python.  Under uWSGI and mod_wsgi, `sys.executable` is the web server."""
+    if os.path.basename(sys.executable or "").lower().startswith("python"):
+        return sys.executable
+    return os.path.join(sys.exec_prefix, "bin", f"python3.{sys.version_info.minor}")

@@ -1,0 +1,167 @@
+"""The two sockets between one connection and the bridge.
+
+Celery raises time limits from signal handlers, and also sends requests from them.  So any wait
+here may be interrupted, or entered again by the same thread.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import os
+import socket
+import threading
+import time
+from typing import Any
+from weakref import WeakSet
+
+from amqp.exceptions import ChannelError, RecoverableConnectionError, error_for_code
+
+from distlog.celery import protocol
+from distlog.celery.launcher import hand_over
+from distlog.celery.protocol import ClientSettings, Delivery, Failure, Request, frame, pop_frame
+
+READ_SIZE = 1 << 16
+# A waiting call checks this often whether a signal handler has read its reply.
+STEP_S = 1.0
+# The bridge answers when its client gives up.  This much more time is for its start, and for
+# requests of several steps.
+PATIENCE_S = 120.0
+
+
+class Link:
+    """One connection to the bridge.  Any thread may send, and one thread may read deliveries.
+
+    The methods raise RecoverableConnectionError if a new connection may help.
+    """
+
+    def __init__(self, settings: ClientSettings) -> None:
+        self._pid = os.getpid()
+        self._wait_max_s = settings.timeout_s + PATIENCE_S
+        self._numbers = itertools.count(protocol.NO_REPLY + 1)
+        # The replies that have arrived, by the number of each call that still waits.
+        self._replies: dict[int, list[protocol.Reply]] = {}
+        self._reply_buffer = bytearray()
+        self._delivery_buffer = bytearray()
+        self._calling = threading.RLock()
+        self._sending = threading.RLock()
+        self.is_open = True
+        self._requests, their_requests = socket.socketpair()
+        self._deliveries, their_deliveries = socket.socketpair()
+        LINKS.add(self)
+        self._requests.settimeout(STEP_S)
+        # Readable when `receive` has something to read.
+        self.descriptor = self._deliveries.fileno()
+        with their_requests, their_deliveries:
+            try:
+                hand_over(settings, [their_requests, their_deliveries])
+            except OSError as error:
+                self.close()
+                raise self._fail(error) from error
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether the link belongs to the process that has forked this one."""
+        return self._pid != os.getpid()
+
+    def notify(self, request: Request) -> None:
+        """Send a request without waiting for its end."""
+        self._send(frame((protocol.NO_REPLY, request)))
+
+    def call(self, request: Request) -> Any:
+        """Send a request, and return its reply.  Raises ChannelError if it is refused."""
+        with self._calling:
+            number = next(self._numbers)
+            arrived = self._replies.setdefault(number, [])
+            try:
+                self._send(frame((number, request)))
+                deadline_s = time.monotonic() + self._wait_max_s
+                while not arrived:
+                    if time.monotonic() > deadline_s:
+                        raise self._fail("it does not answer")
+                    self._read_replies()
+            finally:
+                del self._replies[number]
+        (reply,) = arrived
+        if not isinstance(reply, Failure):
+            return reply
+        if reply.code == protocol.CONNECTION_FORCED:
+            raise RecoverableConnectionError(reply.text)
+        raise error_for_code(reply.code, reply.text, None, ChannelError)
+
+    def _read_replies(self) -> None:
+        self._read(self._requests, self._reply_buffer)
+        while (data := pop_frame(self._reply_buffer)) is not None:
+            number, reply = protocol.REPLIES.decode(data)
+            if number in self._replies:
+                self._replies[number].append(reply)
+
+    def _send(self, data: bytes) -> None:
+        rest = memoryview(data)
+        deadline_s = time.monotonic() + self._wait_max_s
+        with self._sending:
+            try:
+                while rest and time.monotonic() < deadline_s:
+                    with contextlib.suppress(TimeoutError):
+                        rest = rest[self._requests.send(rest) :]
+            except OSError as error:
+                raise self._fail(error) from error
+            except BaseException as error:
+                # A part of the request may be missing, so the bridge could not find the next one.
+                self._fail(error)
+                raise
+            if rest:
+                raise self._fail("it takes no requests")
+
+    def receive(self, timeout_s: float | None) -> bool:
+        """Wait for bytes of deliveries, and tell whether any came."""
+        if not self.is_open:
+            raise self._fail("the connection is closed")
+        self._deliveries.settimeout(timeout_s)
+        return self._read(self._deliveries, self._delivery_buffer)
+
+    def pop_delivery(self) -> Delivery | None:
+        """Return the next delivery that `receive` has read, if there is one."""
+        data = pop_frame(self._delivery_buffer)
+        found = None if data is None else protocol.DELIVERIES.decode(data)
+        if isinstance(found, Failure):
+            raise RecoverableConnectionError(found.text)
+        return found
+
+    def _read(self, source: socket.socket, buffer: bytearray) -> bool:
+        try:
+            data = source.recv(READ_SIZE)
+        except (TimeoutError, BlockingIOError):
+            return False
+        except OSError as error:
+            raise self._fail(error) from error
+        if not data:
+            raise self._fail("it has ended")
+        buffer += data
+        return True
+
+    def _fail(self, problem: object) -> Exception:
+        """End the link, and return the error.  The descriptor stays, because a loop may poll it."""
+        self.is_open = False
+        with contextlib.suppress(OSError):
+            self._requests.shutdown(socket.SHUT_RDWR)
+        error: Exception = RecoverableConnectionError(f"lost distlog's bridge process: {problem}")
+        return error
+
+    def close(self) -> None:
+        self.is_open = False
+        self._requests.close()
+        self._deliveries.close()
+
+
+LINKS: WeakSet[Link] = WeakSet()
+
+
+def _close_inherited() -> None:
+    """Close a child's copies of the sockets: they would hide the parent's death from the bridge."""
+    for link in list(LINKS):
+        with contextlib.suppress(OSError):
+            link.close()
+
+
+os.register_at_fork(after_in_child=_close_inherited)

@@ -1,0 +1,225 @@
+"""The messages between a connection and its bridge.
+
+A connection has two sockets.  The first carries requests and their replies, and the bridge serves
+the requests in order.  The second carries only deliveries, so an event loop can wait for it.
+Each message is a 4-byte size and MessagePack.  Both ends are the same program, so the format has
+no versions.
+"""
+
+from __future__ import annotations
+
+import struct
+from enum import Enum
+
+import msgspec
+
+SIZE = struct.Struct("<I")
+# The number of a request that gets no reply.
+NO_REPLY = 0
+# The end of the names of the exchanges and queues for `celery control` and `celery inspect`.
+CONTROL_SUFFIX = ".pidbox"
+
+
+class Struct(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """A message, or a part of one."""
+
+
+class TlsFiles(Struct, frozen=True):
+    ca: str
+    cert: str
+    key: str
+
+
+class ClientSettings(Struct, frozen=True):
+    """The arguments of a bridge's client.  Connections with equal settings share a bridge."""
+
+    addresses: tuple[str, ...]
+    timeout_s: float
+    tls: TlsFiles | None
+    user: str
+    password: str
+    token_file: str | None
+    insecure_passwords: bool
+
+    def __repr__(self) -> str:
+        # Error trackers print local variables, and must not see the password.
+        return f"ClientSettings({self.addresses})"
+
+
+class Open(Struct, frozen=True):
+    """The first request of a connection."""
+
+    prefix: str
+    attempts: int
+    lock_s: float
+    partition_count: int | None
+    topic_configs: tuple[tuple[str, str], ...]
+
+
+class DeclareExchange(Struct, frozen=True):
+    exchange: str
+    kind: str
+    is_passive: bool
+
+
+class DeleteExchange(Struct, frozen=True):
+    exchange: str
+    if_unused: bool
+
+
+class DeclareQueue(Struct, frozen=True):
+    """Answered with `Counts`."""
+
+    queue: str
+    is_private: bool
+    is_passive: bool
+
+
+class DeleteQueue(Struct, frozen=True):
+    queue: str
+    if_unused: bool
+    if_empty: bool
+
+
+class Purge(Struct, frozen=True):
+    """Answered with the number of removed messages."""
+
+    queue: str
+
+
+class Bind(Struct, frozen=True):
+    exchange: str
+    pattern: str
+    queue: str
+    is_bound: bool
+
+
+class Publish(Struct, frozen=True):
+    exchange: str
+    routing_key: str
+    value: bytes
+    task_id: str | None
+    due_ms: int | None
+    stamps: list[bytes]
+    # Whether the message may be lost, as an event may.
+    is_transient: bool
+
+
+class Revoke(Struct, frozen=True):
+    task_ids: list[str]
+    stamps: list[bytes]
+
+
+class Consume(Struct, frozen=True):
+    consumer_id: int
+    queue: str
+    prefetch_count: int
+
+
+class Get(Struct, frozen=True):
+    """Answered with a `Delivery`, or with None."""
+
+    consumer_id: int
+    queue: str
+
+
+class SetPrefetch(Struct, frozen=True):
+    consumer_id: int
+    prefetch_count: int
+
+
+class Action(Enum):
+    ACCEPT = 1
+    REQUEUE = 2
+    REJECT = 3
+    GIVE_BACK = 4
+
+
+class Settle(Struct, frozen=True):
+    consumer_id: int
+    tag: int
+    action: Action
+    reason: str
+
+
+class Cancel(Struct, frozen=True):
+    """Stop a consumer, and give back its deliveries after `last_tag`, which it has not seen."""
+
+    consumer_id: int
+    last_tag: int
+
+
+class Flush(Struct, frozen=True):
+    """Answered when all earlier requests are served."""
+
+
+Request = (
+    Open
+    | DeclareExchange
+    | DeleteExchange
+    | DeclareQueue
+    | DeleteQueue
+    | Purge
+    | Bind
+    | Publish
+    | Revoke
+    | Consume
+    | Get
+    | SetPrefetch
+    | Settle
+    | Cancel
+    | Flush
+)
+
+
+class Counts(Struct, frozen=True):
+    message_count: int
+    consumer_count: int
+
+
+class Delivery(Struct, frozen=True):
+    consumer_id: int
+    # Grows with each delivery of the connection.
+    tag: int
+    value: bytes
+    attempt: int
+    is_revoked: bool
+
+
+class Failure(Struct, frozen=True):
+    """The reply to a failed request.  Among the deliveries, it ends the connection."""
+
+    text: str
+    # AMQP's reply code.
+    code: int
+
+
+# AMQP's reply codes.  Only after the first one may another attempt succeed.
+CONNECTION_FORCED = 320
+ACCESS_REFUSED = 403
+NOT_FOUND = 404
+PRECONDITION_FAILED = 406
+
+Reply = Counts | Delivery | Failure | int | None
+REQUESTS = msgspec.msgpack.Decoder(tuple[int, Request])
+REPLIES = msgspec.msgpack.Decoder(tuple[int, Reply])
+DELIVERIES: msgspec.msgpack.Decoder[Delivery | Failure] = msgspec.msgpack.Decoder(
+    Delivery | Failure
+)
+
+
+def frame(message: object) -> bytes:
+    data = msgspec.msgpack.encode(message)
+    return SIZE.pack(len(data)) + data
+
+
+def pop_frame(buffer: bytearray) -> bytearray | None:
+    """Remove and return the first message of a buffer; None if that message is incomplete."""
+    if len(buffer) < SIZE.size:
+        return None
+    end = SIZE.size + SIZE.unpack_from(buffer)[0]
+    if len(buffer) < end:
+        return None
+    data = buffer[SIZE.size : end]
+    del buffer[:end]
+    return data

@@ -1,0 +1,61 @@
+"""The Celery app of the tests' workers.  The variable TEST_CELERY has its settings."""
+
+import json
+import os
+import signal
+import sys
+import time
+from pathlib import Path
+
+from celery import Celery
+
+import distlog.celery  # noqa: F401
+
+app = Celery()
+app.conf.update(json.loads(os.environ["TEST_CELERY"]))
+DIRECTORY = Path(app.conf.test_directory)
+
+
+@app.task(name="note")
+def note(value):
+    with (DIRECTORY / "notes").open("a") as notes:
+        notes.write(json.dumps([value, time.time()]) + "\n")
+    return value
+
+
+@app.task(name="add", bind=True)
+def add(task, first, second):
+    """Succeed at the first retry, so that each run also sends a task."""
+    assert "grpc" not in sys.modules
+    if not task.request.retries:
+        raise task.retry(countdown=0.05)
+    return first + second
+
+
+@app.task(name="hold")
+def hold(value):
+    """Run until the file `go` exists."""
+    note(value)
+    while not (DIRECTORY / "go").exists():
+        time.sleep(0.02)
+    return value
+
+
+@app.task(name="crash")
+def crash(value):
+    """Kill the process, until the file `go` exists."""
+    if not (DIRECTORY / "go").exists():
+        os.kill(os.getpid(), signal.SIGKILL)
+    return note(value)
+
+
+def site():
+    """Return a WSGI application.  With --preload, gunicorn then forks with an open connection."""
+    note.delay("loaded")
+
+    def answer(_environment, start_response):
+        note.apply_async([os.getpid()], retry=False)
+        start_response("200 OK", [])
+        return [b"sent"]
+
+    return answer

@@ -1,0 +1,214 @@
+"""kombu's calls at a real node, through a real bridge."""
+
+import signal
+import threading
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+
+import pytest
+from amqp.exceptions import NotFound, PreconditionFailed
+from kombu import Connection, Exchange, Queue
+from kombu.common import Broadcast
+
+from distlog import SyncClient
+from distlog.celery.launcher import start_bridge
+from distlog.celery.settings import settings_of
+
+pytestmark = pytest.mark.slow
+
+TIMEOUT_S = 20
+JOBS = Queue("jobs")
+
+
+@pytest.fixture
+def connection(distlog_broker_url):
+    with Connection(distlog_broker_url, transport_options={"attempts": 2}) as opened:
+        yield opened
+
+
+@pytest.fixture
+def log(distlog):
+    with SyncClient(distlog.address) as client:
+        yield client
+
+
+@pytest.fixture
+def topic(connection):
+    return f"{connection.virtual_host}.queue.jobs"
+
+
+def send(connection, *bodies, **options):
+    for body in bodies:
+        connection.Producer().publish(body, routing_key="jobs", declare=[JOBS], **options)
+
+
+def delayed(**delay):
+    return {"task": "t", "eta": (datetime.now(UTC) + timedelta(**delay)).isoformat()}
+
+
+class Inbox:
+    def __init__(self, connection, queue=JOBS, **options):
+        self.connection = connection
+        self.channel = connection.channel()
+        self.messages = []
+        self.consumer = self.channel.Consumer([queue], on_message=self.messages.append, **options)
+        self.consumer.consume()
+
+    def next(self):
+        while not self.messages:
+            self.connection.drain_events(timeout=TIMEOUT_S)
+        return self.messages.pop(0)
+
+
+def payloads(queue):
+    return [each.payload for each in iter(lambda: queue.get(no_ack=True), None)]
+
+
+def test_message_arrives_unchanged(connection):
+    headers = {"price": Decimal("1.10"), "list": [1, None]}
+    body = bytes(range(256)) * 2000
+    send(connection, body, headers=headers, correlation_id="7", unknown=object())
+    send(connection, {"ä": 1}, compression="zlib", own="kept")
+    inbox = Inbox(connection)
+    first = inbox.next()
+    assert (first.body, first.headers, first.properties["correlation_id"]) == (body, headers, "7")
+    second = inbox.next()
+    assert (second.payload, second.properties["own"]) == ({"ä": 1}, "kept")
+
+
+def test_prefetch_limits_and_close_gives_back(connection, log, topic):
+    send(connection, *range(5))
+    inbox = Inbox(connection, prefetch_count=2)
+    inbox.next()
+    second = inbox.next()
+    assert log.describe_queue(topic).locked_count == 2
+    with pytest.raises(TimeoutError):
+        connection.drain_events(timeout=0)
+    second.ack(multiple=True)
+    third = inbox.next()
+    inbox.consumer.cancel()
+    third.ack()
+    inbox.channel.close()
+    assert payloads(JOBS(connection)) == [3, 4]
+
+
+def test_requeue_ends_in_dead_letter(connection, log, topic):
+    send(connection, "bad")
+    inbox = Inbox(connection)
+    for is_redelivered in False, True:
+        message = inbox.next()
+        assert message.delivery_info["redelivered"] == is_redelivered
+        message.requeue()
+    inbox.channel.close()
+    assert log.describe_topic(topic).high_watermark == 1
+    # A purge keeps the dead letters.
+    send(connection, "purged")
+    assert JOBS(connection).purge() == 1
+    assert log.describe_queue(topic).dead_count == 1
+    assert log.redrive_queue(topic).sent_count == 1
+    assert payloads(JOBS(connection)) == ["bad"]
+
+
+def test_foreign_records_become_dead_letters(connection, log, topic):
+    inbox = Inbox(connection)
+    for value in b"\xff", b"[]", None:
+        log.produce(topic, value, key=b"key")
+    send(connection, "rejected")
+    inbox.next().reject()
+    inbox.channel.close()
+    assert log.describe_queue(topic).dead_count == 4
+
+
+def test_bindings_outlive_their_program(connection):
+    news = Exchange("news", "topic")
+    every = Queue("all@home", news, "news.#")
+    sport = Queue("sport", news, "*.sport")
+    with connection.clone(transport_options={}) as other:
+        every(other).declare()
+        sport(other).declare()
+    producer = connection.Producer()
+    for key in "news", "news.sport", "nothing":
+        producer.publish(key, exchange="news", routing_key=key)
+    sport(connection).unbind_from(news, "*.sport")
+    producer.publish("late", exchange="news", routing_key="late.sport")
+    assert payloads(every(connection)) == ["news", "news.sport"]
+    assert payloads(sport(connection)) == ["news.sport"]
+
+
+def test_refusals_keep_the_connection(connection):
+    Exchange("news", "topic")(connection).declare()
+    with pytest.raises(PreconditionFailed, match="has the type topic"):
+        Exchange("news", "fanout")(connection).declare()
+    Exchange("news")(connection).delete()
+    with pytest.raises(NotFound):
+        connection.Producer().publish(1, exchange="news")
+    with pytest.raises(PreconditionFailed, match="30 days"):
+        send(connection, 1, headers=delayed(days=31))
+    with pytest.raises(PreconditionFailed, match="RECORD_TOO_LARGE"):
+        send(connection, "x" * (2 << 20))
+    send(connection, 1)
+    with pytest.raises(PreconditionFailed, match="not empty"):
+        JOBS(connection).delete(if_empty=True)
+    JOBS(connection).delete()
+    with pytest.raises(NotFound):
+        JOBS(connection).queue_declare(passive=True)
+
+
+def test_broadcasts_share_topics(connection, log):
+    inboxes = [Inbox(connection, Broadcast("all"), no_ack=True) for _ in range(3)]
+    for number in range(3):
+        connection.Producer().publish(number, exchange="all")
+    for inbox in inboxes:
+        assert inbox.next().payload == 0
+        # As `rpc://` does after each result.
+        inbox.consumer.cancel()
+        inbox.consumer.consume()
+        assert [inbox.next().payload, inbox.next().payload] == [1, 2]
+    names = [each.name.partition(".") for each in log.list_topics()]
+    own = {name for prefix, _, name in names if prefix == connection.virtual_host}
+    assert own == {"bindings", "broadcasts", "replies"}
+
+
+def test_purge_spares_unacknowledged(connection):
+    send(connection, "delayed", headers=delayed(days=1))
+    assert JOBS(connection).purge() == 1
+    send(connection, *range(4))
+    inbox = Inbox(connection, prefetch_count=1)
+    inbox.next()
+    assert JOBS(connection).purge() == 3
+    inbox.channel.close()
+    assert payloads(JOBS(connection)) == [0]
+
+
+def test_deleted_topic_returns(connection, log, topic):
+    send(connection, 1)
+    log.delete_topic(topic)
+    send(connection, 2)
+    assert payloads(JOBS(connection)) == [2]
+
+
+def test_interrupted_call_confuses_no_later_one(connection, distlog):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    send(connection, 1)
+    distlog.pause()
+    previous = signal.signal(signal.SIGUSR1, interrupt)
+    main = threading.main_thread().ident
+    try:
+        threading.Timer(0.5, signal.pthread_kill, (main, signal.SIGUSR1)).start()
+        with pytest.raises(KeyboardInterrupt):
+            send(connection, 2)
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+        distlog.resume()
+    assert JOBS(connection).queue_declare().message_count == 2
+
+
+def test_dead_bridge_is_replaced(connection):
+    send(connection, 1)
+    process = start_bridge(settings_of(connection)[0]).process
+    process.kill()
+    process.wait()
+    send(connection, 2, retry=True, retry_policy={"max_retries": 2})
+    assert payloads(JOBS(connection)) == [1, 2]

@@ -1,0 +1,66 @@
+"""The parts of the transport that need no node: settings, patterns, names and due times."""
+
+import pytest
+from kombu import Connection
+
+from distlog.celery.bridge.bindings import matches
+from distlog.celery.bridge.task_queues import topic_part
+from distlog.celery.envelope import Envelope
+from distlog.celery.protocol import TlsFiles
+from distlog.celery.settings import settings_of
+from distlog.celery.tasks import publish_request
+from distlog.errors import InvalidRequest
+
+
+def test_all_urls_name_one_cluster():
+    connection = Connection("distlog://ann:p%40ss@a:1/shop?ssl_ca_certs=/ca;distlog://[::1]")
+    client, opening = settings_of(connection)
+    assert client.addresses == ("a:1", "[::1]:8400")
+    assert (client.user, client.password, opening.prefix) == ("ann", "p@ss", "shop")
+    assert client.tls == TlsFiles("/ca", "", "")
+    assert "p@ss" not in repr(client)
+    connection.maybe_switch_next()
+    assert settings_of(connection) == (client, opening)
+
+
+@pytest.mark.parametrize(
+    ("url", "options", "named"),
+    [
+        ("distlog://a/b.c", {}, "broker_url"),
+        ("distlog://a", {"ssl": True}, "ca_certs"),
+        ("distlog://a", {"transport_options": {"attempts": 0}}, "attempts"),
+        ("distlog://a", {"transport_options": {"insecure_passwords": "no"}}, "insecure_passwords"),
+    ],
+)
+def test_wrong_setting_is_named(url, options, named):
+    with pytest.raises(InvalidRequest, match=named):
+        settings_of(Connection(url, **options))
+
+
+def test_topic_patterns():
+    keys = ["", "a", "a.b", "a.b.c", "ab", "c"]
+    expected = {
+        "#": keys,
+        "": [""],
+        "*": ["a", "ab", "c"],
+        "a.#": ["a", "a.b", "a.b.c"],
+        "a.*": ["a.b"],
+        "#.c": ["a.b.c", "c"],
+        "a.#.b.#": ["a.b", "a.b.c"],
+    }
+    for pattern, matched in expected.items():
+        assert [key for key in keys if matches("topic", pattern, key)] == matched
+
+
+def test_unusual_names_stay_apart():
+    names = ["a_b", "a@b", "a b", "x" * 300, "x" * 301]
+    assert len({topic_part(name) for name in names}) == len(names)
+    assert topic_part("mail.high") == "mail.high"
+
+
+def test_due_times():
+    def due_ms(eta):
+        return publish_request(Envelope("", headers={"task": "t", "eta": eta})).due_ms
+
+    assert due_ms("2100-01-01T00:00:00") == due_ms("2100-01-01T02:00:00+02:00") == 4102444800000
+    assert {due_ms(each) for each in (None, "soon", "1960-01-01T00:00:00")} == {None}
