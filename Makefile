@@ -202,6 +202,7 @@ bench: $(VENV)/installed-dev ## run all benchmarks, and write the tables of docs
 	python -m benchmarks.rebalance $(BENCH)
 	python -m benchmarks.transactions $(BENCH)
 	python -m benchmarks.queues --write $(BENCH)
+	python -m benchmarks.celery_brokers --write $(BENCH)
 	python -m benchmarks.quotas --write $(BENCH)
 	python -m benchmarks.frames $(BENCH)
 	python -m benchmarks.overhead $(BENCH)

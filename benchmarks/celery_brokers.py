@@ -48,6 +48,7 @@ class Setup:
         command = [sys.executable, "-m", celery_app.__name__, url, str(root / "notes")]
         (self._worker,) = bench.enter_context(processes(root, {"worker": command}))
         app = bench.enter_context(celery_app.app_of(url))
+        bench.callback(app.pool.force_close_all)
         self._task = app.signature(celery_app.TASK)
 
     def rates(self, count: int) -> tuple[float, float]:

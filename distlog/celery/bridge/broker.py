@@ -25,6 +25,8 @@ class Broker:
         self.revocations = Revocations(client, settings.prefix)
         self.private = PrivateQueues(client, settings.prefix)
         self._bindings: Bindings | None = None
+        # The task queues that this program has declared.
+        self._declared: set[str] = set()
         self._opening = asyncio.Lock()
 
     async def connect(self) -> None:
@@ -64,6 +66,7 @@ class Broker:
             await self._task_queue(name).ensure()
             await self.bindings.refresh()
             await self.bindings.add("queue", name)
+            self._declared.add(name)
         return await (await self.queue(name)).counts()
 
     async def delete_queue(self, request: protocol.DeleteQueue) -> None:
@@ -99,6 +102,11 @@ class Broker:
         """Write a message to its queues.  As in AMQP, a message without any queue is dropped."""
         if request.exchange:
             await self._route(request)
+        elif request.routing_key in self._declared:
+            # kombu declares a queue only once.  If someone has deleted it since, it comes back, so
+            # that no acknowledged task is dropped.
+            await self.bindings.add("queue", request.routing_key)
+            await self._task_queue(request.routing_key).publish(request)
         elif await self.bindings.has_queue(request.routing_key):
             await self._task_queue(request.routing_key).publish(request)
         else:

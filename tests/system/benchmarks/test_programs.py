@@ -13,6 +13,7 @@ from typing import BinaryIO
 import pytest
 
 from benchmarks import (
+    celery_brokers,
     clients,
     cluster,
     console,
@@ -140,6 +141,13 @@ def test_queues_run_without_peers(bench: Bench, monkeypatch: pytest.MonkeyPatch)
     # Memory and processor time may not grow measurably at this size.
     timed = [each for each in figures if each.unit in ("jobs/s", "ms")]
     assert [each.median > 0 for each in timed] == [True] * 7
+
+
+def test_celery_runs_without_peers(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(celery_brokers, "peer_urls", lambda _: {})
+    with Bench(bench.directory, "quick", 1) as own:
+        own.cluster = bench.cluster
+        assert [each.median > 0 for each in celery_brokers.brokers(own)] == [True] * 4
 
 
 def test_quotas_are_measured(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -180,9 +180,9 @@ def test_purge_spares_unacknowledged(connection):
     assert payloads(JOBS(connection)) == [0]
 
 
-def test_deleted_topic_returns(connection, log, topic):
+def test_deleted_queue_returns(connection):
     send(connection, 1)
-    log.delete_topic(topic)
+    JOBS(connection).delete()
     send(connection, 2)
     assert payloads(JOBS(connection)) == [2]
 
