@@ -98,7 +98,7 @@ class Session:
             source = queue
         else:
             await broker.revocations.load()
-            source = await queue.join()
+            source = await queue.join(reads_ahead=isinstance(request, protocol.Consume))
         subscription = Subscription(request.consumer_id, source, broker.revocations, self._tags)
         self._subscriptions[request.consumer_id] = subscription
         return subscription

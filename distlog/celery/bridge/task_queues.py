@@ -17,6 +17,8 @@ UNUSUAL = re.compile(r"[^A-Za-z0-9._-]")
 NAME_LENGTH_MAX = 150
 # The prefetch counts of all workers add up, so a queue gets the highest limit of locks.
 LOCK_COUNT_MAX = 10_000
+# Celery acknowledges tasks one by one, and a request for each would cost more than a quick task.
+LINGER_S = 0.02
 PURGE_STEP_COUNT = 2000
 # How long to wait for a job that the leader has counted.  A new leader holds jobs back for 3 s.
 TAKE_TIMEOUT_S = 4.0
@@ -67,7 +69,7 @@ class TaskQueue:
             await self.ensure()
             await produce()
 
-    async def join(self, prefetch: int | None = 0) -> QueueWorker:
+    async def join(self, *, reads_ahead: bool = False) -> QueueWorker:
         """Return a new worker, which keeps its jobs for as long as it reaches the cluster."""
         worker = self._client.queue(
             self._topic,
@@ -77,7 +79,8 @@ class TaskQueue:
             lock_s=self._settings.lock_s,
             time_limit_s=math.inf,
             outage_timeout_s=math.inf,
-            prefetch=prefetch,
+            prefetch=None if reads_ahead else 0,
+            linger_s=LINGER_S,
             configs={"share.partition.max.record.locks": LOCK_COUNT_MAX},
         )
         return await worker.__aenter__()

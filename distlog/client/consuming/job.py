@@ -57,6 +57,8 @@ class QueueOptions(TypedDict, total=False):
             30 s.  A living worker renews its locks.
         prefetch: The number of jobs to fetch ahead.  By default that is as many as the worker
             finishes in a tenth of a second, at most 250.
+        linger_s: While prefetched jobs wait, outcomes collect for this long and share a request; by
+            default 0, at most 0.1 s.
         until_empty: Whether to end when all jobs of the queue are finished, including delayed jobs.
         outage_timeout_s: As for `Client.consume`.
         configs: Further settings of the queue, by the names of Kafka's share groups.
@@ -70,6 +72,7 @@ class QueueOptions(TypedDict, total=False):
     time_limit_s: Duration
     lock_s: Duration
     prefetch: int | None
+    linger_s: Duration
     until_empty: bool
     outage_timeout_s: Duration
     configs: Mapping[str, str | float | timedelta]
@@ -94,6 +97,7 @@ class WorkerSettings:
     time_limit_s: float = 1800.0
     lock_s: float = 30.0
     prefetch: int | None = None
+    linger_s: float = 0.0
     until_empty: bool = False
     configs: Mapping[str, str | float | timedelta] = field(default_factory=dict)
     random: Random = field(default_factory=Random)
@@ -109,6 +113,7 @@ class WorkerSettings:
             raise InvalidRequest("dead_letters", "name a topic, or pass None to discard them")
         _check_range("attempts", whole_number("attempts", self.attempts), 1, 1000)
         _check_range("prefetch", whole_number("prefetch", self.prefetch or 0), 0, PREFETCH_MAX)
+        _check_range("linger_s", self.linger_s, 0, 0.1)
         _check_range("lock_s", self.lock_s, 1, 43_200)
         for name in ("retry_delay_s", "retry_delay_max_s"):
             _check_range(name, getattr(self, name), 0, DELAY_MAX_S)

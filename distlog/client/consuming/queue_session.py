@@ -572,6 +572,8 @@ class QueueSession:
                         return
                 if not stream.outcomes:
                     await stream.work.wait()
+                if settings.linger_s and self._ready:
+                    await asyncio.sleep(settings.linger_s)
                 request = log_pb2.WorkRequest()
 
     def _fill(self, stream: QueueStream, request: log_pb2.WorkRequest) -> bool:

@@ -3,6 +3,7 @@
 Each task ends with a result or as a dead letter, and no delayed task runs early.
 """
 
+import asyncio
 import contextlib
 import json
 import os
@@ -13,7 +14,8 @@ from random import Random
 
 import pytest
 
-from distlog import SyncClient
+from distlog import Client, SyncClient
+from distlog.client.admin import at_shard
 from distlog.testing import cluster
 from tests.system.celery.project import Project, bridges_below, kill, wait
 
@@ -21,7 +23,7 @@ pytestmark = pytest.mark.full_only
 
 END_TIMEOUT_S = 300
 WORKER_COUNT = 2
-SENDER_COUNT = 8
+SENDER_COUNT = 10
 
 
 @pytest.mark.timeout(900)
@@ -59,7 +61,7 @@ def test_each_task_ends(shards, request, tmp_path):
             project.await_notes(len(project.runs()) + part // 10)
             kill_worker(workers.pop(0), with_bridge=turn % 4 >= 2)
             workers.append(project.worker())
-            leader = leader_of(log, (turn + 1) % shards)
+            leader = asyncio.run(leader_of(nodes, (turn + 1) % shards))
             nodes.kill(leader)
             nodes.restart(leader)
             list(sending)
@@ -80,8 +82,10 @@ def url_of(nodes):
     return ";".join(f"distlog://{each}/kills" for each in nodes.address.split(","))
 
 
-def leader_of(log, shard):
-    return wait(lambda: log.list_shards()[shard].leader_id or None, "a leader")
+async def leader_of(nodes, shard):
+    async with Client(nodes.address) as client:
+        members = await at_shard(client, shard).members()
+    return next(each.node_id for each in members if each.is_leader)
 
 
 def kill_worker(worker, *, with_bridge):

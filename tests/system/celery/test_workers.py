@@ -170,7 +170,7 @@ def test_login_with_the_documented_rules(tmp_path):
         for wrong_url, settings, error in [
             (f"{url}/other", tls, AccessRefused),
             (f"{url}/shop".replace("second", "wrong"), tls, AccessRefused),
-            (f"{url}/shop", {}, PreconditionFailed),
+            (f"{url}/plain", {}, PreconditionFailed),
         ]:
             with Project(tmp_path, wrong_url, **settings) as project, pytest.raises(error):
                 project.send("note", "refused")

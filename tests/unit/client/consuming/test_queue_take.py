@@ -1,6 +1,7 @@
 """The calls for frameworks that build on queues: take, give back and abort."""
 
 import asyncio
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -72,3 +73,13 @@ def test_abort_counts_as_crash(log, topic):
     with log.queue(topic, group=topic) as jobs:
         (job,) = jobs.take(5, timeout_s=20)
         assert (job.offset, job.attempt, job.was_lost) == (0, 2, True)
+
+
+def test_outcomes_linger_while_jobs_wait(log, topic):
+    with log.queue(topic, group=topic, prefetch=5, linger_s=0.1) as jobs:
+        began_s = time.monotonic()
+        for _ in range(3):
+            next(jobs).accept().wait()
+        assert time.monotonic() - began_s > 0.19
+        next(jobs).accept()
+    assert log.describe_queue(topic).waiting_count == 1
