@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from amqp.exceptions import RecoverableConnectionError
+from amqp.exceptions import PreconditionFailed, RecoverableConnectionError
 from amqp.protocol import queue_declare_ok_t
 from kombu.message import Message
 from kombu.transport.base import StdChannel, to_rabbitmq_queue_arguments
@@ -82,7 +82,7 @@ class Channel(StdChannel):  # type: ignore[misc]
         self._link.call(protocol.DeleteExchange(exchange, bool(if_unused)))
 
     def exchange_bind(self, *_: Any, **__: Any) -> None:
-        raise NotImplementedError("distlog binds only queues to exchanges")
+        raise PreconditionFailed("distlog binds only queues to exchanges")
 
     exchange_unbind = exchange_bind
 

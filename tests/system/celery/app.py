@@ -34,10 +34,9 @@ def add(task, first, second):
 
 @app.task(name="hold")
 def hold(value):
-    """Run until the file `go` exists."""
+    """Run until the test opens the pipe `gate`."""
     note(value)
-    while not (DIRECTORY / "go").exists():
-        time.sleep(0.02)
+    (DIRECTORY / "gate").read_bytes()
     return value
 
 

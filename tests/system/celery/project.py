@@ -37,6 +37,8 @@ class Project(contextlib.ExitStack):
         self.queue = f"{self.app.connection().virtual_host}.queue.celery"
         self._worker_count = 0
         (directory / "notes").touch()
+        os.mkfifo(directory / "gate")
+        self.callback(os.unlink, directory / "gate")
 
     def start(self, *arguments, **options):
         process = subprocess.Popen(
@@ -66,9 +68,6 @@ class Project(contextlib.ExitStack):
         notes = self.directory / "notes"
         wait(lambda: notes.read_bytes().count(b"\n") >= count, f"{count} notes")
         return [value for value, _ in self.runs()]
-
-    def go(self):
-        (self.directory / "go").touch()
 
 
 def disconnect(app):

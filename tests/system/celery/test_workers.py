@@ -67,7 +67,7 @@ def test_killer_becomes_dead_letter_and_returns(project, log):
     result = project.send("crash", "mended")
     wait(lambda: log.describe_queue(project.queue).dead_count == 1, "a dead letter")
     assert log.describe_topic(project.queue).high_watermark == 2
-    project.go()
+    (project.directory / "go").touch()
     log.redrive_queue(project.queue)
     assert result.get(TIMEOUT_S) == "mended"
 
@@ -93,7 +93,7 @@ def test_long_task_outlives_lock_and_warm_shutdown(project, log):
         os.kill(pid, signal.SIGTERM)
     project.worker()
     project.send("note", "after the lock", countdown=4).get(TIMEOUT_S)
-    project.go()
+    (project.directory / "gate").write_bytes(b"")
     assert (result.get(TIMEOUT_S), worker.wait(TIMEOUT_S)) == ("long", 0)
     project.send("note", "last").get(TIMEOUT_S)
     assert project.await_notes(3) == ["long", "after the lock", "last"]

@@ -9,6 +9,7 @@ import pytest
 from amqp.exceptions import NotFound, PreconditionFailed
 from kombu import Connection, Exchange, Queue
 from kombu.common import Broadcast
+from kombu.exceptions import OperationalError
 
 from distlog import SyncClient
 from distlog.celery.launcher import start_bridge
@@ -212,3 +213,20 @@ def test_dead_bridge_is_replaced(connection):
     process.wait()
     send(connection, 2, retry=True, retry_policy={"max_retries": 2})
     assert payloads(JOBS(connection)) == [1, 2]
+
+
+@pytest.mark.full_only
+def test_outage_fails_senders_but_no_consumer(distlog_broker_url, distlog):
+    with Connection(distlog_broker_url, transport_options={"timeout_s": 3}) as connection:
+        jobs = Inbox(connection)
+        commands = Inbox(connection, Broadcast("all"), no_ack=True)
+        send(connection, "held")
+        held = jobs.next()
+        distlog.kill()
+        held.ack()
+        with connection.clone() as other, pytest.raises(OperationalError, match="UNREACHABLE"):
+            other.ensure_connection(max_retries=0)
+        distlog.restart()
+        send(connection, "next", headers=delayed(seconds=0.5))
+        connection.Producer().publish("command", exchange="all")
+        assert (jobs.next().payload, commands.next().payload) == ("next", "command")
