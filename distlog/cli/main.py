@@ -54,6 +54,7 @@ COMMANDS = (
         "write a topic as Parquet files, to a directory or to S3",
     ),
     Command("cluster", "distlog.cli.admin.cluster", "show the nodes, and change the members"),
+    Command("shard", "distlog.cli.admin.shard", "list, remove and replace shards"),
     Command("doctor", "distlog.cli.admin.doctor", "find what is wrong with a running cluster"),
     Command(
         "leave", "distlog.cli.admin.leave", "remove a running node from its cluster, and stop it"

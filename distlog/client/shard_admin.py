@@ -26,6 +26,7 @@ class ShardSummary:
         partition_count: The number of partitions that it stores.
         size: The bytes of these partitions; None if the shard has not reported them.
         orders_behind: The number of changes of shard 0 that it has not applied.
+        differing_flags: The flags of its leader that should be the same as on shard 0.
     """
 
     number: int
@@ -37,6 +38,7 @@ class ShardSummary:
     partition_count: int
     size: int | None
     orders_behind: int
+    differing_flags: tuple[str, ...]
 
 
 async def list_shards(routing: Routing, deadline: Deadline) -> list[ShardSummary]:
@@ -55,6 +57,27 @@ async def list_shards(routing: Routing, deadline: Deadline) -> list[ShardSummary
             partition_count=each.partition_count,
             size=each.size if each.HasField("size") else None,
             orders_behind=each.orders_behind,
+            differing_flags=tuple(each.differing_flags),
         )
         for each in response.shards
     ]
+
+
+async def remove_shard(routing: Routing, number: int, deadline: Deadline) -> bool:
+    """Remove a shard, and tell whether it existed."""
+    request = log_pb2.RemoveShardRequest(number=number)
+    response: log_pb2.RemoveShardResponse = await routing.write(
+        lambda node, timeout_s: node.cluster.RemoveShard(request, timeout=timeout_s), deadline
+    )
+    return response.has_existed
+
+
+async def replace_shard(
+    routing: Routing, number: int, plan_id: str, deadline: Deadline
+) -> log_pb2.ReplaceShardResponse:
+    """Return the plan to replace a shard, or execute the plan that has this id."""
+    request = log_pb2.ReplaceShardRequest(number=number, plan_id=plan_id)
+    response: log_pb2.ReplaceShardResponse = await routing.write(
+        lambda node, timeout_s: node.cluster.ReplaceShard(request, timeout=timeout_s), deadline
+    )
+    return response

@@ -316,7 +316,8 @@ class ReplicatedLog:
 
     def ticked(self) -> None:
         """Run the periodic work of all parts."""
-        self._trimmer.tick(self._attachment.state, is_leader=self.is_leader)
+        may_delete = self.is_leader and self.shards.is_accepted
+        self._trimmer.tick(self._attachment.state, is_leader=may_delete)
         self.read_replicas.tick(self._attachment.replica.raft)
         if self._staleness.tick(self._attachment.replica.raft, self.clock.monotonic()):
             self.policy.set_stale(self._staleness.is_stale)
@@ -324,10 +325,11 @@ class ReplicatedLog:
         if self._attachment.replica.disk_watch.is_left_behind != self._is_left_behind:
             self._is_left_behind = not self._is_left_behind
             self._role_changed.notify()
-        self.archiver.tick(self._attachment.replica, is_leader=self._attachment.is_leader)
-        if self._attachment.is_leader:
+        self.archiver.tick(self._attachment.replica, is_leader=may_delete)
+        if may_delete:
             self._finished_trimmer.tick(self._attachment.state)
             self.compactor.tick(self._attachment.state)
+        if self._attachment.is_leader:
             if self.shards.is_sharded:
                 self.shards.tick()
             if self.shards.number == 0:

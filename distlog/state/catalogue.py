@@ -19,8 +19,10 @@ from distlog.state.shards.orders import (
     Change,
     ChangeRules,
     DropQueue,
+    DropShard,
     DropTopic,
     Image,
+    Lineage,
     PutCursors,
     PutQueue,
     PutQueueTopic,
@@ -81,6 +83,7 @@ def image_for(state: State, shard: int) -> Image:
 
 def _changes(state: State) -> Iterator[Change]:
     yield from map(PutShard, state.shards.by_number.values())
+    yield state.shards.lineage
     yield ChangeRules(encode_change(state.policy.rules, ()))
     for user in state.users.all():
         yield _user_order(state, user.name)
@@ -139,7 +142,7 @@ def apply_change(state: State, change: Change) -> None:
     """Apply an order without a conflict, and notify the listeners of the changed table."""
     _apply(state, change)
     match change:
-        case PutShard():
+        case PutShard() | DropShard() | Lineage():
             state.shards.changed.notify()
         case ChangeRules():
             state.policy_changed.notify()
@@ -178,6 +181,10 @@ def _apply(state: State, change: Change) -> None:
     match change:
         case PutShard(info):
             state.shards.by_number[info.number] = info
+        case DropShard(number):
+            state.shards.by_number.pop(number, None)
+        case Lineage():
+            state.shards.lineage = change
         case PutTopic():
             _put_topic(state, change)
         case DropTopic(topic_id):

@@ -37,6 +37,7 @@ from distlog.state.kinds import (
     levels,
     queues,
     quotas,
+    replacing,
     schemas,
     shards,
     topics,
@@ -73,6 +74,7 @@ from distlog.state.kinds.queues import (
     WriteDeadLetter,
 )
 from distlog.state.kinds.quotas import ChangeQuota
+from distlog.state.kinds.replacing import RemoveShard, ReplaceShards, Retire
 from distlog.state.kinds.schemas import ConfigureSchemas, DeleteSchemas, RegisterSchema
 from distlog.state.kinds.shards import ForgetOrders, Obey, RegisterShards
 from distlog.state.kinds.topics import (
@@ -232,6 +234,14 @@ KINDS: tuple[Kind[Any], ...] = (
     Kind(59, JoinTransaction, transactions.FLAG_JOINS, transactions.JOIN,
          always(SHARDING), transactions.check_join, transactions.apply_join,
          order_key=transactions.order_key),
+    Kind(61, ReplaceShards, 0, replacing.REPLACE,
+         replacing.need_of_replace, replacing.check_replace, replacing.apply_replace,
+         is_central=True, finishes_work=True,
+         as_text=replacing.replace_text, as_json=replacing.replace_fields),
+    Kind(62, RemoveShard, 0, fixed(RemoveShard, "<B"),
+         always(SHARDING), replacing.check_remove, replacing.apply_remove, is_central=True),
+    Kind(63, Retire, 0, replacing.RETIRE,
+         always(SHARDING), accept, replacing.apply_retire, finishes_work=True),
 )
 # fmt: on
 _BY_NUMBER = {each.number: each for each in KINDS}

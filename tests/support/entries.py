@@ -44,7 +44,10 @@ from distlog.state.commands import (
     RedriveDeadLetters,
     RegisterSchema,
     RegisterShards,
+    RemoveShard,
     RemoveUser,
+    ReplaceShards,
+    Retire,
     SetOffsetLifetime,
     SettleRecords,
     SetTopicSettings,
@@ -63,8 +66,10 @@ from distlog.state.configs import COMPACTION_CONFIGS, NO_CONFIGS, ConfigChanges
 from distlog.state.groups.stored import CommittedOffset, StoredGroup, StoredMember
 from distlog.state.groups.timing import GroupTiming
 from distlog.state.ids import placed
+from distlog.state.kinds.replacing import Adoption, Replacement
 from distlog.state.queues.rows import Row
 from distlog.state.quotas import QuotaEntity
+from distlog.state.replacement import Applicant
 from distlog.state.schemas import LEVELS, MODES, Reference
 from distlog.state.settings import (
     ALL_EXPLICIT,
@@ -76,7 +81,9 @@ from distlog.state.settings import (
     encode_settings_row,
 )
 from distlog.state.shards.orders import (
+    DropShard,
     DropTopic,
+    Lineage,
     PutQuota,
     PutShard,
     PutTopic,
@@ -251,7 +258,11 @@ CHANGES = (
     DropTopic(PLACED_ID),
     PutUser("jane", b""),
     PutQuota("jane", "", (1.0, 0.0, 0.0)),
+    Lineage("a", ("old",)),
+    DropShard(2),
 )
+APPLICANT = Applicant(CHANGES[0].info, True, 3, 4, {PLACED_ID: 2}, (("app", 7, 1),))
+REPLACEMENT = Replacement((APPLICANT,), (9,), Lineage(), Lineage("a"), 6, Adoption(CHANGES, 2, 0))
 
 
 def shard_commands() -> st.SearchStrategy[Command]:
@@ -262,6 +273,9 @@ def shard_commands() -> st.SearchStrategy[Command]:
     limits = st.just(SegmentLimits(4096, 16))
     return st.one_of(
         st.builds(RegisterShards, st.tuples(info, info), st.booleans(), st.booleans()),
+        st.just(ReplaceShards(Replacement((APPLICANT,), (9,), Lineage("a"), Lineage("b"), 6))),
+        st.builds(RemoveShard, small),
+        st.builds(Retire, st.sampled_from("ab")),
         st.builds(ForgetOrders, small, small, U32),
         st.builds(CreateTopic, st.sampled_from("ab"), limits, partition_count=small, shards=shards),
         st.builds(AddPartitions, small, st.integers(0, 4), shards),

@@ -1,11 +1,14 @@
-"""Notices addresses of different clusters, as when old nodes come back after a restore."""
+"""Sorts the addresses of `--server` by their clusters and shards.
+
+Addresses belong to different clusters when old nodes come back after a restore.
+"""
 
 from __future__ import annotations
 
 import argparse
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 
 from grpc.aio import AioRpcError
@@ -18,6 +21,7 @@ from distlog.cli.common.connecting import tls_credentials_of
 from distlog.client import Client
 from distlog.client.admin import routing_of
 from distlog.client.transport.routing import ADDRESS_COUNT_MAX, ASK_TIMEOUT_S, Routing
+from distlog.client.transport.shards import view_of
 from distlog.errors import InvalidRequest, Unreachable
 from distlog.server.common.findings import Finding
 
@@ -90,6 +94,27 @@ async def _ask_hosts(routing: Routing, address: str) -> list[tuple[str, str]]:
             return place, ""
         finally:
             await node.close()
-        return place, answer.cluster_id
+        # A further shard names the old shard 0 until `distlog shard replace 0`.
+        return place, "" if answer.shard else answer.cluster_id
 
     return await asyncio.gather(*map(ask, places))
+
+
+async def addresses_in(shard: int, routing: Routing, addresses: Iterable[str]) -> list[str]:
+    """Replace the address of each node of another shard by those that it has for `shard`.
+
+    An address stays if no node answers there.
+    """
+
+    async def translate(address: str) -> list[str]:
+        request = log_pb2.GetServersRequest()
+        try:
+            answer = await routing.node(address).log.GetServers(request, timeout=ASK_TIMEOUT_S)
+        except AioRpcError:
+            return [address]
+        if answer.shard == shard:
+            return [address]
+        return [each.rpc_addr for each in view_of(answer, shard).servers if each.rpc_addr]
+
+    found = await asyncio.gather(*map(translate, addresses))
+    return list(dict.fromkeys(address for each in found for address in each))

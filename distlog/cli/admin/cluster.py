@@ -16,11 +16,12 @@ from distlog.cli.admin import leave, members, wait
 from distlog.cli.common import watching
 from distlog.cli.common.arguments import (
     add_server_argument,
+    add_shard_argument,
     add_timeout_argument,
     count,
     server_addresses,
 )
-from distlog.cli.common.connecting import connected
+from distlog.cli.common.connecting import connected, connected_to_shard
 from distlog.cli.common.terminal import UNKNOWN, cell, table
 from distlog.cli.offline import rejoin
 from distlog.errors import DistlogError, MemberNotAdded, NoLeader, NotAuthenticated, NotAuthorized
@@ -70,6 +71,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     add_server_argument(waiting)
     wait.add_arguments(waiting)
+    for each in (status, shown, waiting):
+        add_shard_argument(each)
     _add_changes(actions)
     rejoining = actions.add_parser(
         "rejoin",
@@ -148,6 +151,8 @@ def _add_changes(actions: Any) -> None:
         default="",
         help="the new leader (default: the follower that is least behind)",
     )
+    for each in (adding, removing, target, transfer):
+        add_shard_argument(each)
 
 
 def run(namespace: argparse.Namespace) -> int:
@@ -229,6 +234,9 @@ def as_text(nodes: list[dict[str, Any]]) -> str:
         table(node_columns(nodes), [node_cells(node, nodes) for node in nodes]),
         table(HEALTH_COLUMNS, [health_cells(node) for node in nodes]),
     ]
+    if "shard" in nodes[0]:
+        scope = f"shard {nodes[0]['shard']}, with the topics that are wholly on it"
+        tables.append(f"this is only {scope} (distlog shard list)")
     if leading and leading["planned"]:
         tables.append(table(PLAN_COLUMNS, plan_rows(leading["planned"])))
     if problems := problem_rows(nodes):
@@ -246,7 +254,7 @@ async def transfer_leadership(namespace: argparse.Namespace) -> str:
 
     Raises LeadershipNotTransferred, NoLeader or Unreachable.
     """
-    async with connected(namespace, timeout_s=TIMEOUT_S, first_contact_timeout_s=0) as client:
+    async with connected_to_shard(namespace, timeout_s=TIMEOUT_S, changes_members=True) as client:
         return await client.transfer_leadership(namespace.to)
 
 
@@ -255,7 +263,7 @@ async def add_member(namespace: argparse.Namespace) -> None:
 
     Raises MemberExists, or MemberNotAdded at the deadline.
     """
-    async with connected(namespace, timeout_s=TIMEOUT_S, first_contact_timeout_s=0) as client:
+    async with connected_to_shard(namespace, timeout_s=TIMEOUT_S, changes_members=True) as client:
         await client.add_member(namespace.node_id, namespace.peer)
         deadline = asyncio.get_running_loop().time() + namespace.timeout
         while True:
@@ -280,15 +288,15 @@ async def remove_member(namespace: argparse.Namespace) -> None:
 
     Raises MemberNotFound, MembershipChangeRefused, LeadershipNotTransferred.
     """
-    async with connected(
-        namespace, timeout_s=namespace.timeout, first_contact_timeout_s=0
+    async with connected_to_shard(
+        namespace, timeout_s=namespace.timeout, changes_members=True
     ) as client:
         await client.remove_member(namespace.node_id, force=namespace.force)
 
 
 async def set_target(namespace: argparse.Namespace) -> None:
     """Set the target number of voters.  Raises InvalidRequest, NoLeader, Unreachable."""
-    async with connected(namespace, timeout_s=TIMEOUT_S, first_contact_timeout_s=0) as client:
+    async with connected_to_shard(namespace, timeout_s=TIMEOUT_S, changes_members=True) as client:
         await client.set_target(namespace.voter_count)
 
 
@@ -298,8 +306,11 @@ async def fetch_status(namespace: argparse.Namespace) -> list[dict[str, Any]]:
     Raises Unreachable if no node answers.  Raises NotAuthorized or NotAuthenticated if that is why
     no node shows its status.
     """
-    async with connected(namespace, timeout_s=TIMEOUT_S, first_contact_timeout_s=0) as client:
+    async with connected_to_shard(namespace, timeout_s=TIMEOUT_S) as client:
+        from distlog.client.admin import routing_of
+
         servers = await client.servers()
+        is_sharded = bool(routing_of(client).shards.by_number)
         results = await asyncio.gather(*(status_of(client, server) for server in servers))
     answers = [each for each in results if each is not None and not isinstance(each, DistlogError)]
     denials = [each for each in results if isinstance(each, NotAuthorized | NotAuthenticated)]
@@ -324,6 +335,8 @@ async def fetch_status(namespace: argparse.Namespace) -> list[dict[str, Any]]:
             node["role"], node["problem"] = why_no_status(result, cluster_id)
         else:
             node |= _reported_by_node(server.node_id, status)
+        if is_sharded:
+            node["shard"] = namespace.shard or 0
         nodes.append(node)
     return nodes
 

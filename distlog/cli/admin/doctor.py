@@ -1,7 +1,7 @@
 """Find what is wrong with a running cluster, and print the remedies.
 
 Checks the nodes, their addresses, clocks, disks, certificates and versions, the number of voters,
-and stuck groups and transactions.
+and stuck groups and transactions, in all shards.
 Exit code: 0 no findings, 3 only warnings, 4 errors, 1 no node answered or the login was refused.
 """
 
@@ -18,6 +18,7 @@ from distlog.cli.common.arguments import add_server_argument, server_addresses
 from distlog.cli.common.connecting import connected
 from distlog.errors import (
     DistlogError,
+    InvalidRequest,
     NoLeader,
     NotAuthenticated,
     NotAuthorized,
@@ -65,56 +66,111 @@ async def diagnose(namespace: argparse.Namespace) -> list[Finding]:
 
 
 async def examine_cluster(namespace: argparse.Namespace) -> list[Finding]:
-    """Ask the nodes at `--server`, then each member at its advertised address, as clients do."""
-    from distlog.base.runtime import TcpNetwork
+    """Examine all shards at once."""
     from distlog.client.admin import routing_of
-    from distlog.server.common.findings import Survey, examine, missing_key, unreachable_addresses
 
+    addresses = server_addresses(namespace)
     async with connected(namespace, timeout_s=TIMEOUT_S, first_contact_timeout_s=0) as client:
         routing = routing_of(client)
-        given = await ask_all(routing, server_addresses(namespace))
-        if all(isinstance(each, NoLeader) for each in given.values()):
-            # A stale node refuses to show its status, but still names the others.
-            others = {each.address for each in await client.servers()} - {""}
-            given |= await ask_all(routing, others)
-        answers = [each for each in given.values() if not isinstance(each, DistlogError)]
-        if not answers:
-            raise next(each for each in given.values() if isinstance(each, DistlogError))
+        if not routing.shards.by_number:
+            return await examine_nodes(routing, addresses)
+        results = await asyncio.gather(
+            *(
+                examine_unless_down(routing.of_shard(number), addresses)
+                for number in sorted(routing.shards.by_number)
+            )
+        )
+    return sorted((each for found in results for each in found), key=lambda each: each.severity)
 
-        # The first answer decides which cluster is examined.  `own` has its answers by node id.
-        cluster_id = answers[0].status.cluster_id
-        own = {
-            each.status.node_id: each for each in answers if each.status.cluster_id == cluster_id
-        }
-        # The node id of each advertised address.
-        members = {
-            each.client_address: each.node_id for each in Survey(own).members if each.client_address
-        }
-        results = given | await ask_all(routing, members.keys() - given.keys())
 
-        # What is wrong at each address, and the address at which each node has answered.
-        problems = {}
-        addresses = {}
-        for address, result in results.items():
-            if isinstance(result, Unreachable):
-                problems[address] = result.problem
-            elif not isinstance(result, DistlogError):
-                node_id = result.status.node_id
-                is_own = result.status.cluster_id in ("", cluster_id)
-                if is_own:
-                    own[node_id] = result
-                    addresses[node_id] = address
-                if not is_own or members.get(address, node_id) != node_id:
-                    problems[address] = f"another node answers there, {node_id}"
-        survey = Survey(own)
-        groups, queues = await groups_and_queues(routing, addresses.get(survey.status.leader_id))
+async def examine_unless_down(routing: Routing, given: list[str]) -> list[Finding]:
+    """As `examine_nodes`, for one of several shards.  If no node answers, that is the finding."""
+    from distlog.server.common.findings import unanswering_shard
+
+    known = routing.shards
+    own = [each for each in given if known.at.get(each) == routing.shard]
+    addresses = [*own, *known.addresses(routing.shard)]
+    if not addresses:
+        return [unanswering_shard(routing.shard, "no other node knows their addresses")]
+    try:
+        return await examine_nodes(routing, list(dict.fromkeys(addresses)))
+    except (Unreachable, NoLeader, InvalidRequest) as error:
+        return [unanswering_shard(routing.shard, error.problem)]
+
+
+async def examine_nodes(routing: Routing, first: list[str]) -> list[Finding]:
+    """Ask the nodes at `first`, then each member at its advertised address, as clients do."""
+    from distlog.base.runtime import TcpNetwork
+    from distlog.client.responses import merged
+    from distlog.server.common.findings import (
+        Survey,
+        examine,
+        examine_shard,
+        missing_key,
+        unreachable_addresses,
+    )
+
+    given = await ask_all(routing, first)
+    if all(isinstance(each, NoLeader) for each in given.values()):
+        # A stale node refuses to show its status, but still names the others.
+        others = {each.address for each in merged(await routing.ask_all())} - {""}
+        given |= await ask_all(routing, others)
+    answers = [each for each in given.values() if not isinstance(each, DistlogError)]
+    if not answers:
+        raise next(each for each in given.values() if isinstance(each, DistlogError))
+
+    # The first answer decides which cluster is examined.  `own` has its answers by node id.
+    cluster_id = answers[0].status.cluster_id
+    own = {each.status.node_id: each for each in answers if each.status.cluster_id == cluster_id}
+    # The node id of each advertised address.
+    members = {
+        each.client_address: each.node_id for each in Survey(own).members if each.client_address
+    }
+    results = given | await ask_all(routing, members.keys() - given.keys())
+
+    # What is wrong at each address, and the address at which each node has answered.
+    problems = {}
+    addresses = {}
+    for address, result in results.items():
+        if isinstance(result, Unreachable):
+            problems[address] = result.problem
+        elif not isinstance(result, DistlogError):
+            node_id = result.status.node_id
+            is_own = result.status.cluster_id in ("", cluster_id)
+            if is_own:
+                own[node_id] = result
+                addresses[node_id] = address
+            if not is_own or members.get(address, node_id) != node_id:
+                problems[address] = f"another node answers there, {node_id}"
+    survey = Survey(own)
     problems |= await unreachable_addresses(survey, TcpNetwork())
     keyless = (
         missing_key(members.get(address, address))
         for address, result in results.items()
         if isinstance(result, TokenKeyMissing)
     )
-    return [*keyless, *examine(survey, problems, groups.groups, queues.queues)]
+    if routing.shard:
+        return [*keyless, *examine_shard(routing.shard, survey, problems)]
+    leader_address = addresses.get(survey.status.leader_id)
+    groups, queues = await groups_and_queues(routing, leader_address)
+    of_shards = await examine_orders(routing, leader_address)
+    return [*keyless, *of_shards, *examine(survey, problems, groups.groups, queues.queues)]
+
+
+async def examine_orders(routing: Routing, leader_address: str | None) -> list[Finding]:
+    """Ask the leader of shard 0 whether the shards follow its orders."""
+    from grpc.aio import AioRpcError
+
+    from distlog.api.log.v1 import log_pb2
+    from distlog.server.common.findings import examine_shards
+
+    if leader_address:
+        # A released node lacks the call, and other findings report a leader that fails.
+        with contextlib.suppress(AioRpcError):
+            cluster = routing.node(leader_address).cluster
+            response = await cluster.ListShards(log_pb2.ListShardsRequest(), timeout=TIMEOUT_S)
+            return examine_shards(response.shards)
+    return []
 
 
 async def groups_and_queues(
@@ -130,7 +186,7 @@ async def groups_and_queues(
     if leader_address:
         leader = routing.node(leader_address)
         with contextlib.suppress(AioRpcError):
-            request = log_pb2.ListGroupsRequest(finds_stalls=True)
+            request = log_pb2.ListGroupsRequest(finds_stalls=True, partial=True)
             groups = await leader.groups.ListGroups(request, timeout=10 * TIMEOUT_S)
             queues = await leader.queues.ListQueues(
                 log_pb2.ListQueuesRequest(), timeout=10 * TIMEOUT_S

@@ -12,6 +12,7 @@ import asyncio
 
 from distlog.cli.common.arguments import (
     add_login_arguments,
+    add_shard_argument,
     add_timeout_argument,
     add_tls_arguments,
     server_addresses,
@@ -30,6 +31,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         required=True,
         help="client address of the node to remove",
     )
+    add_shard_argument(parser, "fail unless the node belongs to this shard")
     add_tls_arguments(parser)
     add_login_arguments(parser)
     add_timeout_argument(
@@ -57,4 +59,10 @@ async def leave(namespace: argparse.Namespace) -> str:
     async with connected(
         namespace, timeout_s=namespace.timeout, first_contact_timeout_s=0
     ) as client:
+        # Imported here, because it loads gRPC.
+        from distlog.client.admin import routing_of
+
+        shard = routing_of(client).shards.at.get(address, 0)
+        if namespace.shard not in (None, shard):
+            raise ConfigurationInvalid("--shard", f"{address} belongs to shard {shard}")
         return await client.leave(address)

@@ -13,7 +13,7 @@ import json
 from typing import TYPE_CHECKING, Any
 
 from distlog.cli.common.arguments import add_server_argument, server_addresses
-from distlog.cli.common.connecting import connected
+from distlog.cli.common.connecting import connected_to_shard
 from distlog.cli.common.terminal import UNKNOWN, table
 from distlog.errors import DistlogError, Unreachable
 
@@ -42,7 +42,14 @@ def run(namespace: argparse.Namespace) -> int:
 async def fetch_status(namespace: argparse.Namespace) -> Membership:
     """Return the membership from the first node of --server that answers.  Raises Unreachable."""
     addresses = server_addresses(namespace)
-    async with connected(namespace, timeout_s=TIMEOUT_S, first_contact_timeout_s=0) as client:
+    async with connected_to_shard(namespace, timeout_s=TIMEOUT_S) as client:
+        # Imported here, because they load gRPC.
+        from distlog.cli.admin.addresses import addresses_in
+        from distlog.client.admin import routing_of
+
+        routing = routing_of(client)
+        if routing.shards.by_number:
+            addresses = await addresses_in(routing.shard, routing, addresses)
         # Try an isolated node last: it may have started a cluster of its own.
         in_cluster = {each.address for each in await client.servers() if each.is_connected}
         addresses.sort(key=lambda address: address not in in_cluster)

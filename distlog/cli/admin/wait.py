@@ -49,7 +49,9 @@ def run(namespace: argparse.Namespace) -> int:
     addresses = server_addresses(namespace)
     identity = identity_of(namespace)
     leader, node_count = asyncio.run(
-        wait_for_leader(addresses, namespace.expect, namespace.timeout, identity)
+        wait_for_leader(
+            addresses, namespace.expect, namespace.timeout, identity, namespace.shard or 0
+        )
     )
     nodes = "1 node" if node_count == 1 else f"{node_count} nodes"
     print(
@@ -65,13 +67,17 @@ async def wait_for_leader(
     expected: int | None,
     timeout_s: float,
     identity: dict[str, Any] | None = None,
+    shard: int = 0,
 ) -> tuple[str, int]:
     """Wait until enough nodes agree on a leader; return the leader's id and their number.
 
     `expected` is the number of nodes to wait for; None means all voters and future voters.
+    The nodes of a further shard count only once they take clients.
     """
     # Imported here, so that a mistake in the flags is reported without loading gRPC.
+    from distlog.cli.admin.addresses import addresses_in
     from distlog.client import Client
+    from distlog.client.admin import routing_of
 
     deadline = time.monotonic() + timeout_s
     waiting = WaitNotice(time.monotonic)
@@ -80,7 +86,8 @@ async def wait_for_leader(
     settled: NodeStatus | None = None
     async with Client(addresses, **(identity or {})) as client:
         while True:
-            responses = await ask(client, list(known))
+            own = await addresses_in(shard, routing_of(client), known)
+            responses = await ask(client, own)
             statuses = [
                 response
                 for response in responses.values()
@@ -92,7 +99,7 @@ async def wait_for_leader(
                 for member in status.members
                 if member.address
             )
-            agreeing = voting(agreement(statuses))
+            agreeing = voting(agreement([each for each in statuses if each.is_ready or not shard]))
             if agreeing and len(agreeing) >= (expected or voter_count(agreeing[0])):
                 leader = agreeing[0]
                 # Wait for the same result twice, so that it is final.
@@ -103,6 +110,7 @@ async def wait_for_leader(
                 answers = "; ".join(
                     f"{address}: {opinion(response)}" for address, response in responses.items()
                 )
+                answers = answers or f"no node at --server knows the nodes of shard {shard}"
                 problem = NoLeader(problem=answers, retry_delay_s=1.0)
                 if time.monotonic() >= deadline:
                     raise problem
@@ -171,6 +179,8 @@ def opinion(response: NodeStatus | DistlogError) -> str:
     """Describe the answer of a node."""
     if isinstance(response, DistlogError):
         return str(getattr(response, "problem", response))
+    if response.leader_id and response.problem:
+        return response.problem
     return f"{response.role} in term {response.term}, leader {response.leader_id or 'unknown'}"
 
 

@@ -20,6 +20,7 @@ from distlog.base.addresses import (
 )
 from distlog.errors import ConfigurationInvalid, InvalidRequest
 from distlog.node.config import nearest, parse_address
+from distlog.state.ids import SHARD_COUNT_MAX
 
 if TYPE_CHECKING:
     from distlog.client import Client
@@ -233,6 +234,12 @@ def add_action(actions: Any, name: str, summary: str, *examples: str) -> argpars
     return parser
 
 
+def add_shard_argument(
+    parser: argparse.ArgumentParser, meaning: str = "the shard whose nodes are meant (default 0)"
+) -> None:
+    parser.add_argument("--shard", type=shard_number, metavar="N", help=meaning)
+
+
 def add_partition_argument(parser: argparse.ArgumentParser, meaning: str) -> None:
     """Add `--partition`, for topics that have several partitions."""
     parser.add_argument("--partition", type=partition, metavar="N", help=meaning)
@@ -293,3 +300,9 @@ def count(text: str) -> int:
     if text.isdecimal():
         return int(text)
     raise argparse.ArgumentTypeError(f"must be a number, at least 0, not {text!r}")
+
+
+def shard_number(text: str) -> int:
+    if text.isdecimal() and int(text) < SHARD_COUNT_MAX:
+        return int(text)
+    raise argparse.ArgumentTypeError(f"must be 0 to {SHARD_COUNT_MAX - 1}, not {text!r}")

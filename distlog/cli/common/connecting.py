@@ -60,6 +60,29 @@ async def connected(
         yield client
 
 
+@asynccontextmanager
+async def connected_to_shard(
+    namespace: argparse.Namespace, *, timeout_s: float, changes_members: bool = False
+) -> AsyncIterator[Client]:
+    """As `connected`, for calls about the nodes of the shard in `--shard`.
+
+    Raises ConfigurationInvalid if there is no such shard, or if a change may be meant for another.
+    """
+    async with connected(namespace, timeout_s=timeout_s, first_contact_timeout_s=0) as client:
+        from distlog.client.admin import at_shard, routing_of
+
+        known = routing_of(client).shards
+        shard = namespace.shard
+        if shard and shard not in known.by_number:
+            problem = f"there is no shard {shard}: see `distlog shard list`"
+            raise ConfigurationInvalid("--shard", problem)
+        given = {known.at[each] for each in server_addresses(namespace) if each in known.at}
+        if shard is None and changes_members and given and 0 not in given:
+            problem = f"is required, because --server names nodes of shard {min(given)}"
+            raise ConfigurationInvalid("--shard", problem)
+        yield at_shard(client, shard) if shard else client
+
+
 async def print_action(
     namespace: argparse.Namespace,
     action: Callable[[Client, argparse.Namespace], Awaitable[ActionResult]],

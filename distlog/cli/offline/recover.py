@@ -85,8 +85,11 @@ def run(namespace: argparse.Namespace) -> int:
             print("\n".join(lines))
     print(f"the replaced files of cluster {done.old_cluster_id} are in {done.backup_path}")
     journal = f" --journal-dir {shlex.quote(done.journal_dir)}" if done.journal_dir else ""
+    shard = f" --shard {done.shard} --first-shard HOST:PORT" if done.shard else ""
     print(
         f"start it with: distlog serve --node-id {done.node_id} --data-dir {path}{journal} "
-        "--bootstrap"
+        f"--bootstrap{shard}"
     )
+    if done.shard is not None:
+        print(f"then let the cluster accept it with: distlog shard replace {done.shard}")
     return 0

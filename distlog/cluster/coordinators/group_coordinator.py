@@ -241,6 +241,7 @@ class GroupCoordinator:
         self._state = state
         self._random = random
         self.lifetime.attach(state)
+        state.groups.members_removed.append(self._reload)
         self._stalls = Stalls(self._now, tick_interval_s)
         self._term = 0
 
@@ -569,6 +570,12 @@ class GroupCoordinator:
         for each in running.values():
             each.abandon(refusal)
         self.commits.refuse_all(refusal)
+
+    def _reload(self, name: str) -> None:
+        """Continue from the stored state of a group, whose members a command has removed."""
+        if running := self._running.pop(name, None):
+            running.abandon(NoLeader("a shard of the group's topics was replaced", RETRY_DELAY_S))
+            self._unloaded.append(name)
 
     def tick(self) -> None:
         """Load stored groups, handle expired deadlines and groups, and check for changed topics.

@@ -588,6 +588,13 @@ class Raft:
             if self.is_leader and reply.sender_term == self.term:
                 self._count(voter, reply)
 
+    def jump_to(self, term: int) -> None:
+        """Step down into a later term, as if another voter had named that term."""
+        assert term > self.term
+        self._library.enter()
+        self._library.adopt_term(self.replicas.node_id, term)
+        self._needs_tick = True
+
     # --- Receiving ------------------------------------------------------------------------------
 
     def receive(self, sender: str, message: Message) -> None:

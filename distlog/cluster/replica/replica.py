@@ -504,6 +504,11 @@ class Replica:
             self._step_due_at = self._interfaces.clock.monotonic()
             self._loop.call_soon(self._step, context=self._context)
 
+    def jump_to(self, term: int) -> None:
+        """Make the group elect a leader in a term above `term`."""
+        self._guarded(lambda: self.raft.jump_to(term))
+        self.kick()
+
     def _step_now(self) -> None:
         """Run a step immediately, because scheduling it would delay an acknowledgement."""
         self._step_due_at = self._step_due_at or self._interfaces.clock.monotonic()

@@ -9,6 +9,7 @@
     owners.py      asks other shards about their partitions
     transactions.py, first_shard.py   serve Kafka's transactions, and its tools
     trim_limits.py asks shard 0 which finished records the consumer groups still need
+    recovery.py    replaces and removes shards, with petitions.py, merging.py and plans.py
     links.py       carries all calls, on the peer port
 
 Invariants:

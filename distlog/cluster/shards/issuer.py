@@ -20,6 +20,7 @@ from distlog.state.kinds.shards import check_register
 from distlog.state.levels import SHARDING
 from distlog.state.shards.orders import is_backup_name
 from distlog.state.shards.table import RIGHTS, OrderList
+from distlog.state.tables import TERM_JUMP
 
 logger = logging.getLogger("distlog.consensus.shards")
 
@@ -59,6 +60,8 @@ class _Contact:
     obeyed: int
     # The newest poll.
     poll: Poll | None = None
+    # Whether the shard has applied an order that the list has never had.
+    is_ahead: bool = False
 
 
 class Issuer:
@@ -113,6 +116,9 @@ class Issuer:
             await self._register(poll)
         elif self._is_from_own_backup(origin):
             await self._bind(poll, are_restored=True)
+        era = self._attachment.state.shards.by_number[origin.shard].era
+        if poll.info.era < era:
+            return self._reply([], term_min=era * TERM_JUMP)
         contact = self._contact(origin.shard)
         orders = contact.orders
         self._note(contact, poll)
@@ -124,10 +130,19 @@ class Issuer:
             # A deposed leader lacks the orders of its successor.
             await self._attachment.replica.reads.wait()
         self._attachment.require_leadership()
+        if continues(orders, poll):
+            return self._reply(_after(orders, poll.obeyed))
+        if poll.obeyed >= orders.forgotten:
+            contact.is_ahead = True
+        return self._reply(None)
+
+    def _reply(self, orders: list[bytes] | None, term_min: int = 0) -> Orders:
         return Orders(
             cluster_id=self._attachment.replica.configuration.cluster_id,
             level=self._attachment.state.level,
-            orders=_after(orders, poll.obeyed) if continues(orders, poll) else None,
+            orders=orders,
+            founder_id=self._attachment.state.shards.lineage.founder_id,
+            term_min=term_min,
         )
 
     def _check_caller(self, origin: Origin, poll: Poll) -> None:
@@ -139,10 +154,11 @@ class Issuer:
         binding = RegisterShards((own, poll.info), are_restored=self._is_from_own_backup(origin))
         if refused := check_register(self._attachment.state, binding):
             raise refused
-        if is_backup_name(origin.first_cluster_id) and origin.shard in self._lists:
-            # A restored group learns the id of its shard 0 only from its next orders.
-            return
-        if origin.first_cluster_id not in ("", own.cluster_id):
+        table = self._attachment.state.shards
+        if origin.cluster_id in table.lineage.retired_ids:
+            raise InvalidRequest("shard", f"the group {origin.cluster_id} was removed")
+        # A bound group learns of a new shard 0 only by its orders.
+        if origin.shard not in table.lists and origin.first_cluster_id not in ("", own.cluster_id):
             problem = (
                 f"shard {origin.shard} belongs to cluster {origin.first_cluster_id}, not to "
                 f"{own.cluster_id}: check --first-shard"
@@ -163,24 +179,28 @@ class Issuer:
         if poll.has_data:
             problem = (
                 f"{name} has data, but this cluster does not list it: start a new shard with empty "
-                f"data directories, or run `distlog shard replace {poll.info.number}`"
+                "data directories, or, if shard 0 has lost its history, see `distlog shard list`"
             )
             raise InvalidRequest("shard", problem)
         await self._bind(poll, are_restored=False)
 
     async def _bind(self, poll: Poll, *, are_restored: bool) -> None:
-        name = f"shard {poll.info.number}"
-        if flags := self._differing_flags(poll):
-            problem = f"{name} differs from shard 0 in {', '.join(flags)}: start both alike"
-            raise InvalidRequest("shard", problem)
-        if poll.info.level < max(self._attachment.state.level, SHARDING.level):
-            raise UpgradeNeeded(SHARDING.feature, f"the nodes of {name}")
+        self.require_alike(poll)
         own = own_info(0, self._attachment.replica, self._links)
         command = RegisterShards(
             (own, poll.info), may_add=not are_restored, are_restored=are_restored
         )
         await self._writes.execute(lambda: command)
         logger.info("registered a shard shard=%d group=%s", poll.info.number, poll.info.cluster_id)
+
+    def require_alike(self, poll: Poll) -> None:
+        """Raise unless a group has the flags and the version that a shard needs."""
+        name = f"shard {poll.info.number}"
+        if flags := self._differing_flags(poll):
+            problem = f"{name} differs from shard 0 in {', '.join(flags)}: start both alike"
+            raise InvalidRequest("shard", problem)
+        if poll.info.level < max(self._attachment.state.level, SHARDING.level):
+            raise UpgradeNeeded(SHARDING.feature, f"the nodes of {name}")
 
     def _differing_flags(self, poll: Poll) -> tuple[str, ...]:
         own = self._shared_settings()
@@ -259,6 +279,19 @@ class Issuer:
         contact = self._contact(shard)
         is_stuck = contact.poll is not None and bool(contact.poll.problem)
         return is_stuck or self._is_unheard(contact)
+
+    @property
+    def is_set_back(self) -> bool:
+        """Tell whether a poll has shown that shard 0 has lost orders."""
+        return any(self._contact(shard).is_ahead for shard in self._lists)
+
+    def has_fallen_back(self, shard: int) -> bool:
+        """Tell whether a further shard has lost orders that it had applied."""
+        contact = self._contact(shard)
+        poll = contact.poll
+        if poll is None or not poll.problem or self._is_unheard(contact):
+            return False
+        return poll.obeyed < contact.orders.forgotten
 
     def _is_unheard(self, contact: _Contact) -> bool:
         return self._clock.monotonic() - contact.heard_at > SILENCE_S

@@ -48,6 +48,7 @@ from distlog.errors import (
     UpgradeNeeded,
 )
 from distlog.state.shards.orders import ShardInfo
+from distlog.state.tables import TERM_JUMP
 
 __all__ = ["Links", "Method", "Origin", "ShardNode", "ShardView"]
 
@@ -194,6 +195,7 @@ class Links:
                 cluster_id=info.cluster_id if info else None,
                 members=info.nodes if info else (),
                 seeds=self._first_shard if number == 0 else (),
+                term_min=info.era * TERM_JUMP if info else 0,
             )
         if own := self._remotes.get(self._shard):
             members = [(node.node_id, node.peer_address) for node in self._own_view().nodes]

@@ -11,11 +11,12 @@ from distlog.base.throttle import Throttle
 from distlog.cluster.maintenance.job import Job
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.links import Links
+from distlog.cluster.shards.petitions import Petitioner
 from distlog.cluster.shards.polls import ORDERS, POLL_WAIT_S, Orders, Poll, own_info
 from distlog.cluster.writes import Writes
 from distlog.errors import DistlogError, InvalidRequest, UpgradeNeeded
 from distlog.state.commands import Obey
-from distlog.state.shards.orders import decode_order, is_backup_name
+from distlog.state.shards.orders import decode_order
 
 logger = logging.getLogger("distlog.consensus.shards")
 
@@ -37,7 +38,9 @@ class Obedience:
         links: Links,
         clock: Clock,
         shared_settings: Callable[[], dict[str, str]],
+        petitioner: Petitioner,
     ) -> None:
+        self._petitioner = petitioner
         self._number = number
         self._attachment = attachment
         self._writes = writes
@@ -66,6 +69,7 @@ class Obedience:
                 await self._poll_once()
             except (InvalidRequest, UpgradeNeeded) as error:
                 self._report(error.problem if isinstance(error, InvalidRequest) else str(error))
+                await self._petitioner.petition(self._poll())
                 await asyncio.sleep(REFUSED_DELAY_S)
             except DistlogError:
                 # The links and the replica report their own troubles.
@@ -77,15 +81,16 @@ class Obedience:
         self._attachment.require_leadership()
         poll = self._poll()
         reply = await self._links.call(0, ORDERS, poll, POLL_TIMEOUT_S)
-        first = self._attachment.state.shards.by_number.get(0)
-        expected_id = reply.cluster_id if first is None else first.cluster_id
-        # After a restore, only a shard 0 that has bound this group answers.
-        if expected_id != reply.cluster_id and not is_backup_name(expected_id):
+        lineage = self._attachment.state.shards.lineage
+        is_foreign = lineage.founder_id not in ("", reply.founder_id)
+        if is_foreign or reply.cluster_id in lineage.retired_ids:
             problem = (
                 f"the group {reply.cluster_id} is not this shard's shard 0: check --first-shard"
             )
             raise InvalidRequest("shard", problem)
-        if reply.orders is None:
+        if self._attachment.leading_term() < reply.term_min:
+            self._attachment.replica.jump_to(reply.term_min)
+        elif reply.orders is None:
             await self._confirm_difference(poll)
         else:
             await self._propose(_commands(poll, reply))
@@ -120,7 +125,7 @@ class Obedience:
         if self._attachment.state.shards.obeyed == poll.obeyed:
             problem = (
                 f"shard {self._number} has applied other orders than shard 0 lists, so one of the "
-                "two was set back: run `distlog shard replace` with the number of that shard"
+                "two was set back: see `distlog shard list`"
             )
             raise InvalidRequest("shard", problem)
 

@@ -12,6 +12,7 @@ from distlog.cluster.replica.replica import Replica
 from distlog.cluster.shards.links import Links, Method
 from distlog.state.levels import HIGHEST_LEVEL
 from distlog.state.shards.orders import Count, ShardInfo
+from distlog.state.tables import TERM_JUMP
 
 # Shard 0 holds a poll for this long if it has no order.
 POLL_WAIT_S = 2.0
@@ -39,6 +40,10 @@ class Orders(msgspec.Struct, frozen=True):
     level: Count
     # The orders after `Poll.obeyed`; None if the list does not continue the shard's orders.
     orders: list[bytes] | None
+    # By this id a shard recognizes the successor of its shard 0.
+    founder_id: str = ""
+    # The shard gets no orders until it has reached this term.
+    term_min: Count = 0
 
 
 ORDERS = Method("Orders", Poll, Orders)
@@ -56,7 +61,8 @@ def own_info(number: int, replica: Replica, links: Links) -> ShardInfo:
         (each.node_id, each.peer_address or known.get(each.node_id, ""))
         for each in links.view(number).nodes
     )
-    return ShardInfo(number, replica.configuration.cluster_id, nodes, level)
+    era = replica.raft.term // TERM_JUMP
+    return ShardInfo(number, replica.configuration.cluster_id, nodes, level, era)
 
 
 class Progress:

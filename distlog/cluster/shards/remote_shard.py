@@ -47,7 +47,11 @@ class RemoteShard:
         self._was_silent = False
 
     def update(
-        self, cluster_id: str | None, members: Sequence[tuple[str, str]], seeds: Sequence[str]
+        self,
+        cluster_id: str | None,
+        members: Sequence[tuple[str, str]],
+        seeds: Sequence[str],
+        term_min: int = 0,
     ) -> None:
         """Compute the view from the newest reports, and dial all known addresses.
 
@@ -55,10 +59,11 @@ class RemoteShard:
             cluster_id: The bound group; None if this node has no catalogue.
             members: The node ids and the peer addresses in the catalogue.
             seeds: Further peer addresses, whose nodes may name the other members.
+            term_min: The bound group counts as leaderless below this term.
         """
         if cluster_id != self._cluster_id or cluster_id is None:
             self._cluster_id = cluster_id
-            self.view = ShardView()
+            self.view = ShardView(term_min)
         self.view = self._merged_view(members)
         for link, far in self._reports():
             if self._is_deposed(far):

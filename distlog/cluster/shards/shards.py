@@ -14,14 +14,27 @@ from distlog.cluster.shards.issuer import Issuer
 from distlog.cluster.shards.links import Links, Method, Origin
 from distlog.cluster.shards.obedience import Obedience
 from distlog.cluster.shards.owners import Owners
+from distlog.cluster.shards.petitions import Petitioner
 from distlog.cluster.shards.placement import Placement
 from distlog.cluster.shards.polls import ORDERS, Orders, Poll, Progress
+from distlog.cluster.shards.recovery import ShardRecovery
 from distlog.cluster.writes import Writes
 from distlog.errors import InvalidRequest, NotLeader, OutcomeUnknown, ShardUnavailable
-from distlog.state.commands import Command, CreateTopic, kind_of
+from distlog.state.commands import (
+    Command,
+    CreateTopic,
+    JoinTransaction,
+    Obey,
+    RemoveShard,
+    Retire,
+    StartOnShards,
+    StartQueue,
+    TrimFinishedUpTo,
+    kind_of,
+)
 from distlog.state.shards.orders import is_backup_name
 from distlog.state.shards.table import NEXT_IMAGE, topic_key
-from distlog.state.transaction_commands import BeginTransaction
+from distlog.state.transaction_commands import BeginTransaction, ProducerCommand
 from distlog.state.transaction_copies import by_further_shard
 
 # How long a request waits for shards to apply its orders.  The ports' timeouts are longer.
@@ -59,14 +72,20 @@ class Shards:
         self.is_sharded = self.number != 0
         # Why this node must take no clients, or "".
         self.closed_because = _lacks_catalogue(self.number) if self.number else ""
-        # Notified when one of the last two attributes may have changed.
+        # False while the catalogue may be outdated, so that the group must not delete by it.
+        self.is_accepted = self.number == 0
+        # Notified when one of the last three attributes may have changed.
         self.changed: Listeners[[]] = Listeners()
         self.progress = Progress()
         self.issuer = Issuer(attachment, writes, links, clock, self.progress, shared_settings)
         self.is_silent = self.issuer.is_silent
         self.reports = self.issuer.reports
         self.awaited = self.issuer.awaited
-        self._obedience = Obedience(self.number, attachment, writes, links, clock, shared_settings)
+        petitioner = Petitioner(attachment, writes, links)
+        self.recovery = ShardRecovery(attachment, writes, links, clock, self.issuer, petitioner)
+        self._obedience = Obedience(
+            self.number, attachment, writes, links, clock, shared_settings, petitioner
+        )
         self.owners = Owners(attachment, reads, links)
         self.placement = Placement(
             lambda: attachment.state, self.is_silent, settings.default_shards
@@ -89,11 +108,23 @@ class Shards:
         self.is_sharded = bool(self.number or self._attachment.state.shards.by_number)
         self._writes.shards = self if self.is_sharded else None
         self.closed_because = self._why_closed()
+        own_id = self._attachment.replica.configuration.cluster_id
+        is_bound = not self.is_sharded or self._attachment.state.shards.binds(self.number, own_id)
+        self.is_accepted = is_bound and not self.closed_because
         if self.is_sharded or was_sharded:
             self.progress.notify()
             self.changed.notify()
 
+    @property
+    def _is_retired(self) -> bool:
+        own_id = self._attachment.replica.configuration.cluster_id
+        return own_id in self._attachment.state.shards.lineage.retired_ids
+
     def _why_closed(self) -> str:
+        if self._is_retired:
+            return (
+                f"these nodes were shard {self.number} until it was replaced or removed: stop them"
+            )
         if self.number == 0:
             return ""
         info = self._attachment.state.shards.by_number.get(self.number)
@@ -114,15 +145,19 @@ class Shards:
 
     def tick(self) -> None:
         """Call it while this node leads one of several shards."""
-        if self.number:
+        if self._is_retired:
+            self.stop()
+        elif self.number:
             self._obedience.tick()
         else:
             self.issuer.tick()
+            self.recovery.tick()
 
     def stop(self) -> None:
         """End the work of a leader."""
         self._obedience.stop()
         self.issuer.stop()
+        self.recovery.stop()
         self.progress.notify()
 
     # --- For requests ----------------------------------------------------------------------------
@@ -209,6 +244,14 @@ class Shards:
     def admit(self, command: Command) -> None:
         """Raise unless this shard may propose a command now."""
         kind = kind_of(command)
+        if self.closed_because and not isinstance(command, Obey | Retire):
+            raise ShardUnavailable(self.closed_because, RETRY_DELAY_S, shard=self.number)
+        if isinstance(command, TrimFinishedUpTo) and self.problem:
+            # A shard 0 that was set back has forgotten some readers.
+            raise ShardUnavailable(self.problem, RETRY_DELAY_S, shard=self.number)
+        changes_catalogue = self.number == 0 and _changes_catalogue(command)
+        if changes_catalogue and (problem := self.recovery.frozen_because):
+            raise InvalidRequest("shard", problem)
         if kind.is_central or kind.order_key is not None:
             self.require_first()
         if isinstance(command, CreateTopic):
@@ -239,6 +282,9 @@ class Shards:
         if self.number:
             problem = f"this is shard {self.number}: --first-shard must name the nodes of shard 0"
             raise InvalidRequest("shard", problem)
+        is_new = origin.shard not in self._attachment.state.shards.lists
+        if is_new and not poll.has_data and (problem := self.recovery.frozen_because):
+            raise InvalidRequest("shard", problem)
         return await self.issuer.answer(origin, poll)
 
     async def _answer_last_order(self, origin: Origin, _request: None) -> int:
@@ -251,6 +297,12 @@ class Shards:
         await self._reads.confirm()
         self._attachment.require_leadership()
         await self.issuer.obeyed(key, wait_s)
+
+
+def _changes_catalogue(command: Command) -> bool:
+    if kind_of(command).order_key is None:
+        return isinstance(command, (StartQueue, StartOnShards, RemoveShard))
+    return not isinstance(command, ProducerCommand | JoinTransaction)
 
 
 def _lacks_catalogue(number: int) -> str:

@@ -9,6 +9,9 @@ Running clients may still hold ids and epochs from those entries, which must all
     epochs of producers           all are fenced: even an idle producer may have begun to write
     members of groups             all must join again, and then begin at the committed offsets
 
+A further shard ends no transaction, because shard 0 may have committed it.  `distlog shard
+replace` does the rest for shards (cluster/shards/recovery.py).
+
 These changes are in no entry, but in the first checkpoint.
 Every later member copies that checkpoint, so the changes need no cluster level.
 docs/operate/lost-history.md says what each client sees.
@@ -17,7 +20,6 @@ docs/operate/lost-history.md says what each client sees.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 
 from distlog.base.disk import Disk
 from distlog.cluster.replica.checkpoints import recover
@@ -34,7 +36,6 @@ from distlog.storage.journal.journal import JournalEntry
 # The raft index rises by this much, plus a random part of up to as much.
 # The ids of logs need indexes below 2^43, which leaves room for 1,000 jumps.
 INDEX_JUMP = 1 << 32
-PLACEHOLDER_ID = "lost-history"
 
 
 def begin_history(
@@ -56,14 +57,18 @@ def begin_history(
     machine.last_applied_index += INDEX_JUMP + crc32c(configuration.cluster_id.encode())
     raft_index = machine.last_applied_index
     term = machine.last_applied_term + TERM_JUMP
+    is_coordinator = machine.shards.number == 0
     aborts = [
         EndTransaction(row.producer, is_commit=False, forced_number=row.number)
         for row in machine.transactions.open_rows()
+        if is_coordinator
     ]
     machine.apply(raft_index + 1, term, Entry(machine.now_ms, (*aborts, *commands)))
-    machine.transactions.fence_all()
+    if is_coordinator:
+        machine.transactions.fence_all()
     machine.producers.fence_all()
-    _remove_members(machine)
+    for name in machine.groups.names():
+        machine.groups.remove_members(name, machine.now_ms)
     # The journal begins with two no-ops, because the old cluster's last entries might name its
     # members.
     previous = JournalEntry(NO_OP, raft_index + 2, term)
@@ -86,20 +91,3 @@ def begin_history(
     )
     recovered.state_machine.close()
     recovered.journal.close()
-
-
-def _remove_members(machine: StateMachine) -> None:
-    """Replace the members of each group by a placeholder, whose session ends when a node leads.
-
-    An empty group would count as idle since the time of the old state.  After the restore of an old
-    backup, its offsets would then expire at once.
-    """
-    for name in machine.groups.names():
-        group = machine.groups.find(name)
-        if group is not None and group.members:
-            member = replace(
-                group.members[0], member_id=PLACEHOLDER_ID, instance_id="", session_ms=0
-            )
-            leader_id = PLACEHOLDER_ID if group.leader_id else ""
-            emptied = replace(group, leader_id=leader_id, members=(member,))
-            machine.groups.store(emptied, machine.now_ms)

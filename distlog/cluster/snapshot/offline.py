@@ -300,6 +300,8 @@ class NewCluster:
     backups: tuple[str, ...]
     # The node's journal directory, or None.
     journal_dir: str | None = None
+    # The number of the node's shard; None in a cluster without shards.
+    shard: int | None = None
 
 
 def force_new_cluster(
@@ -362,7 +364,8 @@ def force_new_cluster(
         )
         with closing(recovered.state_machine) as machine:
             _apply_journal(directory, recovered)
-            aborted_count = machine.transactions.open_count
+            aborted_count = 0 if identity.shard else machine.transactions.open_count
+            is_shard = bool(identity.shard or machine.shards.by_number)
             begin_history(machine, disk, directory, configuration)
         backups = _backups_since_identity(disk, path)
         directory.become(
@@ -383,6 +386,7 @@ def force_new_cluster(
         damaged=damaged,
         aborted_count=aborted_count,
         backups=backups,
+        shard=identity.shard if is_shard else None,
         journal_dir=directory.journal_directory.path if directory.journal_directory else None,
     )
 

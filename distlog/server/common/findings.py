@@ -52,7 +52,7 @@ FREE_JOURNAL_SPACE = (
 ORDERS_BEHIND_MAX = 1000
 # The commands in remedies that need `--shard` on a further shard.
 SHARD_COMMAND = re.compile(r"`distlog (cluster remove|serve)")
-READ_SHARD_LOG = "Read the log of its leader. Meanwhile it keeps its old topics, users and rules."
+STUCK_SHARD = "Correct the cause. Until then, its topics, users and rules cannot change."
 # By the state of a shard.
 SHARD_REMEDIES = {
     "silent": (
@@ -199,6 +199,12 @@ def examine_shard(number: int, survey: Survey, unreachable: Mapping[str, str]) -
     ]
 
 
+def unanswering_shard(number: int, cause: str) -> Finding:
+    problem = f"No node of shard {number} shows its status: {cause}."
+    remedy = "Start its nodes, and check their addresses. If they are lost, see the runbooks."
+    return Finding("shard", "error", f"shard {number}", problem, remedy)
+
+
 def examine_shards(shards: Sequence[log_pb2.ShardSummary]) -> list[Finding]:
     """Return the findings about the shards as wholes, from the response of ListShards."""
     found = []
@@ -206,11 +212,15 @@ def examine_shards(shards: Sequence[log_pb2.ShardSummary]) -> list[Finding]:
         subject = f"shard {shard.number}"
         if shard.state != "ok":
             problem = f"Shard {shard.number} is {shard.state}: {shard.problem}."
-            remedy = SHARD_REMEDIES.get(shard.state, READ_SHARD_LOG).format(number=shard.number)
+            remedy = SHARD_REMEDIES.get(shard.state, STUCK_SHARD).format(number=shard.number)
             found.append(Finding("shard", "error", subject, problem, remedy))
         elif shard.orders_behind > ORDERS_BEHIND_MAX:
             problem = f"Shard {shard.number} is {shard.orders_behind:,} orders behind shard 0."
             remedy = "If the number does not fall, check the disks and the network of its nodes."
+            found.append(Finding("shard", "warning", subject, problem, remedy))
+        if flags := ", ".join(shard.differing_flags):
+            problem = f"Shard {shard.number} differs from shard 0 in {flags}."
+            remedy = "Start the nodes of all shards alike: each node judges by its own flags."
             found.append(Finding("shard", "warning", subject, problem, remedy))
     return found
 

@@ -83,6 +83,8 @@ class ClusterService:
         self.backup = BackupCall(log, streams).run
         shards = ShardCalls(log, limits)
         self.list_shards = shards.list
+        self.remove_shard = shards.remove
+        self.replace_shard = shards.replace
         self._facts = facts
 
     async def status(self, request: log_pb2.StatusRequest, context: Any) -> log_pb2.StatusResponse:

@@ -57,6 +57,8 @@ OPERATIONS: dict[str, Operation] = {
     "log.v1.Cluster.ListTransactions": Operation.LIST_TRANSACTIONS,
     "log.v1.Cluster.DescribeTransaction": Operation.DESCRIBE_TRANSACTION,
     "log.v1.Cluster.AbortTransaction": Operation.ABORT_TRANSACTION,
+    "log.v1.Cluster.RemoveShard": Operation.CHANGE_MEMBERS,
+    "log.v1.Cluster.ReplaceShard": Operation.CHANGE_MEMBERS,
     "log.v1.Cluster.ListShards": Operation.DESCRIBE_CLUSTER,
     "log.v1.Cluster.Backup": Operation.BACK_UP,
     "log.v1.Groups.AttendGroup": Operation.SUBSCRIBE,

@@ -6,7 +6,8 @@ from typing import Any
 
 from distlog.api.log.v1 import log_pb2
 from distlog.cluster.replicated_log import ReplicatedLog
-from distlog.server.common.deadlines import confirm
+from distlog.cluster.shards.recovery import ShardStatus
+from distlog.server.common.deadlines import confirm, write_deadline
 from distlog.server.common.limits import ServerLimits
 
 
@@ -22,25 +23,55 @@ class ShardCalls:
     ) -> log_pb2.ListShardsResponse:
         """Describe every shard."""
         await confirm(self._log, self._limits.read_timeout_s)
-        status = self._log.status()
-        members = [
-            log_pb2.MemberStatus(
-                node_id=each.node_id,
-                client_address=each.client_address,
-                peer_address=each.peer_address,
-                is_leader=each.is_leader,
-                connected=each.connected,
-                learner=not each.is_voter,
-                rack=each.rack,
-            )
-            for each in status.members
-        ]
-        first = log_pb2.ShardSummary(
-            cluster_id=status.cluster_id,
-            state="ok",
-            leader_id=status.leader_id,
-            members=members,
-            partition_count=sum(len(each.partitions) for each in status.topics),
-            size=sum(each.size for each in status.topics),
+        shards = self._log.shards.recovery.overview()
+        return log_pb2.ListShardsResponse(shards=map(_summary, shards))
+
+    async def remove(
+        self, request: log_pb2.RemoveShardRequest, context: Any
+    ) -> log_pb2.RemoveShardResponse:
+        """Remove a shard that has no partitions."""
+        await confirm(self._log, self._limits.read_timeout_s)
+        async with write_deadline(self._limits.write_timeout_s):
+            has_existed = await self._log.shards.recovery.remove(request.number)
+        return log_pb2.RemoveShardResponse(has_existed=has_existed)
+
+    async def replace(
+        self, request: log_pb2.ReplaceShardRequest, context: Any
+    ) -> log_pb2.ReplaceShardResponse:
+        """Plan to accept a new group as a shard, or execute that plan."""
+        await confirm(self._log, self._limits.read_timeout_s)
+        async with write_deadline(self._limits.write_timeout_s):
+            result = await self._log.shards.recovery.replace(request.number, request.plan_id)
+        return log_pb2.ReplaceShardResponse(
+            cluster_id=result.cluster_id,
+            is_done=result.is_done,
+            plan_id=result.plan.plan_id if result.plan else "",
+            effects=result.plan.effects if result.plan else (),
         )
-        return log_pb2.ListShardsResponse(shards=[first])
+
+
+def _summary(shard: ShardStatus) -> log_pb2.ShardSummary:
+    members = [
+        log_pb2.MemberStatus(
+            node_id=each.node_id,
+            client_address=each.client_address,
+            peer_address=each.peer_address,
+            is_leader=each.node_id == shard.view.leader_id,
+            connected=each.connected,
+            learner=not each.is_voter,
+            rack=each.rack,
+        )
+        for each in shard.view.nodes
+    ]
+    return log_pb2.ShardSummary(
+        number=shard.number,
+        cluster_id=shard.cluster_id,
+        state=shard.state,
+        problem=shard.problem,
+        leader_id=shard.view.leader_id,
+        members=members,
+        partition_count=shard.partition_count,
+        size=shard.size,
+        orders_behind=shard.orders_behind,
+        differing_flags=shard.differing_flags,
+    )

@@ -16,7 +16,7 @@ import heapq
 import re
 import struct
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from itertools import chain, islice
 from typing import NamedTuple
@@ -46,6 +46,7 @@ OUTSIDE = -1
 EARLIEST = -2
 # How many groups each command checks for their age, below cluster level 4.
 EXPIRED_AT_ONCE_COUNT = 16
+PLACEHOLDER_ID = "lost-history"
 
 TEXT_SIZE = struct.Struct("<H")
 BYTES_SIZE = struct.Struct("<I")
@@ -294,6 +295,8 @@ class GroupTable:
         self.is_legacy = True
         # Called for each group that expires or is evicted.
         self.deleted: Listeners[[DeletedGroup]] = Listeners()
+        # Called with the name of a group after `remove_members`.
+        self.members_removed: Listeners[[str]] = Listeners()
         # The room that eviction can make: the number of idle groups and of their offsets, and the
         # size of the unused groups.
         self._idle_count = 0
@@ -558,6 +561,25 @@ class GroupTable:
             found.row = row
             found.topics = None
         self._put_last(found, now_ms)
+
+    def remove_members(self, name: str, now_ms: int, generation_jump: int = 0) -> None:
+        """Replace a group's members by a placeholder, whose session ends when a leader loads it.
+
+        An empty group would count as idle since the time of the old state.  After the restore of an
+        old backup, its offsets would then expire at once.
+        """
+        group = self.find(name)
+        if group is None or not group.members:
+            return
+        member = replace(group.members[0], member_id=PLACEHOLDER_ID, instance_id="", session_ms=0)
+        emptied = replace(
+            group,
+            generation=group.generation + generation_jump,
+            leader_id=PLACEHOLDER_ID if group.leader_id else "",
+            members=(member,),
+        )
+        self.store(emptied, now_ms)
+        self.members_removed.notify(name)
 
     def commit(self, name: str, offsets: Sequence[CommittedOffset], now_ms: int) -> None:
         """Store offsets of a group, and create the group if necessary."""

@@ -6,11 +6,14 @@ The tags and the order of the fields are part of the replicated format (docs/cha
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Annotated
 
 import msgspec
 
 from distlog.state.ids import SHARD_COUNT_MAX
+
+RETIRED_COUNT_MAX = 256
 
 ShardNumber = Annotated[int, msgspec.Meta(ge=0, lt=SHARD_COUNT_MAX)]
 Count = Annotated[int, msgspec.Meta(ge=0)]
@@ -30,6 +33,9 @@ class ShardInfo(Stored, frozen=True):
     nodes: tuple[tuple[str, str], ...] = ()
     # The highest cluster level that all members support.
     level: Count = 0
+    # The group's term divided by TERM_JUMP.  A successor must reach a later era, because Kafka's
+    # clients see the term as the leader epoch.
+    era: Count = 0
 
 
 def is_backup_name(cluster_id: str) -> bool:
@@ -131,9 +137,33 @@ class DropQueue(Stored, frozen=True, tag=23):
     topic_id: Count
 
 
+class Lineage(Stored, frozen=True, tag=40):
+    """The identity of the cluster, which outlasts the replacement of its groups."""
+
+    # The cluster id that shard 0 had when the first further shard came.
+    founder_id: str = ""
+    # The cluster ids of the groups that were replaced or removed, the oldest first.
+    retired_ids: tuple[str, ...] = ()
+
+    def retiring(self, cluster_ids: Iterable[str]) -> Lineage:
+        retired_ids = tuple(dict.fromkeys((*self.retired_ids, *cluster_ids)))
+        return Lineage(self.founder_id, retired_ids[-RETIRED_COUNT_MAX:])
+
+    def may_continue(self, other: Lineage) -> bool:
+        """Tell whether both belong to one cluster, or one of them has never known a shard."""
+        return not self.founder_id or other.founder_id in ("", self.founder_id)
+
+
+class DropShard(Stored, frozen=True, tag=41):
+    """Forget another shard, which has no partitions."""
+
+    number: ShardNumber
+
+
+ShardChange = PutShard | DropShard | Lineage
 QueueChange = PutQueue | PutQueueTopic | PutCursors | DropQueue
 # The orders that change the catalogue.
-Change = PutShard | PutTopic | DropTopic | ChangeRules | PutUser | PutQuota | QueueChange
+Change = ShardChange | PutTopic | DropTopic | ChangeRules | PutUser | PutQuota | QueueChange
 
 
 class Image(Stored, frozen=True, tag=7):

@@ -12,6 +12,7 @@ from distlog.base.listeners import Listeners
 from distlog.state.shards.orders import (
     Count,
     Image,
+    Lineage,
     Order,
     Part,
     ShardInfo,
@@ -32,6 +33,7 @@ NEXT_IMAGE = (1 << 63) - 1
 RIGHTS = "rights"
 QUOTAS = "quotas"
 SHARDS = "shards"
+LINEAGE = "lineage"
 
 Row = TypeVar("Row")
 
@@ -42,6 +44,10 @@ def topic_key(name: str) -> str:
 
 def deleted_key(topic_id: int) -> str:
     return f"deleted {topic_id}"
+
+
+def replaced_key(shard: int) -> str:
+    return f"replaced {shard}"
 
 
 def chained(checksum: int, order: bytes) -> int:
@@ -91,13 +97,14 @@ class OrderList(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     def add(self, encoded: bytes) -> None:
         """Add an order, in parts if it is large."""
         if len(encoded) <= PART_SIZE_MAX:
-            self._append(encoded)
+            self.append(encoded)
             return
         for start in range(0, len(encoded), PART_SIZE_MAX):
             end = start + PART_SIZE_MAX
-            self._append(encode_order(0, Part(encoded[start:end], is_last=end >= len(encoded))))
+            self.append(encode_order(0, Part(encoded[start:end], is_last=end >= len(encoded))))
 
-    def _append(self, encoded: bytes) -> None:
+    def append(self, encoded: bytes) -> None:
+        """Add a small order, or one part."""
         previous = self.pending[-1][1] if self.pending else self.checksum
         self.pending.append((encoded, chained(previous, encoded)))
         self.size += len(encoded)
@@ -121,6 +128,7 @@ class ShardTable:
         # Empty without shards; otherwise it includes shard 0.  Each change notifies `changed`.
         self.by_number: dict[int, ShardInfo] = {}
         self.changed: Listeners[[]] = Listeners()
+        self.lineage = Lineage()
         # Counts the changes of the catalogue since the first shard.
         self.version = 0
         # The topics of which a further shard may have archived segments.
@@ -138,8 +146,14 @@ class ShardTable:
         self.progressed: Listeners[[]] = Listeners()
 
     def put(self, info: ShardInfo) -> None:
+        if info.number == 0 and not self.lineage.founder_id:
+            self.lineage = Lineage(info.cluster_id)
         self.by_number[info.number] = info
         self.changed.notify()
+
+    def binds(self, number: int, cluster_id: str) -> bool:
+        """Tell whether a shard is this group."""
+        return number in self.by_number and self.by_number[number].cluster_id == cluster_id
 
     # --- Orders, on shard 0 ----------------------------------------------------------------------
 
@@ -190,7 +204,7 @@ class ShardTable:
 
     def capture(self) -> tuple[list[bytes], list[bytes]]:
         """Return the rows for the checkpoint: one for the table, and one for each list."""
-        if not self.by_number and not self.obeyed:
+        if not (self.by_number or self.obeyed or self.lineage.retired_ids):
             return [], []
         head = _Head(
             number=self.number,
@@ -201,6 +215,7 @@ class ShardTable:
             checksum=self.checksum,
             parts=self.parts,
             newest_id=self.newest_id,
+            lineage=self.lineage,
         )
         lists = [msgspec.msgpack.encode(each) for each in self.lists.items()]
         return [msgspec.msgpack.encode(head)], lists
@@ -217,6 +232,7 @@ class ShardTable:
             self.checksum = head.checksum
             self.parts = head.parts
             self.newest_id = head.newest_id
+            self.lineage = head.lineage
         self.lists = dict(decode_stored(row, tuple[ShardNumber, OrderList]) for row in lists)
 
 
@@ -229,6 +245,7 @@ class _Head(Stored, frozen=True):
     checksum: Count
     parts: list[bytes]
     newest_id: Count
+    lineage: Lineage
 
 
 def own_number(heads: Sequence[bytes]) -> int:

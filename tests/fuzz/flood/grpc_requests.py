@@ -299,6 +299,11 @@ GRPC: dict[str, Callable[[Draw], Fields | list[Fields]]] = {
     "log.v1.Cluster.GetQuotaUsage": nothing,
     "log.v1.Cluster.WhoAmI": nothing,
     "log.v1.Cluster.ListShards": nothing,
+    "log.v1.Cluster.RemoveShard": lambda draw: {"number": draw.choice(0, 1, 16, 2**32 - 1)},
+    "log.v1.Cluster.ReplaceShard": lambda draw: {
+        "number": draw.choice(0, 1, 16, 2**32 - 1),
+        "plan_id": draw.text("", LONG),
+    },
     "log.v1.Cluster.ListTransactions": lambda draw: {"topic": draw.choice("", draw.topic())},
     "log.v1.Cluster.DescribeTransaction": lambda draw: {
         "transactional_id": draw.text(draw.producer[0], LONG)

@@ -5,11 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 from distlog.errors import InvalidRequest
+from distlog.state.kinds.replacing import REPLACE, ReplaceShards
 from distlog.state.shards.orders import Image, Part, decode_order, encode_order
 from distlog.state.shards.placement_text import parse_placement
 from distlog.state.shards.table import RIGHTS, OrderList, ShardTable
 from tests.fuzz.parsers.parser import Parser, changed_bytes, text_field
-from tests.support.entries import CHANGES
+from tests.support.entries import CHANGES, REPLACEMENT
 
 
 def order_parsers() -> list[Parser[Any]]:
@@ -38,6 +39,13 @@ def order_parsers() -> list[Parser[Any]]:
             "checkpoint section of orders",
             lists,
             lambda row: ShardTable().restore([], [row]),
+            (ValueError,),
+            changed_bytes,
+        ),
+        Parser(
+            "replacement of shards",
+            [REPLACE.encode(ReplaceShards(REPLACEMENT))[1]],
+            lambda body: REPLACE.decode(0, body),
             (ValueError,),
             changed_bytes,
         ),

@@ -52,7 +52,10 @@ from distlog.state.commands import (
     RedriveDeadLetters,
     RegisterSchema,
     RegisterShards,
+    RemoveShard,
     RemoveUser,
+    ReplaceShards,
+    Retire,
     SetOffsetLifetime,
     SettleRecords,
     SetTopicSettings,
@@ -94,7 +97,7 @@ from distlog.storage.journal.format import Operation, OperationKind
 from distlog.storage.listing import SegmentListing
 from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SegmentLimits
-from tests.support.entries import CHANGES, append, comparable
+from tests.support.entries import CHANGES, REPLACEMENT, append, comparable
 from tests.support.kafka_batches import kafka_batch
 from tests.support.registry import stored
 from tests.support.released import RELEASES
@@ -210,6 +213,9 @@ SAMPLES: list[tuple[int, int, Command]] = [
     (15, 6, replace(TOPIC, settings=LIMITED, shards=(2,))),
     (52, 6, RegisterShards((CHANGES[0].info,))),
     (52, 6, RegisterShards((CHANGES[0].info,), may_add=False, are_restored=True)),
+    (61, 6, ReplaceShards(REPLACEMENT)),
+    (62, 6, RemoveShard(1)),
+    (63, 6, Retire("group")),
     (53, 6, ForgetOrders(1, 2, 3)),
     (54, 6, Obey(1, encode_order(2, Image(1, CHANGES)))),
     (50, 6, TrimFinished((1, 2))),

@@ -1280,7 +1280,7 @@ class ListShardsResponse(_message.Message):
     def __init__(self, shards: _Optional[_Iterable[_Union[ShardSummary, _Mapping]]] = ...) -> None: ...
 
 class ShardSummary(_message.Message):
-    __slots__ = ("number", "cluster_id", "state", "problem", "leader_id", "members", "partition_count", "size", "orders_behind")
+    __slots__ = ("number", "cluster_id", "state", "problem", "leader_id", "members", "partition_count", "size", "orders_behind", "differing_flags")
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
@@ -1290,6 +1290,7 @@ class ShardSummary(_message.Message):
     PARTITION_COUNT_FIELD_NUMBER: _ClassVar[int]
     SIZE_FIELD_NUMBER: _ClassVar[int]
     ORDERS_BEHIND_FIELD_NUMBER: _ClassVar[int]
+    DIFFERING_FLAGS_FIELD_NUMBER: _ClassVar[int]
     number: int
     cluster_id: str
     state: str
@@ -1299,7 +1300,40 @@ class ShardSummary(_message.Message):
     partition_count: int
     size: int
     orders_behind: int
-    def __init__(self, number: _Optional[int] = ..., cluster_id: _Optional[str] = ..., state: _Optional[str] = ..., problem: _Optional[str] = ..., leader_id: _Optional[str] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., partition_count: _Optional[int] = ..., size: _Optional[int] = ..., orders_behind: _Optional[int] = ...) -> None: ...
+    differing_flags: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, number: _Optional[int] = ..., cluster_id: _Optional[str] = ..., state: _Optional[str] = ..., problem: _Optional[str] = ..., leader_id: _Optional[str] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., partition_count: _Optional[int] = ..., size: _Optional[int] = ..., orders_behind: _Optional[int] = ..., differing_flags: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class RemoveShardRequest(_message.Message):
+    __slots__ = ("number",)
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    number: int
+    def __init__(self, number: _Optional[int] = ...) -> None: ...
+
+class RemoveShardResponse(_message.Message):
+    __slots__ = ("has_existed",)
+    HAS_EXISTED_FIELD_NUMBER: _ClassVar[int]
+    has_existed: bool
+    def __init__(self, has_existed: _Optional[bool] = ...) -> None: ...
+
+class ReplaceShardRequest(_message.Message):
+    __slots__ = ("number", "plan_id")
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    PLAN_ID_FIELD_NUMBER: _ClassVar[int]
+    number: int
+    plan_id: str
+    def __init__(self, number: _Optional[int] = ..., plan_id: _Optional[str] = ...) -> None: ...
+
+class ReplaceShardResponse(_message.Message):
+    __slots__ = ("cluster_id", "is_done", "plan_id", "effects")
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    IS_DONE_FIELD_NUMBER: _ClassVar[int]
+    PLAN_ID_FIELD_NUMBER: _ClassVar[int]
+    EFFECTS_FIELD_NUMBER: _ClassVar[int]
+    cluster_id: str
+    is_done: bool
+    plan_id: str
+    effects: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, cluster_id: _Optional[str] = ..., is_done: _Optional[bool] = ..., plan_id: _Optional[str] = ..., effects: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class BackupRequest(_message.Message):
     __slots__ = ("step", "segment", "position", "skipped", "keeps_open", "reports_damage", "as_is", "shard")

@@ -635,6 +635,16 @@ class ClusterStub:
                 request_serializer=log_dot_v1_dot_log__pb2.ListShardsRequest.SerializeToString,
                 response_deserializer=log_dot_v1_dot_log__pb2.ListShardsResponse.FromString,
                 _registered_method=True)
+        self.RemoveShard = channel.unary_unary(
+                '/log.v1.Cluster/RemoveShard',
+                request_serializer=log_dot_v1_dot_log__pb2.RemoveShardRequest.SerializeToString,
+                response_deserializer=log_dot_v1_dot_log__pb2.RemoveShardResponse.FromString,
+                _registered_method=True)
+        self.ReplaceShard = channel.unary_unary(
+                '/log.v1.Cluster/ReplaceShard',
+                request_serializer=log_dot_v1_dot_log__pb2.ReplaceShardRequest.SerializeToString,
+                response_deserializer=log_dot_v1_dot_log__pb2.ReplaceShardResponse.FromString,
+                _registered_method=True)
 
 
 class ClusterServicer:
@@ -839,6 +849,20 @@ class ClusterServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RemoveShard(self, request, context):
+        """Remove a shard that has no partitions.  Its nodes stop serving when they learn of it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReplaceShard(self, request, context):
+        """Accept a recovered, restored or empty group of nodes as a shard.  The first call returns a plan, and a second one executes it.  Both may be repeated.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ClusterServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -981,6 +1005,16 @@ def add_ClusterServicer_to_server(servicer, server):
                     servicer.ListShards,
                     request_deserializer=log_dot_v1_dot_log__pb2.ListShardsRequest.FromString,
                     response_serializer=log_dot_v1_dot_log__pb2.ListShardsResponse.SerializeToString,
+            ),
+            'RemoveShard': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveShard,
+                    request_deserializer=log_dot_v1_dot_log__pb2.RemoveShardRequest.FromString,
+                    response_serializer=log_dot_v1_dot_log__pb2.RemoveShardResponse.SerializeToString,
+            ),
+            'ReplaceShard': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReplaceShard,
+                    request_deserializer=log_dot_v1_dot_log__pb2.ReplaceShardRequest.FromString,
+                    response_serializer=log_dot_v1_dot_log__pb2.ReplaceShardResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -1740,6 +1774,60 @@ class Cluster:
             '/log.v1.Cluster/ListShards',
             log_dot_v1_dot_log__pb2.ListShardsRequest.SerializeToString,
             log_dot_v1_dot_log__pb2.ListShardsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveShard(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/log.v1.Cluster/RemoveShard',
+            log_dot_v1_dot_log__pb2.RemoveShardRequest.SerializeToString,
+            log_dot_v1_dot_log__pb2.RemoveShardResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReplaceShard(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/log.v1.Cluster/ReplaceShard',
+            log_dot_v1_dot_log__pb2.ReplaceShardRequest.SerializeToString,
+            log_dot_v1_dot_log__pb2.ReplaceShardResponse.FromString,
             options,
             channel_credentials,
             insecure,

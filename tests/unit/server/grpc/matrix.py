@@ -106,6 +106,8 @@ ListTransactions                + + + + + + +
 DescribeTransaction transaction:app - - - - + - +
 AbortTransaction                - - - - - - +
 ListShards                      - - - - + - +
+RemoveShard                     - - - - - - +
+ReplaceShard                    - - - - - - +
 Backup                          - - - - - - +
 AttendGroup group:jobs          - - - - - - +
 Work group:mail                 - - - - - - +
@@ -210,6 +212,8 @@ REQUESTS: dict[str, Callable[[str], Any]] = {
     "GetQuotaUsage": lambda topic: log_pb2.GetQuotaUsageRequest(),
     "ListUsers": lambda topic: log_pb2.ListUsersRequest(),
     "ListShards": lambda topic: log_pb2.ListShardsRequest(),
+    "RemoveShard": lambda topic: log_pb2.RemoveShardRequest(number=1),
+    "ReplaceShard": lambda topic: log_pb2.ReplaceShardRequest(number=1),
     "ListTransactions": lambda topic: log_pb2.ListTransactionsRequest(),
     "DescribeTransaction": lambda name: log_pb2.DescribeTransactionRequest(
         transactional_id=name.removeprefix("transaction:")

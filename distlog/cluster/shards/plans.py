@@ -1,0 +1,242 @@
+"""Decides what `distlog shard replace` does, and says it in words.  Nothing here changes state."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Iterator, Sequence
+from typing import NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from distlog.base.display import count_text
+from distlog.cluster.shards.merging import Catalogue, WaitingGroup, conflicts, merge, newest_copy
+from distlog.errors import InvalidRequest, ShardUnavailable
+from distlog.state.access import decode_change
+from distlog.state.catalogue import image_for
+from distlog.state.ids import index_of
+from distlog.state.kinds.replacing import Adoption, Replacement, partitions_checksum
+from distlog.state.replacement import (
+    Applicant,
+    lowered_offsets,
+    readers_of,
+    torn_transactions,
+    transactions_to_abort,
+)
+from distlog.state.shards.orders import ChangeRules, Lineage, PutShard, PutUser, ShardInfo
+from distlog.state.tables import State
+
+RETRY_DELAY_S = 0.5
+# The most names in one sentence.  Deleted topics are all named.
+NAME_COUNT_MAX = 100
+RECOVER_FIRST = (
+    "stop the nodes of shard {number}, run `distlog recover` on one of them, start that node, "
+    "and run `distlog shard replace {number}`"
+)
+
+
+class Plan(NamedTuple):
+    replacement: Replacement
+    # One sentence for each effect.
+    effects: list[str]
+
+    @property
+    def plan_id(self) -> str:
+        """Identifies what the operator agrees to.  Running clients do not change it."""
+        each = self.replacement
+        groups = [group.info.cluster_id for group in each.groups]
+        version = each.adoption.version if each.adoption else 0
+        decided = msgspec.msgpack.encode((groups, each.dropped_ids, each.lineage, version))
+        return hashlib.sha256(decided).hexdigest()[:16]
+
+
+def no_group_waits(number: int) -> ShardUnavailable:
+    problem = (
+        "no group of its nodes has called shard 0: start its nodes, or new ones if they are lost, "
+        f"with --shard {number} and the present peer addresses of shard 0 in --first-shard"
+    )
+    return ShardUnavailable(problem, RETRY_DELAY_S, shard=number)
+
+
+def plan_further(state: State, group: WaitingGroup) -> Plan:
+    """Plan to accept a group as a further shard.  Raises InvalidRequest."""
+    own = _own_catalogue(state)
+    if group.copy.version > own.version:
+        problem = f"shard 0 has an older catalogue than the new group of shard {group.number}: "
+        raise InvalidRequest("shard", problem + RECOVER_FIRST.format(number=0))
+    old_id = own.shards[group.number].cluster_id
+    return _plan(state, own, own, [group], state.shards.lineage.retiring([old_id]))
+
+
+def plan_first(state: State, info: ShardInfo, waiting: Sequence[WaitingGroup]) -> Plan:
+    """Plan to accept the group `info` as shard 0, and with it a group for every further shard.
+
+    Raises InvalidRequest, and ShardUnavailable if a shard is missing: it may have the newest copy.
+    """
+    own = _own_catalogue(state)
+    newest = newest_copy(state, own, waiting)
+    copies = [own, *(each.copy for each in waiting)]
+    # Registering a shard does not change the version.
+    numbers = {
+        number for each in copies if each.version == newest.version for number in each.shards
+    }
+    # An empty group with another number registers later.
+    groups = [each for each in waiting if each.number in numbers or each.copy.shards]
+    for number in sorted(numbers - {0, *(each.number for each in groups)}):
+        raise no_group_waits(number)
+    _require_new_history(state, info, groups)
+    merged = merge(state, own, newest, groups)
+    plan = _plan(state, own, merged, groups, _merged_lineage(state, info, groups, copies))
+    shards = map(PutShard, (info, *(each.info for each in plan.replacement.groups)))
+    adoption = Adoption((*shards, *merged.changes), merged.version, partitions_checksum(state))
+    effects = [f"Shard 0 becomes {group_text(info)}.", *_differences(own, newest, merged)]
+    return Plan(replace(plan.replacement, adoption=adoption), effects + plan.effects)
+
+
+def _own_catalogue(state: State) -> Catalogue:
+    return Catalogue(image_for(state, 0).changes, state.shards.version)
+
+
+def _require_new_history(state: State, info: ShardInfo, groups: Sequence[WaitingGroup]) -> None:
+    """Raise InvalidRequest unless shard 0's ids and terms are above all that the shards know."""
+    for group in groups:
+        first = group.copy.shards.get(0)
+        is_above = state.last_applied_index > index_of(group.petition.newest_id)
+        if first is not None and not (is_above and info.era > first.era):
+            problem = "shard 0 would use ids or leader epochs again, which each recovery raises: "
+            raise InvalidRequest("shard", problem + RECOVER_FIRST.format(number=0))
+
+
+def _merged_lineage(
+    state: State, info: ShardInfo, groups: Sequence[WaitingGroup], copies: Sequence[Catalogue]
+) -> Lineage:
+    """Return a lineage that retires every known group but the accepted ones."""
+    lineages = [state.shards.lineage, *(each.petition.lineage for each in groups)]
+    founder_ids = {each.founder_id for each in lineages} - {""}
+    if len(founder_ids) != 1:
+        problem = "shards of several clusters call this one: check --first-shard on their nodes"
+        raise InvalidRequest("shard", problem)
+    known = [cluster_id for each in lineages for cluster_id in each.retired_ids]
+    known += [shard.cluster_id for each in copies for shard in each.shards.values()]
+    accepted = {info.cluster_id, *(each.applicant.info.cluster_id for each in groups)}
+    return Lineage(founder_ids.pop()).retiring([each for each in known if each not in accepted])
+
+
+def _plan(
+    state: State,
+    own: Catalogue,
+    result: Catalogue,
+    groups: Sequence[WaitingGroup],
+    lineage: Lineage,
+) -> Plan:
+    if names := conflicts(own, result, groups):
+        problem = (
+            f"shard 0 and a further shard have given the same ids to different partitions, in "
+            f"{_listed(names)}: recover or restore shard 0 from a state before it made them"
+        )
+        raise InvalidRequest("shard", problem)
+    stored = [*own.topics.values(), *(topic for each in groups for topic in each.stored_topics())]
+    dropped = {each.topic_id: each.name for each in stored if each.topic_id not in result.topics}
+    copies = [own, *(each.copy for each in groups)]
+    applicants = tuple(in_new_era(each.applicant, copies) for each in groups)
+    replacement = Replacement(
+        groups=applicants,
+        dropped_ids=tuple(sorted(dropped)),
+        expected=state.shards.lineage,
+        lineage=lineage,
+        level=max((each.petition.level for each in groups), default=0),
+    )
+    effects = [_group_effect(each, result) for each in groups]
+    if dropped:
+        listed = ", ".join(sorted(dropped.values()))
+        effects.append(f"DELETES the rest of the topics that another shard has deleted: {listed}.")
+    return Plan(replacement, [*effects, *_effects_on_clients(state, applicants)])
+
+
+def in_new_era(group: Applicant, copies: Sequence[Catalogue]) -> Applicant:
+    """Give a new group an era above those of all earlier groups of its shard."""
+    if not group.is_new:
+        return group
+    number = group.info.number
+    next_eras = [each.shards[number].era + 1 for each in copies if number in each.shards]
+    return replace(group, info=replace(group.info, era=max([group.info.era, *next_eras])))
+
+
+# --- Words ---------------------------------------------------------------------------------------
+
+
+def group_text(info: ShardInfo) -> str:
+    return f"the group {info.cluster_id} ({', '.join(node_id for node_id, _ in info.nodes)})"
+
+
+def _listed(names: Collection[str]) -> str:
+    text = ", ".join(sorted(names)[:NAME_COUNT_MAX])
+    more_count = len(names) - NAME_COUNT_MAX
+    return f"{text} and {more_count:,} more" if more_count > 0 else text
+
+
+def _sentences(*rows: tuple[str, Collection[str]]) -> list[str]:
+    return [f"{words}: {_listed(names)}." for words, names in rows if names]
+
+
+def _group_effect(group: WaitingGroup, result: Catalogue) -> str:
+    name = group_text(group.applicant.info)
+    if not group.applicant.is_new:
+        return f"Shard {group.number} stays {name}."
+    ids = [each for topic in result.topics.values() for each in group.own_ids(topic)]
+    kept_count = len([each for each in ids if group.applicant.ends.get(each)])
+    return (
+        f"Shard {group.number} becomes {name}, which has records in {kept_count:,} of its "
+        f"{count_text(len(ids), 'partition')}. All other records of the old group are LOST."
+    )
+
+
+def _effects_on_clients(state: State, groups: Sequence[Applicant]) -> list[str]:
+    aborted = {
+        row.transactional_id for each in groups for row in transactions_to_abort(state, each)
+    }
+    torn = {name for each in groups for name in torn_transactions(state, each)}
+    readers = [
+        (name, each)
+        for each in groups
+        if each.is_new
+        for name in readers_of(state, each.info.number)
+    ]
+    lowered = {name for name, each in readers if any(lowered_offsets(state, name, each))}
+    return _sentences(
+        ("Aborts the open transactions of", aborted),
+        ("Readers may see only a part of a transaction of", torn),
+        ("Lowers the offsets of the groups that have read lost records", lowered),
+        ("Makes the members of these groups join again", {name for name, _ in readers}),
+    )
+
+
+def _differences(own: Catalogue, newest: Catalogue, merged: Catalogue) -> Iterator[str]:
+    if newest is own:
+        yield "No shard has a newer catalogue than shard 0."
+        return
+    yield "Shard 0 takes the topics, users, rules, quotas and queues of a newer catalogue."
+    topics = merged.topics.items()
+    added = [each.name for key, each in topics if key not in own.topics]
+    changed = [each.name for key, each in topics if own.topics.get(key, each) != each]
+    kept = [each.name for key, each in topics if key not in newest.topics]
+    old_users = _users(own)
+    users = _users(merged)
+    yield from _sentences(
+        ("Adds the topics", added),
+        ("Changes the settings or the partitions of", changed),
+        ("Keeps the topics that the newer catalogue lacks; delete them if unwanted", kept),
+        ("Adds or changes the users", [name for name, _ in users.items() - old_users.items()]),
+        ("Removes the users", old_users.keys() - users.keys()),
+        ("Adds the rules", _rules(merged) - _rules(own)),
+        ("Removes the rules", _rules(own) - _rules(merged)),
+    )
+
+
+def _users(catalogue: Catalogue) -> dict[str, bytes]:
+    return {each.name: each.row for each in catalogue.changes if isinstance(each, PutUser)}
+
+
+def _rules(catalogue: Catalogue) -> set[str]:
+    bodies = [each.change for each in catalogue.changes if isinstance(each, ChangeRules)]
+    return {f"({', '.join(rule.row)})" for body in bodies for rule in decode_change(body)[0]}

@@ -1,0 +1,333 @@
+"""On the leader of shard 0: collects the petitions of groups, and replaces and removes shards.
+
+    refused group -- Petition, each second --> plan (plans.py) -> the operator agrees
+                  -> one command (state/kinds/replacing.py) -> the group's next poll succeeds
+
+Before that command nothing has changed, and after it the orders do the rest.  So `distlog shard
+replace` may be interrupted and repeated at any time.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from distlog.base.runtime import Clock
+from distlog.cluster.maintenance.job import Job
+from distlog.cluster.replica.attachment import Attachment
+from distlog.cluster.shards.issuer import SILENCE_S, Issuer, ShardReport
+from distlog.cluster.shards.links import Links, Origin, ShardView
+from distlog.cluster.shards.merging import WaitingGroup
+from distlog.cluster.shards.petitions import PETITION, Petition, Petitioner
+from distlog.cluster.shards.plans import (
+    RECOVER_FIRST,
+    RETRY_DELAY_S,
+    Plan,
+    group_text,
+    no_group_waits,
+    plan_first,
+    plan_further,
+)
+from distlog.cluster.shards.polls import own_info
+from distlog.cluster.writes import Writes
+from distlog.errors import DistlogError, InvalidRequest, Overloaded, ShardUnavailable
+from distlog.state.commands import RemoveShard, ReplaceShards
+from distlog.state.ids import SHARD_COUNT_MAX
+from distlog.state.shards.table import replaced_key
+
+logger = logging.getLogger("distlog.consensus.shards")
+
+# A group that has not repeated its petition for this long has stopped.
+PETITION_AGE_MAX_S = 5.0
+PETITION_COUNT_MAX = 2 * SHARD_COUNT_MAX
+# How long a call waits for an accepted group to apply its orders.
+ACCEPTANCE_WAIT_S = 3.0
+# How often shard 0 asks the shards that do not poll whether it was replaced.
+INQUIRY_INTERVAL_S = 2.0
+
+
+class ShardStatus(NamedTuple):
+    """A row of `distlog shard list`.  `ShardSummary` in log.proto explains the fields."""
+
+    number: int
+    cluster_id: str
+    state: str
+    problem: str
+    view: ShardView
+    partition_count: int
+    size: int | None
+    orders_behind: int = 0
+    differing_flags: tuple[str, ...] = ()
+
+
+class ReplaceResult(NamedTuple):
+    # The group that is the shard, or would become it.
+    cluster_id: str
+    is_done: bool
+    plan: Plan | None
+
+
+class ShardRecovery:
+    """Serves `distlog shard`."""
+
+    def __init__(
+        self,
+        attachment: Attachment,
+        writes: Writes,
+        links: Links,
+        clock: Clock,
+        issuer: Issuer,
+        petitioner: Petitioner,
+    ) -> None:
+        self._attachment = attachment
+        self._writes = writes
+        self._links = links
+        self._clock = clock
+        self._issuer = issuer
+        self._petitioner = petitioner
+        # Cluster id -> the time of the group's last petition, and that petition.
+        self._petitions: dict[str, tuple[float, Petition]] = {}
+        self._inquiry = Job(clock, INQUIRY_INTERVAL_S)
+        links.serve(PETITION, self._take_petition, is_open=True)
+
+    def tick(self) -> None:
+        """Call it while this node leads shard 0 of several shards."""
+        self._inquiry.tick(self._inquire)
+
+    def stop(self) -> None:
+        self._inquiry.stop()
+        self._petitions.clear()
+
+    async def _inquire(self) -> None:
+        for shard, report in self._issuer.reports().items():
+            if report.is_silent or report.size is None:
+                with suppress(DistlogError):
+                    await self._petitioner.ask_lineage(shard)
+
+    # --- Petitions -------------------------------------------------------------------------------
+
+    async def _take_petition(self, origin: Origin, petition: Petition) -> None:
+        info = petition.group.info
+        is_itself = (info.number, info.cluster_id) == (origin.shard, origin.cluster_id)
+        is_related = self._attachment.state.shards.lineage.may_continue(petition.lineage)
+        has_foreign_data = petition.poll.has_data and not petition.group.obeyed
+        if not (info.number and is_itself and is_related) or has_foreign_data:
+            raise InvalidRequest("shard", "this group cannot become a shard of this cluster")
+        self._expire()
+        if info.cluster_id not in self._petitions and len(self._petitions) >= PETITION_COUNT_MAX:
+            raise Overloaded("groups that wait to become shards", PETITION_COUNT_MAX)
+        self._petitions[info.cluster_id] = self._clock.monotonic(), petition
+
+    def _expire(self) -> None:
+        oldest = self._clock.monotonic() - PETITION_AGE_MAX_S
+        self._petitions = {key: each for key, each in self._petitions.items() if each[0] >= oldest}
+
+    def _current_petitions(self) -> list[Petition]:
+        """Return the petitions of the groups that nobody knows to be retired, by number."""
+        self._expire()
+        petitions = [each for _, each in self._petitions.values()]
+        retired = set(self._attachment.state.shards.lineage.retired_ids)
+        retired.update(*(each.lineage.retired_ids for each in petitions))
+        current = [each for each in petitions if each.group.info.cluster_id not in retired]
+        return sorted(current, key=lambda each: each.group.info.number)
+
+    def successors(self, number: int) -> list[Petition]:
+        """Return the petitions of the new groups that wait to become a further shard."""
+        table = self._attachment.state.shards
+        return [
+            each
+            for each in self._current_petitions()
+            if each.group.info.number == number
+            and each.group.is_new
+            and not table.binds(number, each.group.info.cluster_id)
+        ]
+
+    # --- Shard 0 itself --------------------------------------------------------------------------
+
+    @property
+    def is_unaccepted(self) -> bool:
+        """Tell whether this group has yet to become the shard 0 of the shards that it has."""
+        table = self._attachment.state.shards
+        if not table.by_number:
+            # The state is empty, or older than the first shard.
+            return any(each.lineage.founder_id for each in self._current_petitions())
+        return not table.binds(0, self._attachment.replica.configuration.cluster_id)
+
+    @property
+    def frozen_because(self) -> str:
+        """Why shard 0 must not change the catalogue, with the remedy; otherwise ""."""
+        if self.is_unaccepted:
+            return (
+                "shard 0 has begun a new history, and other shards may have newer topics and "
+                "rules: run `distlog shard replace 0`"
+            )
+        if self._issuer.is_set_back or self._has_lost_shard():
+            return _set_back(0)
+        return ""
+
+    def _has_lost_shard(self) -> bool:
+        """Tell whether a group that shard 0 does not list has had later orders than it knows."""
+        table = self._attachment.state.shards
+        return any(
+            each.version >= table.version
+            and not each.group.is_new
+            and not table.binds(each.group.info.number, each.group.info.cluster_id)
+            for each in self._current_petitions()
+        )
+
+    # --- The commands ----------------------------------------------------------------------------
+
+    def overview(self) -> list[ShardStatus]:
+        """Describe all shards, by number."""
+        self._attachment.require_leadership()
+        state = self._attachment.state
+        counts = Counter(each.shard for each in state.topic_table.partitions_by_name.values())
+        first = ShardStatus(
+            0,
+            self._attachment.replica.configuration.cluster_id,
+            *self._own_condition(),
+            view=self._links.view(0),
+            partition_count=counts[0],
+            size=sum(each.size for each in state.partitions()),
+        )
+        further = [
+            ShardStatus(
+                number,
+                state.shards.by_number[number].cluster_id,
+                *self._condition(number, report),
+                view=self._links.view(number),
+                partition_count=counts[number],
+                size=report.size,
+                orders_behind=report.orders_behind,
+                differing_flags=report.differing_flags,
+            )
+            for number, report in self._issuer.reports().items()
+        ]
+        return [first, *further]
+
+    def _own_condition(self) -> tuple[str, str]:
+        if problem := self.frozen_because:
+            return "unaccepted" if self.is_unaccepted else "stuck", problem
+        return "ok", ""
+
+    def _condition(self, number: int, report: ShardReport) -> tuple[str, str]:
+        """Return the state of a further shard, and its problem."""
+        is_led = bool(self._links.view(number).leader_id)
+        callers = [each.group.info.number for each in self._current_petitions()]
+        if self.frozen_because and number in callers:
+            return "stuck", "it waits for `distlog shard replace 0`"
+        if not is_led and (petitions := self.successors(number)):
+            names = " and ".join(group_text(each.group.info) for each in petitions)
+            return "unaccepted", f"{names} would take its place"
+        missed = ""
+        if report.is_list_full:
+            missed += "; its list of orders is full"
+        if report.lacks_rights:
+            missed += "; it lacks a change of users or rules"
+        if report.is_silent or not is_led:
+            return "silent", (self._links.problem(number) or "it asks for no orders") + missed
+        if self._issuer.has_fallen_back(number):
+            return "stuck", _set_back(number)
+        return ("stuck", report.problem + missed) if report.problem else ("ok", "")
+
+    async def remove(self, number: int) -> bool:
+        """Remove a shard without partitions, and tell whether it existed."""
+        self._attachment.require_leadership()
+        has_existed = number in self._attachment.state.shards.lists
+        if has_existed or number == 0:
+            await self._writes.execute(lambda: RemoveShard(number))
+            logger.info("removed a shard shard=%d", number)
+            await self._issuer.spread()
+        return has_existed
+
+    async def replace(self, number: int, plan_id: str) -> ReplaceResult:
+        """Plan to replace a shard.  With the id of that plan, execute it, and wait for the groups.
+
+        Raises InvalidRequest, ShardUnavailable, and the errors of a write.
+        """
+        if number and self._attachment.is_leader and self._links.view(number).leader_id:
+            # The view may still show a leader that has just died.
+            await self._petitioner.ask_lineage(number)
+        self._attachment.require_leadership()
+        own_id = self._attachment.replica.configuration.cluster_id
+        plan = self._plan_further(number) if number else self._plan_first()
+        if plan is not None and not plan_id:
+            cluster_id = plan.replacement.groups[0].info.cluster_id if number else own_id
+            return ReplaceResult(cluster_id, False, plan)
+        if plan is not None:
+            if plan_id != plan.plan_id:
+                raise InvalidRequest("plan_id", "the plan has changed: run the command again")
+            await self._writes.execute(lambda: ReplaceShards(plan.replacement))
+            logger.info("replaced a shard shard=%d effects=%r", number, " ".join(plan.effects))
+        table = self._attachment.state.shards
+        cluster_id = table.by_number[number].cluster_id if number else own_id
+        for shard in [number] if number else list(table.lists):
+            await self._issuer.obeyed(replaced_key(shard), ACCEPTANCE_WAIT_S)
+        await self._issuer.spread()
+        return ReplaceResult(cluster_id, True, plan)
+
+    def _plan_first(self) -> Plan | None:
+        """Return None if this group is shard 0 already."""
+        state = self._attachment.state
+        if self.is_unaccepted:
+            info = own_info(0, self._attachment.replica, self._links)
+            return plan_first(state, info, self._checked(self._current_petitions()))
+        self._require_sound()
+        if not state.shards.by_number:
+            problem = "no further shard has called it: check --first-shard on their nodes"
+            raise ShardUnavailable(problem, RETRY_DELAY_S, shard=0)
+        for shard, report in self._issuer.reports().items():
+            # Only a poll shows that shard 0 was not set back.
+            if report.size is None and not report.is_silent:
+                raise no_group_waits(shard)
+        return None
+
+    def _plan_further(self, number: int) -> Plan | None:
+        """Return None if the shard's group runs, and no other group waits."""
+        self._require_sound()
+        report = self._issuer.reports().get(number)
+        if report is None:
+            raise InvalidRequest("shard", f"there is no shard {number}: see `distlog shard list`")
+        leader_id = self._links.view(number).leader_id
+        groups = self._checked(self.successors(number))
+        if not groups:
+            if self._issuer.has_fallen_back(number):
+                raise InvalidRequest("shard", _set_back(number))
+            if not leader_id or report.is_silent:
+                raise no_group_waits(number)
+            return None
+        if leader_id:
+            problem = (
+                f"the old group of shard {number} runs, led by {leader_id}: stop one of the two"
+            )
+            raise InvalidRequest("shard", problem)
+        if not report.is_silent:
+            problem = f"its old group has been silent for less than {SILENCE_S:g} s"
+            raise ShardUnavailable(problem, RETRY_DELAY_S, shard=number)
+        return plan_further(self._attachment.state, groups[0])
+
+    def _require_sound(self) -> None:
+        if problem := self.frozen_because:
+            raise InvalidRequest("shard", problem)
+
+    def _checked(self, petitions: Sequence[Petition]) -> list[WaitingGroup]:
+        """Raise unless each shard has one group, whose flags and version fit."""
+        by_number: dict[int, Petition] = {}
+        for each in petitions:
+            info = each.group.info
+            rival = by_number.setdefault(info.number, each)
+            if rival is not each:
+                problem = (
+                    f"both {group_text(rival.group.info)} and {group_text(info)} want to be shard "
+                    f"{info.number}: stop one of the two"
+                )
+                raise InvalidRequest("shard", problem)
+            self._issuer.require_alike(each.poll)
+        return list(map(WaitingGroup, petitions))
+
+
+def _set_back(number: int) -> str:
+    return f"shard {number} was set back to an earlier state: {RECOVER_FIRST.format(number=number)}"

@@ -1,0 +1,197 @@
+"""The commands that replace and remove the Raft groups of shards."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import msgspec
+
+from distlog.errors import DistlogError, InvalidRequest
+from distlog.state.catalogue import apply_image, image_for
+from distlog.state.entry import Command
+from distlog.state.kinds.kind import Codec
+from distlog.state.levels import SHARDING, Need
+from distlog.state.replacement import Applicant, abort_transactions, restart_list, rewind_readers
+from distlog.state.results import Done
+from distlog.state.shards.orders import (
+    Change,
+    Count,
+    DropShard,
+    DropTopic,
+    Image,
+    Lineage,
+    PutShard,
+    Stored,
+)
+from distlog.state.shards.table import LINEAGE, SHARDS, chained, decode_stored, replaced_key
+from distlog.state.tables import State
+
+NAMED_TOPIC_COUNT_MAX = 5
+
+
+class Adoption(Stored, frozen=True):
+    """The catalogue with which a new shard 0 goes on."""
+
+    changes: tuple[Change, ...]
+    version: Count
+    # `partitions_checksum` of the state that the catalogue was merged with.
+    expected_checksum: Count
+
+
+class Replacement(Stored, frozen=True):
+    """Everything that `distlog shard replace` has decided."""
+
+    groups: tuple[Applicant, ...]
+    # The topics to delete, on shard 0 and in these groups.
+    dropped_ids: tuple[Count, ...]
+    # The lineage before the command, by which a repeat is refused, and after it.
+    expected: Lineage
+    lineage: Lineage
+    # The highest cluster level among the groups.
+    level: Count
+    # Only if shard 0 itself is replaced.  `groups` then has every further shard.
+    adoption: Adoption | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ReplaceShards(Command):
+    """On shard 0: bind shards to groups, and mend all that depends on their lost history."""
+
+    replacement: Replacement
+
+
+REPLACE = Codec[ReplaceShards](
+    lambda command: (0, msgspec.msgpack.encode(command.replacement)),
+    lambda _flags, body: ReplaceShards(decode_stored(body, Replacement)),
+)
+
+
+def need_of_replace(command: ReplaceShards) -> Need:
+    return Need(max(command.replacement.level, SHARDING.level), SHARDING.feature)
+
+
+def partitions_checksum(state: State) -> int:
+    ids = sorted(each.partition_id for each in state.topic_table.partitions_by_name.values())
+    return chained(0, msgspec.msgpack.encode(ids))
+
+
+def check_replace(state: State, command: ReplaceShards) -> DistlogError | None:
+    adoption = command.replacement.adoption
+    has_same_topics = adoption is None or adoption.expected_checksum == partitions_checksum(state)
+    if has_same_topics and command.replacement.expected == state.shards.lineage:
+        return None
+    return InvalidRequest("shard", "the cluster has changed meanwhile: run the command again")
+
+
+def apply_replace(state: State, command: ReplaceShards) -> Done:
+    replacement = command.replacement
+    table = state.shards
+    for group in replacement.groups:
+        abort_transactions(state, group)
+    for group in replacement.groups:
+        restart_list(state, group)
+    numbers = [group.info.number for group in replacement.groups]
+    if replacement.adoption is not None:
+        table.lists = {number: table.lists[number] for number in numbers}
+        _adopt(state, replacement.adoption, replacement.dropped_ids)
+    table.lineage = replacement.lineage
+    for group in replacement.groups:
+        table.put(group.info)
+        if group.is_new:
+            rewind_readers(state, group)
+    table.version += 1
+    for group in replacement.groups:
+        _send_catalogue(state, group.info.number, replacement.dropped_ids)
+    # Only now, because a group takes clients as soon as its catalogue names it.
+    for group in replacement.groups:
+        table.announce(PutShard(group.info), SHARDS)
+    table.announce(table.lineage, LINEAGE)
+    return Done()
+
+
+def _adopt(state: State, adoption: Adoption, dropped_ids: tuple[int, ...]) -> None:
+    for topic_id in dropped_ids:
+        if topic := state.topic_by_id(topic_id):
+            state.delete_topic(topic)
+    apply_image(state, Image(0, adoption.changes))
+    state.shards.version = max(state.shards.version, adoption.version)
+
+
+def _send_catalogue(state: State, shard: int, dropped_ids: tuple[int, ...]) -> None:
+    table = state.shards
+    key = replaced_key(shard)
+    # This order also makes the group discard the parts of an order that will never be completed.
+    table.send(shard, table.lineage, key)
+    for topic_id in dropped_ids:
+        table.send(shard, DropTopic(topic_id), key)
+    table.send_image(image_for(state, shard))
+    orders = table.lists[shard]
+    orders.awaited[key] = orders.issued
+
+
+def replace_fields(command: ReplaceShards) -> dict[str, object]:
+    """Describe the command without its catalogue, which has the keys of users."""
+    replacement = command.replacement
+    return {
+        "groups": {str(each.info.number): each.info.cluster_id for each in replacement.groups},
+        "dropped_ids": list(replacement.dropped_ids),
+        "replaces_first": replacement.adoption is not None,
+    }
+
+
+def replace_text(command: ReplaceShards) -> str:
+    return " ".join(f"{name}={value}" for name, value in replace_fields(command).items())
+
+
+@dataclass(frozen=True, slots=True)
+class RemoveShard(Command):
+    """On shard 0: remove a further shard that has no partitions, if it exists."""
+
+    number: int
+
+
+def check_remove(state: State, command: RemoveShard) -> DistlogError | None:
+    if command.number == 0:
+        return InvalidRequest("shard", "shard 0 cannot be removed")
+    names = sorted(topic.name for topic in state.topics() if command.number in topic.shards)
+    if not names:
+        return None
+    listed = ", ".join(names[:NAMED_TOPIC_COUNT_MAX])
+    if len(names) > NAMED_TOPIC_COUNT_MAX:
+        listed += f" and {len(names) - NAMED_TOPIC_COUNT_MAX} more"
+    problem = (
+        f"shard {command.number} has partitions of {listed}: partitions never move, so copy these "
+        "topics, and delete them first"
+    )
+    return InvalidRequest("shard", problem)
+
+
+def apply_remove(state: State, command: RemoveShard) -> Done:
+    table = state.shards
+    if table.lists.pop(command.number, None) is not None:
+        removed = table.by_number.pop(command.number)
+        table.lineage = table.lineage.retiring([removed.cluster_id])
+        table.announce(DropShard(command.number), LINEAGE)
+        table.announce(table.lineage, LINEAGE)
+        if not table.lists:
+            table.by_number.clear()
+        table.changed.notify()
+    return Done()
+
+
+@dataclass(frozen=True, slots=True)
+class Retire(Command):
+    """On a group that has learnt of its replacement or removal: take no clients any more."""
+
+    cluster_id: str
+
+
+RETIRE = Codec[Retire](
+    lambda command: (0, command.cluster_id.encode()), lambda _flags, body: Retire(body.decode())
+)
+
+
+def apply_retire(state: State, command: Retire) -> Done:
+    state.shards.lineage = state.shards.lineage.retiring([command.cluster_id])
+    state.shards.changed.notify()
+    return Done()

@@ -1,0 +1,158 @@
+"""Mends shard 0's state when a shard, or shard 0 itself, has lost a part of its history.
+
+kinds/replacing.py applies these steps in one command.  The functions that change nothing also tell
+the operator beforehand what the command will do.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from distlog.state.groups.stored import CommittedOffset
+from distlog.state.shards.orders import CloseCopy, Count, Order, ShardInfo, Stored, decode_order
+from distlog.state.shards.table import NEXT_IMAGE, OrderList
+from distlog.state.tables import State
+from distlog.state.transaction_commands import EndTransaction
+from distlog.state.transaction_copies import apply_with_orders, transaction_key
+from distlog.state.transactions.table import Transaction, TransactionState
+
+# The generation of a consumer group rises by this much when its members are removed, so that a
+# rebalance that is already proposed cannot bring them back.
+GENERATION_JUMP = 1000
+
+
+class Applicant(Stored, frozen=True):
+    """A Raft group that asks to be a further shard.  It applies no order while it waits."""
+
+    info: ShardInfo
+    # False if the group is that shard already, and only shard 0 is new.
+    is_new: bool
+    # Its last applied order, and the checksum up to it.
+    obeyed: Count
+    checksum: Count
+    # Partition id -> high watermark, of a new group.
+    ends: dict[Count, Count]
+    # The transactional id, the producer id and the number of each open transaction.
+    copies: tuple[tuple[str, Count, Count], ...]
+
+
+# --- Orders --------------------------------------------------------------------------------------
+
+
+def is_in_step(state: State, group: Applicant) -> bool:
+    """Tell whether the shard's list continues the orders that a group has applied."""
+    orders = state.shards.lists.get(group.info.number)
+    return orders is not None and orders.checksum_at(group.obeyed) == group.checksum
+
+
+def pending_orders(state: State, shard: int) -> list[Order]:
+    orders = state.shards.lists.get(shard, OrderList())
+    return [decode_order(encoded)[1] for encoded, _ in orders.pending]
+
+
+def restart_list(state: State, group: Applicant) -> None:
+    """Give a shard a list that continues the orders of a group, and ends its transactions.
+
+    The caller must add an image.
+    """
+    table = state.shards
+    shard = group.info.number
+    old = table.lists.get(shard, OrderList())
+    ends = _ends_of_copies(state, group)
+    orders = OrderList(group.obeyed, group.checksum, awaited=dict.fromkeys(old.awaited, NEXT_IMAGE))
+    if is_in_step(state, group):
+        for encoded, _ in old.pending[group.obeyed - old.forgotten :]:
+            orders.append(encoded)
+    table.lists[shard] = orders
+    for order in ends:
+        table.send(shard, order, transaction_key(order.transactional_id))
+
+
+# --- Transactions --------------------------------------------------------------------------------
+
+
+def transactions_to_abort(state: State, group: Applicant) -> list[Transaction]:
+    """Return the open transactions that write to the shard, or commit offsets of lost records."""
+    table = state.transactions
+    shard = group.info.number
+    topic_ids = set(_topics_on(state, shard).values()) if group.is_new else set()
+    readers = {name for name, _ in table.staged.readers(topic_ids)}
+    return [
+        row
+        for row in table.open_rows()
+        if shard in table.participants.shards_of(row.producer_id)
+        or readers.intersection(table.staged.groups_of(row.transactional_id))
+    ]
+
+
+def abort_transactions(state: State, group: Applicant) -> None:
+    for row in transactions_to_abort(state, group):
+        abort = EndTransaction(row.producer, is_commit=False, forced_number=row.number)
+        apply_with_orders(state, abort)
+
+
+def torn_transactions(state: State, group: Applicant) -> set[str]:
+    """Return the ids of the transactions of which readers may see only a part."""
+    if is_in_step(state, group) and not group.is_new:
+        return set()
+    ends = [*_pending_ends(state, group), *_ends_of_copies(state, group)]
+    # An open transaction is aborted everywhere.
+    whole = {(row.producer_id, row.number) for row in state.transactions.open_rows()}
+    return {each.transactional_id for each in ends if (each.producer_id, each.number) not in whole}
+
+
+def _pending_ends(state: State, group: Applicant) -> list[CloseCopy]:
+    orders = pending_orders(state, group.info.number)
+    return [each for each in orders if isinstance(each, CloseCopy)]
+
+
+def _ends_of_copies(state: State, group: Applicant) -> list[CloseCopy]:
+    """Return an end for each copy: a commit if shard 0 still knows of it, or else an abort."""
+    pending = set(_pending_ends(state, group))
+    ends = []
+    for name, producer_id, number in group.copies:
+        row = state.transactions.find(name)
+        is_latest_commit = (
+            row is not None
+            and row.state is TransactionState.COMMITTED
+            and row.number == number
+            and producer_id in (row.producer_id, row.previous_producer_id)
+        )
+        is_commit = is_latest_commit or CloseCopy(name, producer_id, number, True) in pending
+        ends.append(CloseCopy(name, producer_id, number, is_commit))
+    return ends
+
+
+# --- Consumer groups -----------------------------------------------------------------------------
+
+
+def readers_of(state: State, shard: int) -> list[str]:
+    """Return the consumer groups that read a topic with a partition on a shard."""
+    return sorted({name for name, _ in state.groups.readers(_topics_on(state, shard))})
+
+
+def lowered_offsets(state: State, name: str, group: Applicant) -> Iterator[CommittedOffset]:
+    """Yield the new offsets of a consumer group where it has read records that are lost."""
+    for each in sorted(state.groups.offsets_of(name)):
+        topic = state.topic_by_id(each.topic_id)
+        if topic is None or each.partition >= topic.partition_count:
+            continue
+        partition = topic.partitions[each.partition]
+        end = group.ends.get(partition.partition_id, 0)
+        if partition.shard == group.info.number and each.offset > end:
+            yield each._replace(offset=end, leader_epoch=-1)
+
+
+def rewind_readers(state: State, group: Applicant) -> None:
+    """Make the consumer groups read all records that a new group will take.
+
+    Members must join again, or they would read on from their own positions, and commit those.
+    """
+    for name in readers_of(state, group.info.number):
+        if offsets := list(lowered_offsets(state, name, group)):
+            state.groups.commit(name, offsets, state.now_ms)
+        state.groups.remove_members(name, state.now_ms, GENERATION_JUMP)
+
+
+def _topics_on(state: State, shard: int) -> dict[str, int]:
+    return {topic.name: topic.topic_id for topic in state.topics() if shard in topic.shards}

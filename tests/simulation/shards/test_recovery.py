@@ -1,0 +1,481 @@
+"""Shards that are recovered, rolled back, replaced and removed."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from distlog.cluster.shards import issuer, plans
+from distlog.errors import DistlogError, InvalidRequest, OutcomeUnknown, ShardUnavailable
+from distlog.server.kafka.wire.error_codes import Code
+from distlog.state import queue_catalogue, replacement
+from distlog.state.catalogue import image_for
+from distlog.state.commands import CommitOffsets, StoreGroup
+from distlog.state.groups.classic import GroupProblem
+from distlog.state.groups.stored import CommittedOffset, GroupTable, StoredGroup, StoredMember
+from distlog.state.shards import table
+from distlog.state.shards.orders import TopicStart
+from tests.simulation import tiered
+from tests.simulation.shards.python_clients import values_in
+from tests.simulation.shards.recoveries import (
+    plan,
+    recover,
+    remove,
+    replace,
+    roll_back,
+    snapshot,
+    start_empty,
+    states,
+)
+from tests.simulation.shards.test_kafka_transactions import Producer, begun
+from tests.support.running import run_by
+from tests.support.simulated_client import client_of
+from tests.support.simulated_shards import sharded
+from tests.support.stories import led, records_of
+from tests.support.users import user_with
+
+# Longer than the pauses between dials, polls and petitions.
+NOTICE_S = 6
+two_shards = run_by(sharded, 2, node_count=1)
+three_shards = run_by(sharded, 3, node_count=1)
+
+
+async def write(shards, topic, *values, on=1, **settings):
+    async with client_of(shards[0]) as client:
+        await client.create_topic(topic, shards=on, exist_ok=True, **settings)
+        for value in values:
+            await client.produce(topic, value)
+
+
+async def read(shards, topic, **options):
+    async with client_of(shards[0]) as client:
+        return await values_in(client, topic, **options)
+
+
+async def work(shards, topic):
+    async with client_of(shards[0]) as client, client.queue(topic, group="q") as worker:
+        values = []
+        while jobs := await worker.take(10, timeout_s=3):
+            for job in jobs:
+                values.append(job.value)
+                await job.accept()
+        return values
+
+
+def state_of(group):
+    return group.leader().replica.state_machine
+
+
+def names(group):
+    return sorted(topic.name for topic in state_of(group).topics() if topic.topic_id != 1)
+
+
+async def require_one_catalogue(shards):
+    await asyncio.sleep(2)
+    assert len({frozenset(image_for(state_of(each), 0).changes) for each in shards}) == 1
+    assert set(await states(shards)) == {"ok"}
+
+
+# --- The invariants, each with and without its rules ----------------------------------------------
+
+
+async def rollback_deletes_nothing(shards):
+    await write(shards, "early", b"a")
+    await asyncio.sleep(1)
+    saved = snapshot(shards[0])
+    await write(shards, "late", b"b")
+    shards.cut(0, 1)
+    first = await roll_back(shards[0], saved)
+    # Shard 0 cannot know yet that it was set back, and numbers other orders as it did before.
+    with pytest.raises(OutcomeUnknown):
+        await first.users.set(user_with("jane", "secret"))
+    with pytest.raises(OutcomeUnknown):
+        await first.admin.delete_topic("early")
+    await write(shards, "local", b"c", on=0)
+    shards.heal()
+    await asyncio.sleep(NOTICE_S)
+    assert names(shards[1]) == ["early", "late"], "records are deleted"
+    assert await states(shards) == ["stuck", "stuck"]
+    for refused in (lambda: write(shards, "new", on=0), lambda: replace(shards, 0)):
+        with pytest.raises(InvalidRequest, match=r"set back.*distlog recover"):
+            await refused()
+    await recover(shards[0])
+    effects = await replace(shards, 0)
+    assert names(shards[1]) == ["early", "late", "local"], "records are deleted"
+    assert [await read(shards, each) for each in names(shards[0])] == [[b"a"], [b"b"], [b"c"]]
+    assert "Removes the users: jane" in effects
+    await require_one_catalogue(shards)
+
+
+async def group_skips_nothing(shards):
+    await write(shards, "t", b"kept")
+    saved = snapshot(shards[1])
+    await write(shards, "t", b"lost", b"lost")
+    assert len(await read(shards, "t", group="g")) == 3
+    first = await led(shards[0])
+    member = StoredMember("m", "", "", "", 600_000, 600_000, b"", b"")
+    running = StoredGroup("g", 50, "consumer", "range", "m", (member,))
+    await first.writes.propose(StoreGroup(running))
+    assert first.groups.heartbeat("g", "m", "", 50) is GroupProblem.NONE
+    await recover(shards[1], saved)
+    await replace(shards, 1)
+    # The member outlives the recovery, and commits its position.
+    position = CommittedOffset(first.reads.topic_id("t"), 0, 3)
+    with suppress(DistlogError):
+        await first.writes.propose(
+            CommitOffsets("g", member_id="m", generation=50, offsets=(position,))
+        )
+    first.groups.leave("g", [("m", "")])
+    await write(shards, "t", b"1", b"2", b"3")
+    assert await read(shards, "t", group="g") == [b"1", b"2", b"3"], "records are skipped"
+
+
+async def queue_skips_nothing(shards):
+    await write(shards, "t", b"kept")
+    saved = snapshot(shards[1])
+    await write(shards, "t", b"lost", b"lost")
+    assert len(await work(shards, "t")) == 3
+    await recover(shards[1], saved)
+    await replace(shards, 1)
+    await write(shards, "t", b"new")
+    assert await work(shards, "t") == [b"kept", b"new"], "jobs are skipped"
+    shards[1].kill_all()
+    await start_empty(shards, 1)
+    await replace(shards, 1)
+    await write(shards, "t", b"newer")
+    assert await work(shards, "t") == [b"newer"], "jobs are skipped"
+
+
+async def epochs_never_fall(shards):
+    first = await led(shards[0])
+    epochs = []
+    first.links.changed.append(lambda: epochs.append(first.nodes_by_shard()[1].term))
+    await write(shards, "t", b"a")
+    saved = snapshot(shards[1])
+    for is_empty in (False, True, False):
+        old_term = (await led(shards[1])).nodes().term
+        shards[1].kill_all()
+        shards.by_number[1] = shards.groups[1]
+        await (start_empty(shards, 1) if is_empty else recover(shards[1], saved))
+        await replace(shards, 1)
+        assert (await led(shards[1])).nodes().term > old_term, "an epoch falls"
+        await write(shards, "t", b"b")
+    assert epochs == sorted(epochs), "an epoch falls"
+
+
+@pytest.mark.parametrize(
+    "story", [rollback_deletes_nothing, group_skips_nothing, queue_skips_nothing, epochs_never_fall]
+)
+def test_invariant_holds(story):
+    sharded(story, node_count=1)
+
+
+def has_number(orders, poll):
+    return orders.checksum_at(poll.obeyed) is not None
+
+
+def image_from_the_end(state, image=queue_catalogue.image_of_queues):
+    for order in image(state):
+        has_start = hasattr(order, "start")
+        start = TopicStart(1, 1 << 60, is_append_time=True)
+        yield type(order)(order.name, order.topic_id, start) if has_start else order
+
+
+@pytest.mark.parametrize(
+    ("story", "owner", "rule", "stand_in", "violation"),
+    [
+        (rollback_deletes_nothing, issuer, "continues", has_number, "are deleted"),
+        (rollback_deletes_nothing, plans, "newest_copy", lambda _, own, __: own, "are deleted"),
+        (group_skips_nothing, replacement, "lowered_offsets", lambda *_: (), "are skipped"),
+        (group_skips_nothing, GroupTable, "remove_members", lambda *_: None, "are skipped"),
+        (queue_skips_nothing, queue_catalogue, "image_of_queues", image_from_the_end, "skipped"),
+        (epochs_never_fall, plans, "in_new_era", lambda group, _: group, "an epoch falls"),
+    ],
+)
+def test_invariant_fails_without_rule(monkeypatch, story, owner, rule, stand_in, violation):
+    monkeypatch.setattr(owner, rule, stand_in)
+    with pytest.raises(AssertionError, match=violation):
+        sharded(story, node_count=1)
+
+
+# --- Shard 0 --------------------------------------------------------------------------------------
+
+
+@three_shards
+async def test_first_shard_takes_the_newest_copy(shards):
+    first = await led(shards[0])
+    await first.users.set(user_with("fired", "secret"))
+    await first.users.set(user_with("jane", "secret"))
+    for name in ("gone", "again"):
+        await write(shards, name, b"old", on=2)
+    saved = snapshot(shards[0])
+    shards[1].kill_all()
+    for name in ("gone", "again"):
+        await first.admin.delete_topic(name)
+    await write(shards, "again", b"new", on=2)
+    await write(shards, "jobs", b"lost", on=0)
+    assert await work(shards, "jobs") == [b"lost"]
+    with pytest.raises(OutcomeUnknown):
+        await first.users.remove("fired")
+    await recover(shards[0], saved)
+    with pytest.raises(InvalidRequest, match="shard replace 0"):
+        await write(shards, "early", on=0)
+    with pytest.raises(ShardUnavailable, match="shard 1"):
+        await replace(shards, 0)
+    assert await states(shards) == ["unaccepted", "silent", "stuck"]
+    await shards.restart_all()
+    assert "has deleted: again, gone." in await replace(shards, 0)
+    await require_one_catalogue(shards)
+    assert names(shards[0]) == ["again", "jobs", "jobs.dead"]
+    assert [each.name for each in state_of(shards[1]).users.all()] == ["jane"]
+    assert await read(shards, "again") == [b"new"]
+    await write(shards, "jobs", b"new", on=0)
+    assert await work(shards, "jobs") == [b"new"]
+    for group in shards:
+        await group.stop_all()
+    await shards.restart_all()
+    await shards.ready()
+    await require_one_catalogue(shards)
+
+
+@pytest.mark.parametrize("known_count", [0, 1])
+@run_by(sharded, 1, node_count=1)
+async def test_first_shard_regains_later_shards(shards, *, known_count):
+    for _ in range(known_count):
+        await shards.add()
+    saved = snapshot(shards[0])
+    await shards.add()
+    await write(shards, "t", b"a", on=known_count + 1)
+    await recover(shards[0], saved)
+    await replace(shards, 0)
+    assert await read(shards, "t") == [b"a"]
+    await require_one_catalogue(shards)
+
+
+@two_shards
+async def test_empty_first_shard_must_raise_its_ids(shards):
+    await write(shards, "t", b"a")
+    await roll_back(shards[0], ("n1", type(shards[0].leader().disk)()))
+    with pytest.raises(InvalidRequest, match="distlog recover"):
+        await replace(shards, 0)
+    await recover(shards[0])
+    await replace(shards, 0)
+    assert await read(shards, "t") == [b"a"]
+
+
+@two_shards
+async def test_equal_ids_of_two_histories_stop_the_command(shards):
+    await asyncio.sleep(1)
+    saved = snapshot(shards[0])
+    for name in ("one", "other"):
+        first = await roll_back(shards[0], saved)
+        with suppress(OutcomeUnknown):
+            await first.admin.create_topic(name, tiered.LIMITS, shards=(1,))
+        shards.cut(0, 1)
+    shards.heal()
+    await recover(shards[0])
+    with pytest.raises(InvalidRequest, match="one, other"):
+        await replace(shards, 0)
+    await recover(shards[0], saved)
+    await replace(shards, 0)
+    assert names(shards[0]) == ["one"]
+
+
+@three_shards
+async def test_one_command_accepts_all_groups(shards, *, monkeypatch):
+    monkeypatch.setattr(table, "PART_SIZE_MAX", 100)
+    await write(shards, "t", b"a")
+    await write(shards, "u", b"lost", on=2)
+    shards[2].kill_all()
+    await recover(shards[0])
+    await recover(shards[1])
+    await start_empty(shards, 2)
+    with pytest.raises(InvalidRequest, match="shard replace 0"):
+        await replace(shards, 1)
+    await replace(shards, 0)
+    assert [await read(shards, each) for each in "tu"] == [[b"a"], []]
+    await require_one_catalogue(shards)
+
+
+@run_by(sharded, 2)
+async def test_old_majority_of_first_shard_retires(shards):
+    await write(shards, "t", b"a")
+    await recover(shards[0])
+    await replace(shards, 0)
+    old = [shards[0].machines[name] for name in sorted(shards[0].unused)]
+    # The two histories are no single Raft group.
+    shards[0].watch.fail = lambda _: None
+    for machine in old:
+        await machine.start()
+    await shards.wait_until(
+        lambda: all("stop them" in each.log.shards.closed_because for each in old), "retirement"
+    )
+    assert await records_of(await led(shards[1]), "t") == [b"a"]
+
+
+# --- Further shards -------------------------------------------------------------------------------
+
+
+@run_by(sharded, 2, node_count=1, replicated_log=tiered.SETTINGS)
+async def test_unaccepted_group_serves_and_deletes_nothing(shards):
+    await write(shards, "t", b"a", retention_age_ms=8000)
+    await write(shards, "gone", b"a")
+    saved = snapshot(shards[1])
+    first = await led(shards[0])
+    await first.admin.configure_topic("t", retention_size=None, retention_age_ms=0)
+    await first.admin.delete_topic("gone")
+    log = await recover(shards[1], saved)
+    await asyncio.sleep(30)
+    assert "shard replace 1" in log.readiness().problem
+    assert await states(shards) == ["ok", "unaccepted"]
+    with pytest.raises(InvalidRequest, match="plan has changed"):
+        await plan(shards, 1, "another")
+    assert names(shards[1]) == ["gone", "t"]
+    assert "has deleted: gone." in await replace(shards, 1)
+    assert await read(shards, "t") == [b"a"]
+    await require_one_catalogue(shards)
+
+
+@two_shards
+async def test_rolled_back_shard_needs_recovery(shards):
+    saved = snapshot(shards[1])
+    await write(shards, "t", b"a")
+    await asyncio.sleep(1)
+    await roll_back(shards[1], saved)
+    await asyncio.sleep(NOTICE_S)
+    assert await states(shards) == ["ok", "stuck"]
+    with pytest.raises(InvalidRequest, match="shard 1 was set back"):
+        await replace(shards, 1)
+
+
+@two_shards
+async def test_replaced_group_stops_serving(shards):
+    await write(shards, "t", b"a")
+    old = shards[1]
+    rival = await start_empty(shards, 1)
+    await start_empty(shards, 1)
+    await asyncio.sleep(NOTICE_S)
+    with pytest.raises(InvalidRequest, match=rf"both.*{rival.cluster_id}"):
+        await replace(shards, 1)
+    shards.groups[2].kill_all()
+    await asyncio.sleep(NOTICE_S)
+    with pytest.raises(InvalidRequest, match="old group of shard 1 runs"):
+        await replace(shards, 1)
+    async with client_of(old, timeout_s=3) as client:
+        await client.produce("t", b"b")
+        shards.network.partition(old.machines, shards[0].machines)
+        await asyncio.sleep(NOTICE_S)
+        assert "records in 0 of its 1 partition" in await replace(shards, 1)
+        shards.heal()
+        await shards.wait_until(lambda: old.leader().log.shards.closed_because, "retirement")
+        with pytest.raises(DistlogError):
+            await client.produce("t", b"c")
+    await old.stop_all()
+    shards[0].kill_all()
+    await old.restart_all()
+    log = await led(old)
+    assert "stop them" in log.readiness().problem
+    assert await records_of(log, "t") == [b"a", b"b"]
+
+
+@three_shards
+async def test_removed_shard_retires_and_frees_its_number(shards):
+    await write(shards, "t", on=2)
+    for number, words in ((0, "cannot be removed"), (2, "has partitions of t")):
+        with pytest.raises(InvalidRequest, match=words):
+            await remove(shards, number)
+    await (await led(shards[0])).admin.delete_topic("t")
+    for number in (2, 1):
+        assert await remove(shards, number)
+        assert not await remove(shards, number)
+        old = await led(shards.by_number.pop(number))
+        await asyncio.sleep(NOTICE_S)
+        assert "stop them" in old.readiness().problem
+        await require_one_catalogue(shards)
+    assert not (await led(shards[0])).shards.is_sharded
+    await shards.add(names=("new",))
+    await write(shards, "t", b"a")
+    await require_one_catalogue(shards)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_interrupted_command_can_be_repeated(seed):
+    number = seed % 2
+
+    async def story(shards):
+        await write(shards, "t", b"a")
+        if number:
+            shards[1].kill_all()
+            await start_empty(shards, 1)
+        else:
+            await recover(shards[0])
+        shards.call_delay_s = 0.02
+        shards.repeat_share = 0.3
+        for delay_max_s in (0.004, 0.05, 2.0):
+            found = await plan(shards, number)
+            command = asyncio.create_task(plan(shards, number, found.plan_id))
+            await asyncio.sleep(shards.random.uniform(0, delay_max_s))
+            command.cancel()
+            await asyncio.wait([command])
+            group = shards[shards.random.randrange(2)]
+            (group.leader() or group.used()[0]).crash()
+            await shards.restart_all()
+        await replace(shards, number)
+        await write(shards, "t", b"b")
+        assert await replace(shards, number) == ""
+        assert await read(shards, "t") == [b"a", b"b"][number:]
+        assert len(state_of(shards[0]).shards.lineage.retired_ids) == 1
+        await require_one_catalogue(shards)
+
+    sharded(story, seed=seed)
+
+
+# --- Transactions ---------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("is_order_pending", [False, True])
+@two_shards
+async def test_recovered_shard_keeps_a_commit(shards, *, is_order_pending):
+    producer = await begun(shards, 2)
+    saved = snapshot(shards[1])
+    if is_order_pending:
+        shards[1].kill_all()
+    await producer.end(commit=True)
+    await recover(shards[1], saved)
+    assert "part of a transaction of: x." in await replace(shards, 1)
+    assert [await producer.read(each) for each in (0, 1)] == [[b"a"], [b"a"]]
+
+
+@pytest.mark.parametrize("number", [0, 1])
+@two_shards
+async def test_open_transaction_aborts_everywhere(shards, *, number):
+    producer = await begun(shards, 1)
+    await recover(shards[number])
+    assert "part of a transaction" not in await replace(shards, number)
+    assert await producer.end(commit=True) == Code.PRODUCER_FENCED
+    successor = Producer(producer.kafka, 1)
+    assert not await successor.open()
+    assert not await successor.write(1, b"b")
+    assert not await successor.end(commit=True)
+    assert [await producer.read(each) for each in (0, 1)] == [[], [b"b"]]
+
+
+@two_shards
+async def test_copy_without_an_outcome_is_aborted(shards):
+    saved = snapshot(shards[0])
+    producer = await begun(shards, 2)
+    await recover(shards[0], saved)
+    assert "part of a transaction of: x." in await replace(shards, 0)
+    assert await producer.read(1) == []
+
+
+@two_shards
+async def test_lost_commit_is_named(shards):
+    producer = await begun(shards, 2)
+    saved = snapshot(shards[0])
+    assert not await producer.end(commit=True)
+    await recover(shards[0], saved)
+    assert "part of a transaction of: x." in await replace(shards, 0)
+    assert [await producer.read(each) for each in (0, 1)] == [[], [b"a"]]
