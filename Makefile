@@ -184,6 +184,7 @@ fuzz: $(VENV)/installed-dev ## fuzz the parsers and the HTTP API (INPUTS=100000)
 
 torture: $(VENV)/installed-dev ## run the system tests with ROUNDS=60 of kill -9 and a lag of MISSED_MIB=1536
 	python -m pytest tests/system --full-counts --rounds $(ROUNDS) --missed-mib $(MISSED_MIB) --timeout 0
+	python -m pytest tests/system/shards/drills.py --timeout 0
 
 small-disk: $(VENV)/installed-dev ## test catch-up on a small disk after a lag of MISSED_MIB=1536; needs root and twice that much memory
 	python -m pytest tests/system/test_catch_up.py -k no_space --full-counts --missed-mib $(MISSED_MIB) --timeout 0

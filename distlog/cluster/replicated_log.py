@@ -480,7 +480,7 @@ class ReplicatedLog:
         )
         closed_because = self.shards.closed_because
         if closed_because and readiness.is_ready:
-            cause = self.links.problem(0) or self.shards.problem
+            cause = (self.links.problem(0) or self.shards.problem) if self.shards.number else ""
             problem = f"{closed_because}; shard 0: {cause}" if cause else closed_because
             return Readiness("forming", False, problem)
         return readiness

@@ -62,6 +62,9 @@ class NewAppend(NamedTuple):
 class ShardRules(Protocol):
     """The rules that shards add to a command.  cluster/shards/shards.py implements them."""
 
+    # Why this shard takes no clients, or "".
+    closed_because: str
+
     def admit(self, command: Command) -> None:
         """Raise unless this shard may propose a command now."""
 
@@ -153,6 +156,9 @@ class Writes:
             replica = attachment.attached
             if replica is None or attachment.is_closing or not replica.raft.is_ready_leader:
                 raise attachment.refusal()
+            if self.shards is not None and self.shards.closed_because:
+                # An open stream may have passed the gate before the shard was retired.
+                raise no_leader(self.shards.closed_because)
             found = replica.state_machine.partition_by_name(partition)
             if type(found) is not Partition:
                 found = attachment.partition(partition)

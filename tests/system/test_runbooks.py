@@ -17,10 +17,13 @@ from tests.system.short_journals import JOURNAL, check_equal, copies, flip, load
 pytestmark = pytest.mark.full_only
 
 ALONE = "Most voters are lost"
-# Sections that need a failing disk or a Kafka client, and the tests that cover them.
+# Sections that need a failing disk, a Kafka client or shards, and the tests that cover them.
 ELSEWHERE = {
     "The disk is full": "test_full_disks.py",
     "A transaction stays open": "test_transaction_tools.py",
+    "A shard is down": "shards/drills.py",
+    "A shard is lost": "shards/drills.py",
+    "Shard 0 is lost": "shards/drills.py",
     "History is lost": "test_tiered.py",
     "An fsync failed": "test_failing_disks.py",
     "The file system is read-only": "test_failing_disks.py",

@@ -593,9 +593,7 @@ def _peers(samples: MetricSamples, node: Node) -> None:
 
 def _shards(samples: MetricSamples, log: ReplicatedLog, replica: Replica) -> None:
     shards = log.shards
-    bound = replica.state_machine.shards.by_number.get(shards.number)
-    is_bound = bound is not None and bound.cluster_id == replica.configuration.cluster_id
-    samples.put("shard_accepted", is_bound and not shards.closed_because)
+    samples.put("shard_accepted", shards.is_accepted)
     if shards.number and log.is_leader:
         samples.put("shard_obeying", not shards.problem and not shards.links.problem(0))
     for number, report in shards.reports().items():
