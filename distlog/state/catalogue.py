@@ -12,7 +12,7 @@ from typing import assert_never
 from distlog.security.policy import NO_POLICY, Rule
 from distlog.state import queue_catalogue
 from distlog.state.access import decode_change, decode_user, encode_change, encode_user
-from distlog.state.ids import rank_of
+from distlog.state.ids import rank_of, shard_of
 from distlog.state.quotas import NO_RATES, QuotaEntity
 from distlog.state.settings import TopicConfiguration, decode_settings_rows, encode_settings_row
 from distlog.state.shards.orders import (
@@ -212,7 +212,10 @@ def _put_topic(state: State, order: PutTopic) -> None:
     limits = SegmentLimits(*order.limits)
     configuration = TopicConfiguration(limits, Retention(*order.retention), settings)
     topic = state.topic_by_id(order.topic_id)
-    if topic is None:
+    if topic is None and shards.number == shard_of(order.topic_id) == 0:
+        # A recovered shard 0 regains a topic.  There, checkpoints expect files for partition 0.
+        topic = table.create(order.topic_id, order.name, limits, state.last_applied_index)
+    elif topic is None:
         topic = table.create_empty(order.topic_id, order.name, configuration)
     table.configure(topic, configuration)
     table.add_partitions(topic, order.partition_ids[topic.partition_count :], shards.number)

@@ -64,7 +64,7 @@ class RemoteShard:
         if cluster_id != self._cluster_id or cluster_id is None:
             self._cluster_id = cluster_id
             self.view = ShardView(term_min)
-        self.view = self._merged_view(members)
+        self.view = self._merged_view(members, term_min)
         for link, far in self._reports():
             if self._is_deposed(far):
                 # A frozen leader would keep its callers waiting.
@@ -92,7 +92,7 @@ class RemoteShard:
     def _is_deposed(self, far: Presence) -> bool:
         return far.is_leader and self._is_bound(far) and far.view.term < self.view.term
 
-    def _merged_view(self, members: Sequence[tuple[str, str]]) -> ShardView:
+    def _merged_view(self, members: Sequence[tuple[str, str]], term_min: int) -> ShardView:
         last = self.view
         reports = [far for _, far in self._reports() if self._is_bound(far)]
         if not reports:
@@ -101,7 +101,7 @@ class RemoteShard:
             listed = [ShardNode(node_id, peer_address=address) for node_id, address in members]
             return ShardView(last.term, "", tuple(nodes or listed))
         if self._was_silent and _is_set_back(reports, last.term):
-            last = ShardView()
+            last = ShardView(term_min)
         led = [far for far in reports if far.view.leader_id and far.view.term >= last.term]
         best = max(led or reports, key=lambda far: (far.view.term, far.is_leader)).view
         # Each node knows its own addresses best.
