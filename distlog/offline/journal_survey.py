@@ -29,6 +29,7 @@ from distlog.state.commands import (
     Command,
     CreateTopic,
     Entry,
+    ReplaceShards,
     decode_entry,
     kind_of,
 )
@@ -229,7 +230,11 @@ def _check_entry(journal: JournalSurvey, operation: Operation) -> None:
         fault = Fault(path, operation.position, None, problem, Invariant.ENTRY_READABLE)
         journal.faults.append(fault)
         return
-    created = [each for each in entry.commands if kind_of(each).takes_ids or isinstance(each, Obey)]
+    created = [
+        each
+        for each in entry.commands
+        if kind_of(each).takes_ids or isinstance(each, Obey | ReplaceShards)
+    ]
     if created:
         journal.created[operation.raft_index] = created
 

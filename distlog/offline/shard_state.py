@@ -10,7 +10,7 @@ from typing import Any
 
 from distlog.base.display import count_text, printable
 from distlog.state.checkpoint import CheckpointImage
-from distlog.state.commands import Command
+from distlog.state.commands import Command, ReplaceShards
 from distlog.state.kinds.shards import Obey
 from distlog.state.shards.orders import Image, Order, Part, decode_order
 from distlog.state.shards.table import ShardTable
@@ -38,6 +38,8 @@ class OrderReplay:
 
         Returns nothing for a repeated order, and for a part before the last.
         """
+        if isinstance(command, ReplaceShards) and (adoption := command.replacement.adoption):
+            return adoption.changes
         table = self._table
         if not isinstance(command, Obey) or command.number != table.obeyed + 1:
             return ()
