@@ -400,7 +400,7 @@ async def test_removed_shard_retires_and_frees_its_number(shards):
     await require_one_catalogue(shards)
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.seeds(8, sample=2)
 def test_interrupted_command_can_be_repeated(seed):
     number = seed % 2
 

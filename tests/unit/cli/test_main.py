@@ -53,6 +53,8 @@ HELPS = {
     "cluster_add": ["cluster", "add", "--help"],
     "cluster_remove": ["cluster", "remove", "--help"],
     "cluster_transfer_leadership": ["cluster", "transfer-leadership", "--help"],
+    "shard": ["shard", "--help"],
+    "shard_replace": ["shard", "replace", "--help"],
     "transaction": ["transaction", "--help"],
     "schema": ["schema", "--help"],
     "schema_register": ["schema", "register", "--help"],
