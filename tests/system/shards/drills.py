@@ -23,7 +23,7 @@ class Runbook:
         self._cluster = cluster
         self.left = list(books()[section, block])
         peers = ",".join(node.peer_address for node in cluster.shards[0])
-        self._places = {"N": str(shard), "PEERS": peers}
+        self._places = {"N": str(shard), "HOST:PEERPORT": peers}
 
     def _filled(self, command, node, address, rest=()):
         places = self._places | {"HOST:PORT": address}
@@ -143,9 +143,7 @@ async def test_restore_each_shard_alone(make_cluster, tmp_path):
             (node,) = cluster.shards[number]
             lose(node)
             book = Runbook(cluster, number, section)
-            book.left[0] = (
-                f"distlog restore {url} --shard N --data-dir DATA_DIR --node-id NODE_ID"
-            )
+            book.left[0] = f"distlog restore {url} --shard N --data-dir DATA_DIR --node-id NODE_ID"
             await book.run(node)
             at_risk |= clients.values(number) - kept
             book.serve(node)

@@ -35,14 +35,15 @@ ACTIONS = {
     "describe": (
         "OffsetForTime DescribeTopic Status ListTopics ListGroups DescribeGroup FetchOffsets "
         "GetOffsetLifetime ListQuotas GetQuotaUsage DescribeTransaction DescribeQueue FindSchema "
-        "CheckSchema GetSchema"
+        "CheckSchema GetSchema ListShards"
     ),
     "create": "CreateTopic",
     "administer": (
         "ConfigureTopic TrimTopic AddPartitions DeleteTopic TransferLeadership AddMember "
         "RemoveMember SetTarget Leave GetPolicy ChangePolicy SetUser RemoveUser ListUsers "
         "DeleteGroup DeleteOffsets ResetOffsets SetOffsetLifetime SetQuota AbortTransaction "
-        "Backup ConfigureQueue ResetQueue DeleteQueue RedriveQueue DeleteSchemas ConfigureSchemas"
+        "Backup ConfigureQueue ResetQueue DeleteQueue RedriveQueue DeleteSchemas ConfigureSchemas "
+        "RemoveShard ReplaceShard"
     ),
 }
 
@@ -65,9 +66,10 @@ async def test_every_call_follows_table(subject: str) -> None:
             where = f"{subject} {row.method} {row.topic}: {answer!r}"
             if row.allowed[subject]:
                 assert not isinstance(answer, NotAuthorized), where
-                # An allowed call may fail only because the topic or the lock is missing, or the
-                # topic exists.
-                is_odd = row.topic == "nowhere" or row.method in ("CreateTopic", "SettleJobs")
+                # An allowed call may fail only because the topic, the lock or the shard is missing,
+                # or the topic exists.
+                odd_methods = ("CreateTopic", "SettleJobs", "ReplaceShard")
+                is_odd = row.topic == "nowhere" or row.method in odd_methods
                 assert is_odd or not isinstance(answer, DistlogError), where
                 assert answer is not None, where
             else:
