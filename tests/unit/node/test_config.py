@@ -49,6 +49,8 @@ SAMPLES: dict[str, tuple[str, object]] = {
     "join": ("h1:8400, [::1]:8410", (Address("h1", 8400), Address("::1", 8410))),
     "peer_advertise": ("n2.example:8411", Address("n2.example", 8411)),
     "expect": ("3", 3),
+    "shard": ("2", 2),
+    "first_shard": ("h:1", (Address("h", 1),)),
     "dead_after_s": ("60", 60.0),
     "leave_on_stop": ("true", True),
     "discovery": ("dns://nodes.example:8400", DiscoveryChoice("dns", "nodes.example", 8400)),
@@ -84,6 +86,7 @@ SAMPLES: dict[str, tuple[str, object]] = {
     "durability": ("os", "os"),
     "disk_reserve_size": ("128MiB", 128 * MIB),
     "default_partitions": ("6", 6),
+    "default_shards": ("2,1", "1,2"),
     "default_retention_size": ("2MiB", 2 * MIB),
     "default_retention_age": ("2h", 7_200_000),
     "retention_interval_s": ("2.5", 2.5),
@@ -117,6 +120,8 @@ BESIDE = {
     **dict.fromkeys(("serf_listen", "serf_join", "serf_key_file", "serf_program"), SERF),
     "serf_rpc_auth_file": {**SERF, "DISTLOG_DISCOVERY": "serf://h:7373"},
     "expect": {"DISTLOG_NODE_ID": "n2", "DISTLOG_JOIN": "h:1"},
+    "shard": {"DISTLOG_FIRST_SHARD": "h:1"},
+    "first_shard": {"DISTLOG_SHARD": "1"},
     "acl_model": {"DISTLOG_ACL_POLICY": "p.csv"},
 }
 TLS = {f"DISTLOG_TLS_{name}": "a.pem" for name in ("CERT", "KEY", "CA")}

@@ -84,7 +84,7 @@ def test_message_bytes_match_docs(message: Message, data: bytes) -> None:
 
 def encoded(**changes: object) -> bytes:
     """Return the payload of a greeting with other values in its hello; None leaves a key out."""
-    values = {**msgspec.structs.asdict(HELLO), **changes}
+    values = {**msgspec.to_builtins(HELLO), **changes}
     fields = {key: value for key, value in values.items() if value is not None}
     return msgspec.msgpack.encode(
         {"kind": "greeting", "incarnation": 1, "attempt": 2, "hello": fields}

@@ -31,6 +31,8 @@ seq 1000 | distlog produce --topic far -
 # Every pod gets a new address, and the shards must find each other again.
 kubectl delete pods distlog{,-s1}-{0,1,2}
 all_ready
+# The old addresses stay in the DNS cache for 30 s.
+within 60 distlog topic describe far
 distlog topic create wide --partitions 4 --shards all
 seq 1001 1100 | distlog produce --topic far -
 distlog consume --topic far --from start | diff - <(seq 1100)
