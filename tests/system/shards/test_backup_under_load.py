@@ -1,0 +1,152 @@
+"""Back two shards up while clients work and leaders die, and restore them beside the old ones."""
+
+import asyncio
+import itertools
+import json
+import threading
+
+import pytest
+from confluent_kafka import Producer
+
+from distlog import Client
+from tests.support.backup_load import PARTITION_COUNT, BackupLoad, flaws_in
+from tests.support.process_cluster import until
+from tests.support.released import RELEASES, variables
+from tests.system.commands import run, run_in_new_interpreter
+
+pytestmark = pytest.mark.full_only
+TIMEOUT_S = 60
+
+
+async def transact(addresses, committed):
+    """Write each number to all partitions of the ledger, and abort every fourth."""
+    stopping = threading.Event()
+
+    def work():
+        settings = {"transactional.id": "billing", "log_level": 0}
+        producer = Producer({"bootstrap.servers": addresses, **settings})
+        producer.init_transactions(TIMEOUT_S)
+        for number in itertools.takewhile(lambda _: not stopping.is_set(), itertools.count()):
+            producer.begin_transaction()
+            for partition in range(PARTITION_COUNT):
+                producer.produce("ledger", b"%d" % number, partition=partition)
+            assert producer.flush(TIMEOUT_S) == 0
+            if number % 4:
+                producer.commit_transaction(TIMEOUT_S)
+                committed.append(b"%d" % number)
+            else:
+                producer.abort_transaction(TIMEOUT_S)
+
+    working = asyncio.create_task(asyncio.to_thread(work))
+    try:
+        await asyncio.shield(working)
+    finally:
+        stopping.set()
+        await working
+
+
+async def back_up(cluster, url, *flags, status=0):
+    done = await run("backup", url, "--server", cluster.shards[1].addresses, "--json", *flags)
+    assert done.status == status, done
+    return json.loads(done.output)
+
+
+def test_backup_under_load_restores(make_cluster, tmp_path):
+    url = str(tmp_path / "backups")
+    old = make_cluster()
+    old.add_shard()
+    new = make_cluster(["n1"])
+    new.add_shard()
+    kafka_addresses = old.serve_kafka()
+
+    async def story():
+        old.start()
+        await old.all_ready()
+        async with Client(old.addresses) as client:
+            load = BackupLoad(client)
+            await load.create_topics()
+            async with load.running(transact(kafka_addresses, load.done["ledger"])):
+                await load.advance(10)
+                taken = [await back_up(old, url)]
+                for shard in old.shards:
+                    shard.kill(await shard.leader_of_any())
+                    taken.append(await back_up(old, url))
+                    await load.advance(10)
+                acknowledged = load.acknowledged()
+                taken.append(await back_up(old, url))
+        print("pauses in ms:", [each["pause_ms"] for each in taken])
+        assert (await run("backup", "prune", url, "--keep", "1")).status == 0
+        for shard, node in enumerate(new):
+            flags = ("--node-id", node.node_id, "--data-dir", str(node.data_dir))
+            restored = await run("restore", url, "--shard", str(shard), *flags)
+            assert restored.status == 0, restored
+            assert (await run("verify", str(node.data_dir))).status == 0
+        new.start()
+        await new.all_ready()
+        async with Client(new.addresses) as client:
+
+            async def is_settled():
+                return not await client.list_transactions()
+
+            await until(is_settled, "the aborts reach all shards")
+            assert await flaws_in(client, acknowledged) == set()
+        assert (await back_up(new, url))["cluster_id"] != taken[0]["cluster_id"]
+
+    asyncio.run(story())
+
+
+def test_part_never_passes_for_the_whole(make_cluster, tmp_path):
+    url = str(tmp_path / "backups")
+    cluster = make_cluster(["n1"])
+    cluster.add_shard()
+    released = variables(RELEASES["0.4.0"].unpack(tmp_path / "release"))
+
+    async def story():
+        cluster.start()
+        await cluster.all_ready()
+        arguments = ("backup", url, "--server", cluster["s1n1"].address, "--timeout", "3")
+        done = await run_in_new_interpreter(*arguments, variables=released)
+        assert done.status == 1
+        assert "0.5.0 or later" in done.errors, done
+        assert not list(tmp_path.glob("backups/*"))
+        cluster.kill("n1")
+        taken = await back_up(cluster, url, "--timeout", "1", status=1)
+        assert (taken["absent_shards"], taken["is_complete"]) == ([0], False)
+
+    asyncio.run(story())
+
+
+def test_lost_history_of_each_shard_is_put_back(make_cluster, tmp_path):
+    url = str(tmp_path / "backups")
+    history = tmp_path / "history"
+    history.mkdir()
+    store = ("--object-store", str(history))
+    quick = ("--retention-interval-s", "0.1", "--checkpoint-interval-s", "1")
+    cluster = make_cluster(["n1"], *store, *quick)
+    cluster.add_shard()
+
+    async def story():
+        cluster.start()
+        await cluster.all_ready()
+        async with Client(cluster.addresses) as client:
+            configs = {"remote.storage.enable": "true", "segment.bytes": 65536}
+            configs["local.retention.bytes"] = 0
+            await client.create_topic("t", partition_count=2, shards="all", configs=configs)
+            for partition in (0, 0, 1, 1):
+                await client.produce(bytes(40_000), topic="t", partition=partition)
+
+            async def is_archived():
+                first_segments = tmp_path.glob(f"cluster-*/**/topics/*/{0:020d}.log")
+                # Only the topic `default` keeps its first segment.
+                return len(list(first_segments)) == 1
+
+            await until(is_archived, "both shards archive")
+        await back_up(cluster, url)
+        objects = {path: path.read_bytes() for path in history.glob("*/0/*/*")}
+        for path in objects:
+            path.unlink()
+        done = await run("backup", "restore-history", url, *store, "--server", cluster.addresses)
+        assert b"put 2 segments back" in done.output, done
+        assert {path: path.read_bytes() for path in objects} == objects
+
+    asyncio.run(story())
