@@ -205,6 +205,7 @@ bench: $(VENV)/installed-dev ## run all benchmarks, and write the tables of docs
 	python -m benchmarks.queues --write $(BENCH)
 	python -m benchmarks.celery_brokers --write $(BENCH)
 	python -m benchmarks.quotas --write $(BENCH)
+	python -m benchmarks.scaling --write $(BENCH)
 	python -m benchmarks.frames $(BENCH)
 	python -m benchmarks.overhead $(BENCH)
 	python -m benchmarks.storage $(BENCH)

@@ -15,6 +15,7 @@ pauses           how much each background job delays a steady producer
 transactions     commits a second beside Kafka, and what filtering aborted records costs readers
 quotas           how well a quota holds a client that floods the leader; writes a table of
                  docs/change/measurements.md
+scaling          one topic on one to three shards; writes two tables and a plot of performance.md
 schemas          lookups and writes with a full schema registry
 frames           a scan into Polars beside confluent-kafka with json.loads, and an export's memory
 scrape           how long a scrape blocks the event loop

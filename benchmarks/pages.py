@@ -24,17 +24,19 @@ def write_table(
     headings: Sequence[str],
     rows: Sequence[Sequence[str]],
     root: Path = ROOT,
+    *,
+    above: str = "",
 ) -> None:
     """Replace the named table in the page that has its marks.
 
-    Also update the rows of the README that have the same label.
+    Also update the rows of the README that have the same label.  `above` precedes the table.
     """
     marks = f"<!-- benchmarks.{name} writes from here -->", "<!-- to here -->"
     for page in (root / each for each in PAGES if (root / each).exists()):
         before, begin, rest = page.read_text("utf-8").partition(marks[0])
         _, end, after = rest.partition(marks[1])
         if end:
-            text = f"{markdown(headings, rows)}\n\n{fill(method, WIDTH)}"
+            text = f"{above}{markdown(headings, rows)}\n\n{fill(method, WIDTH)}"
             page.write_text(f"{before}{begin}\n\n{text}\n\n{end}{after}", "utf-8")
             _update_readme(root / "README.md", rows)
             return
@@ -52,7 +54,9 @@ def _update_readme(readme: Path, rows: Sequence[Sequence[str]]) -> None:
     readme.write_text("\n".join(lines), "utf-8")
 
 
-def write_plot(panels: Mapping[str, Mapping[str, Sequence[float]]], root: Path = ROOT) -> None:
+def write_plot(
+    panels: Mapping[str, Mapping[str, Sequence[float]]], root: Path = ROOT, path: str = PLOT
+) -> None:
     """Draw a panel for each title.
 
     Each system gets a bar for the median of its runs, and a line for their range.
@@ -74,4 +78,4 @@ def write_plot(panels: Mapping[str, Mapping[str, Sequence[float]]], root: Path =
         axes.invert_yaxis()
         axes.set_xticks([])
         axes.spines[["top", "right", "bottom"]].set_visible(False)
-    figure.savefig(root / PLOT, dpi=100)
+    figure.savefig(root / path, dpi=100)

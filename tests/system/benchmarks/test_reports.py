@@ -14,7 +14,7 @@ from typing import cast
 
 import pytest
 
-from benchmarks import speed, usual_report
+from benchmarks import scaling, speed, usual_report
 from benchmarks.figures import Figure, number, table
 from benchmarks.instrumented import REST, part_of
 from benchmarks.pages import PAGE, PLOT, ROOT, write_plot, write_table
@@ -172,3 +172,27 @@ def test_sample_counts_for_innermost_package(files: list[str], package: str | No
     for file in files:
         frame = SimpleNamespace(f_code=SimpleNamespace(co_filename=file), f_back=frame)
     assert part_of(cast(FrameType, frame)) == package
+
+
+@pytest.mark.parametrize(
+    ("used", "busy_percent", "counts"), [(1.0, 50, True), (0.05, 50, False), (1.0, 99, False)]
+)
+def test_scaling_counts_only_saturated_leaders(used, busy_percent, counts):
+    places = [SimpleNamespace(address=each) for each in "ab"]
+    sample = scaling.Sample(100, {"a": 1.0, "b": used, "follower": 0.0}, busy_percent)
+    assert (not scaling.flaw_of(sample, places)) is counts
+
+
+@pytest.mark.full_only
+def test_scaling_writes_ratios_into_the_manual(tmp_path):
+    page = tmp_path / PAGE
+    page.parent.mkdir(parents=True)
+    page.write_bytes((ROOT / PAGE).read_bytes())
+    (tmp_path / "README.md").write_text("")
+    gains = scaling.gain_figures("writes", {1: [50], 2: [95], 3: [120]}, at_least=2.5)
+    assert [each.is_met for each in gains] == [None, None, False]
+    scaling.write([*gains, Figure("a cost", "ms", [7])], "Method.", tmp_path)
+    text = page.read_text("utf-8")
+    assert "| writes | 1 x | 1.9 x | 2.4 x |" in text
+    assert "| a cost | 7 ms |" in text
+    assert (tmp_path / scaling.PLOT).exists()
