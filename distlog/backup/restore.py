@@ -98,14 +98,20 @@ def shard_to_restore(manifest: Manifest, shard: int | None) -> int:
         )
     elif (shard or 0) in manifest.saved:
         return shard or 0
-    elif shard in manifest.raft_indexes:
+    elif shard is not None and shard in manifest.raft_indexes:
         problem = (
             f"lacks shard {shard}, which did not answer: restore all shards from a complete "
-            f"--backup, or only this one, and then run `distlog shard replace {shard}`"
+            f"--backup, or only this one, and then run `{replace_command(manifest, shard)}`"
         )
     else:
         problem = f"has no shard {shard}, only {numbers}"
     raise InvalidRequest(f"backup {manifest.name}", problem)
+
+
+def replace_command(manifest: Manifest, absent: int) -> str:
+    """Return the command that joins a shard from another backup to the shards of this one."""
+    # Without a further shard from its own backup, shard 0 itself is not accepted yet.
+    return f"distlog shard replace {absent if any(manifest.saved) else 0}"
 
 
 def restore(

@@ -19,7 +19,14 @@ from random import SystemRandom
 
 from distlog.backup.leases import BACKUP, Lease
 from distlog.backup.repository import Contents
-from distlog.backup.restore import Loss, Restored, Target, restore, shard_to_restore
+from distlog.backup.restore import (
+    Loss,
+    Restored,
+    Target,
+    replace_command,
+    restore,
+    shard_to_restore,
+)
 from distlog.base.disk import RealDisk
 from distlog.base.display import count_text, printable, size_text
 from distlog.base.object_store.interface import is_damage
@@ -163,7 +170,7 @@ def _shard_notes(contents: Contents, target: Target) -> Iterator[str]:
     for number in (each.number for each in manifest.absent):
         yield (
             f"MISSING: all of shard {number}. Restore it from an older backup, and then run "
-            f"`distlog shard replace {number}`"
+            f"`{replace_command(manifest, number)}`"
         )
 
 

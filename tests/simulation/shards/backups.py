@@ -42,10 +42,11 @@ async def _pull(call):
     return replace(instant, shard=call.shard, shard_ids=dict(head.shard_ids))
 
 
-async def back_up(shards):
-    """Return a new repository with one backup."""
+async def back_up(shards, absent=None):
+    """Return a new repository with one backup, which may lack a shard."""
     repository = Repository(FaultyStore())
-    Upload(repository, ignore).take(*map(Replay, await instants_of(shards)))
+    streams = [Replay(each) for each in await instants_of(shards) if each.shard != absent]
+    Upload(repository, ignore).take(*streams)
     return repository
 
 

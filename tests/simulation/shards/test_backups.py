@@ -8,7 +8,10 @@ import pytest
 from distlog.api.log.v1 import log_pb2
 from distlog.backup import common_instant
 from distlog.backup.node_stream import NodeCall, NodeFailed
+from distlog.backup.restore import replace_command
 from distlog.client.admin import routing_of
+from distlog.client.shard_admin import replace_shard
+from distlog.client.transport.attempts import Deadline
 from distlog.cluster.maintenance.write_pause import PAUSE_MAX_S, WritePause
 from distlog.cluster.shards import issuer
 from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable
@@ -251,3 +254,35 @@ def test_history_of_a_further_shard_is_restored(has_store):
 
     stores = dict.fromkeys(("n1", "s1n1"), store)
     sharded(story, 2, node_count=1, stores=stores, replicated_log=SETTINGS)
+
+
+@pytest.mark.parametrize("absent", [0, 1])
+@pytest.mark.parametrize("shard_count", [2, 3])
+@run_by(sharded, 0, node_count=1)
+async def test_older_backup_supplies_an_absent_shard(shards, *, absent, shard_count):
+    await shards.start(shard_count)
+    await shards.ready()
+    repositories = []
+    async with any_client(shards) as client:
+        await client.create_topic("t", partition_count=shard_count, shards="all")
+        for value, left_out in ((b"old", None), (b"new", absent)):
+            for partition in range(shard_count):
+                await client.produce(value, topic="t", partition=partition)
+            await client.create_topic(value.decode(), shards=[1 - absent])
+            repositories.append(await back_up(shards, left_out))
+    older, incomplete = repositories
+    new = beside(shards)
+    for number in range(shard_count):
+        repository = older if number == absent else incomplete
+        await restore_group(new, repository, number, f"r{number}", skips_damage=True).start()
+    replaced = int(replace_command(incomplete.choose(None), absent).split()[-1])
+    # The refused groups petition shard 0 meanwhile.
+    await asyncio.sleep(5)
+    async with any_client(new, 0) as client:
+        plan = await replace_shard(routing_of(client), replaced, "", Deadline(30))
+        await replace_shard(routing_of(client), replaced, plan.plan_id, Deadline(30))
+    await new.ready()
+    async with any_client(new) as client:
+        expected = [b"new"] * (shard_count - 1) + [b"old"] * shard_count
+        assert sorted(await values_in(client)) == expected
+        await client.produce(b"value", topic="new")
