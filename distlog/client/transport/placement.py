@@ -133,9 +133,16 @@ async def read_partition(
     prefer: str = "",
 ) -> Result:
     """Like `Routing.read`, at the shard of a partition."""
+    if not routing.has_answered:
+        # Unlike `meet`, this begins at the preferred node, and fails as a read does.
+        await routing.read(_no_call, deadline, prefer, at_any_shard=True)
     return await at_partition(
         routing, topic, partition, deadline, lambda shard: shard.read(call, deadline, prefer)
     )
+
+
+async def _no_call(_node: RemoteNode, _timeout_s: float) -> None:
+    """Do nothing: the node has answered already."""
 
 
 class TopicPart(NamedTuple):

@@ -110,6 +110,7 @@ async def write_through_faults(shards):
             await readers
 
 
+@pytest.mark.seeds(20, sample=1)
 def test_faults_lose_and_repeat_no_record(seed):
     sharded(write_through_faults, 3, seed)
 

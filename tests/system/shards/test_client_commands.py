@@ -115,7 +115,11 @@ async def test_logins_hold_on_every_shard(make_cluster):
             await root.create_topic("t", shards=1)
             await root.set_user("alice", "a long password")
             await root.change_policy(
-                add=[Rule("alice", "t", "produce"), Rule("oidc:bob", "t", "consume")]
+                add=[
+                    Rule("oidc:root", "*", "*"),
+                    Rule("alice", "t", "produce"),
+                    Rule("oidc:bob", "t", "consume"),
+                ]
             )
             async with alice.producer("t") as producer:
                 await producer.produce(b"x")
