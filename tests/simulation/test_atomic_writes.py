@@ -51,7 +51,8 @@ def sender_of(cluster: SimulatedCluster, name: str, timeout_s: float) -> AtomicW
     random = Random(cluster.random.getrandbits(64))
     routing = SimulatedRouting(cluster.network, name, addresses, random)
     # The simulated servers do not describe topics.
-    routing.shards.placements["out"] = Placement(0, (0,) * len(LOGS))
+    for topic in ("out", "default"):
+        routing.shards.placements[topic] = Placement(0, (0,) * len(LOGS))
     return AtomicWrites(routing, timeout_s)
 
 

@@ -17,7 +17,11 @@ from distlog.api.log.v1 import log_pb2
 from distlog.base.throttle import Throttle
 from distlog.client.batches import Batch, PartitionCount
 from distlog.client.transport.attempts import READ_ELSEWHERE, Deadline
-from distlog.client.transport.placement import forget_placement, placement_of, routing_for
+from distlog.client.transport.placement import (
+    forget_placement,
+    routing_for,
+    shards_to_call,
+)
 from distlog.client.transport.routing import Routing
 from distlog.client.transport.streams import BatchStream
 from distlog.client.values import DEFAULT_TOPIC
@@ -205,9 +209,9 @@ class PartitionReader:
         topic = self._settings.topic
         deadline = Deadline(min(self._settings.timeout_s, LOOKUP_TIMEOUT_S))
         if self._request.counts_partitions:
-            found = await placement_of(self._first, topic, deadline, age_max_s=0)
-            if len(found.shards) > self._partition_count:
-                self._partition_count = len(found.shards)
+            shards = await shards_to_call(self._first, topic, deadline, age_max_s=0)
+            if len(shards) > self._partition_count:
+                self._partition_count = len(shards)
                 return PartitionCount(self._partition_count)
         self._routing = await routing_for(
             self._first, topic, self.partition, deadline, age_max_s=PLACEMENT_AGE_MAX_S

@@ -14,11 +14,10 @@ from collections.abc import Sequence
 
 from distlog.client.producing.identities import ProducerIdentity, open_identity
 from distlog.client.transport.attempts import Deadline, is_retried
-from distlog.client.transport.placement import placement_of
+from distlog.client.transport.placement import shards_to_call
 from distlog.client.transport.routing import Routing
 from distlog.errors import (
     DistlogError,
-    NotAuthorized,
     OutcomeUnknown,
     ProducerFenced,
     ProducerUnknown,
@@ -60,8 +59,8 @@ async def _shards_of(
     routing: Routing, topic: str, partition: int | None, deadline: Deadline
 ) -> Sequence[int]:
     try:
-        shards = (await placement_of(routing, topic, deadline, age_max_s=0)).shards
-    except (TopicNotFound, NotAuthorized):
+        shards = await shards_to_call(routing, topic, deadline, age_max_s=0)
+    except TopicNotFound:
         # As without shards, only the first record fails.
         return (0,)
     if partition is not None and partition < len(shards):

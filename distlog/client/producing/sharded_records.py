@@ -13,7 +13,11 @@ from distlog.base.tracing.spans import Tracer
 from distlog.client.producing.partitioning import KnownPartitions, needs_partition
 from distlog.client.producing.single_records import SingleRecords
 from distlog.client.transport.attempts import Deadline
-from distlog.client.transport.placement import at_partition, forget_placement, placement_of
+from distlog.client.transport.placement import (
+    at_partition,
+    forget_placement,
+    shards_to_call,
+)
 from distlog.client.transport.routing import Routing
 from distlog.client.values import DEFAULT_TOPIC, NewRecord
 from distlog.errors import PartitionCountChanged, PartitionNotFound
@@ -58,7 +62,7 @@ class ShardedRecords:
             return await at_partition(routing, topic, partition, deadline, call)
         pauses = routing.retry_pauses()
         while True:
-            shards = (await placement_of(routing, topic, deadline)).shards
+            shards = await shards_to_call(routing, topic, deadline)
             if len(shards) > 1 and record.key is None and expected_offset is not None:
                 error = needs_partition(topic, len(shards))
                 forget_placement(routing, topic, error)

@@ -19,7 +19,13 @@ from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.routing import RemoteNode, Routing
 from distlog.client.transport.shards import Placement
 from distlog.client.values import DEFAULT_TOPIC, PartitionRange, TopicRange
-from distlog.errors import PartitionNotFound, ShardUnavailable, Unreachable, WrongShard
+from distlog.errors import (
+    NotAuthorized,
+    PartitionNotFound,
+    ShardUnavailable,
+    Unreachable,
+    WrongShard,
+)
 
 Result = TypeVar("Result")
 # A client that has used more topics forgets their placements, and asks again.
@@ -79,6 +85,19 @@ async def _ask(routing: Routing, topic: str, deadline: Deadline) -> Placement:
     return Placement(response.placement.topic_id, shards, asked_at)
 
 
+async def shards_to_call(
+    routing: Routing, topic: str, deadline: Deadline, *, age_max_s: float = math.inf
+) -> tuple[int, ...]:
+    """Return the shards of `placement_of`, before a read or a write.
+
+    A caller without rights gets shard 0, whose refusal then names the right that it really needs.
+    """
+    try:
+        return (await placement_of(routing, topic, deadline, age_max_s=age_max_s)).shards
+    except NotAuthorized:
+        return (0,)
+
+
 def forget_placement(routing: Routing, topic: str, error: Exception) -> None:
     """Forget a topic's placement, because `error` suggests that it is out of date."""
     routing.shards.placements.pop(topic or DEFAULT_TOPIC, None)
@@ -89,16 +108,15 @@ def forget_placement(routing: Routing, topic: str, error: Exception) -> None:
 async def routing_for(
     routing: Routing, topic: str, partition: int, deadline: Deadline, *, age_max_s: float = math.inf
 ) -> Routing:
-    """Return the routing of a partition's shard.  Raises TopicNotFound and PartitionNotFound."""
+    """Return the routing of a partition's shard.  Raises TopicNotFound."""
     await routing.meet(deadline)
     if not routing.shards.by_number:
         return routing
-    shards = (await placement_of(routing, topic, deadline, age_max_s=age_max_s)).shards
+    shards = await shards_to_call(routing, topic, deadline, age_max_s=age_max_s)
     if partition >= len(shards):
-        shards = (await placement_of(routing, topic, deadline, age_max_s=0)).shards
-    if partition >= len(shards):
-        raise PartitionNotFound(topic or DEFAULT_TOPIC, partition)
-    return routing.of_shard(shards[partition])
+        shards = await shards_to_call(routing, topic, deadline, age_max_s=0)
+    # Only shard 0 can deny a partition: the shard that has answered may not know it yet.
+    return routing.of_shard(shards[partition] if partition < len(shards) else 0)
 
 
 async def at_partition(

@@ -161,10 +161,6 @@ class TopicReads:
         topic = self._attachment.state.topic_by_name(name or DEFAULT_TOPIC)
         return () if topic is None else topic.shards
 
-    def has_partition(self, name: TopicPartition) -> bool:
-        """Return whether this node knows a partition, on whichever shard."""
-        return self._attachment.state.partition_by_name(name) is not None
-
     def topic_id(self, name: str) -> int:
         """Return the id of a topic, as this node has applied it.  Raises TopicNotFound."""
         return self._attachment.topic(name).topic_id

@@ -100,8 +100,8 @@ class ShardRoutes:
     async def check(self, name: TopicPartition, *, is_older: bool) -> None:
         """Raise InvalidRequest if an older client cannot use a partition.
 
-        A further shard first catches up if it does not know the partition, so that it never denies
-        a new one.  Raises NoLeader.
+        A further shard catches up before it denies a partition: the client may have learned of a
+        new one from another shard.  Raises NoLeader.
         """
         reads = self._log.reads
         if is_older:
@@ -110,8 +110,10 @@ class ShardRoutes:
                 await confirm(self._log, self._timeout_s)
             if shard := max(reads.shards(name.topic), default=0):
                 raise _needs_upgrade(name.topic, shard)
-        elif self.shards.number and not reads.has_partition(name):
-            await self.confirm_topic(name.topic)
+        elif self.shards.number and reads.shard_of(name) != self.shards.number:
+            await confirm(self._log, self._timeout_s)
+            if reads.shard_of(name) != self.shards.number:
+                await self.shards.catch_up()
 
     async def confirm_topic(self, topic: str) -> None:
         """On a further shard, wait for all acknowledged changes of a topic.  Raises NoLeader.

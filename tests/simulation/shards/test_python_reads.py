@@ -107,6 +107,19 @@ async def test_cut_off_shard_denies_no_new_topic(shards):
 
 
 @three_shards
+async def test_cut_off_shard_denies_no_new_partition(shards):
+    async with any_client(shards, 0) as client:
+        await client.create_topic("t", shards=1)
+        shards.cut(0, 1)
+        adding = asyncio.create_task(client.add_partitions("t", partition_count=2))
+        await asyncio.sleep(0.5)
+        shards.loop.call_later(1, shards.heal)
+        reading = anext(client.consume("t", partition=1))
+        record, *_ = await asyncio.gather(reading, client.produce("t", b"x", partition=1), adding)
+        assert record.value == b"x"
+
+
+@three_shards
 async def test_wrong_names_and_placements(shards):
     async with any_client(shards) as client:
         await spread(client)

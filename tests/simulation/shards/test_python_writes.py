@@ -93,6 +93,7 @@ async def write_through_faults(shards):
         await asyncio.sleep(1)
         is_over = True
         await writers
+        assert not readers.done(), readers.exception()
         records = await records_in(client)
         stored = [(each.value, each.partition, each.offset) for each in records]
         assert sorted(stored) == sorted(

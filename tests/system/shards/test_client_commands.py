@@ -128,6 +128,7 @@ async def test_logins_hold_on_every_shard(make_cluster):
                 with pytest.raises(NotAuthorized):
                     await call
             await root.remove_user("alice")
-            for caller in (alice, stranger):
-                with pytest.raises(NotAuthenticated):
-                    await caller.produce("t", b"")
+            with pytest.raises(NotAuthenticated):
+                await alice.produce("t", b"")
+            with pytest.raises(NotAuthorized, match="may not produce"):
+                await stranger.produce("t", b"")
