@@ -8,6 +8,7 @@ import ssl
 import msgspec
 import pytest
 
+from distlog.api.shards import KNOWS_SHARDS
 from distlog.cluster.relay import Reply
 from distlog.cluster.shards.link_messages import (
     OPENING,
@@ -138,7 +139,7 @@ async def test_shard_without_the_policy_file_serves_nobody(make_cluster, tmp_pat
 
     async with cluster.channel("s1n1") as channel:
         for method in ("Log/Produce", "Log/Consume", "Cluster/TransferLeadership"):
-            call = channel.unary_unary(f"/log.v1.{method}")(b"")
+            call = channel.unary_unary(f"/log.v1.{method}")(b"", metadata=[KNOWS_SHARDS])
             assert "shard 1 has not received" in await call.details()
     kafka = kafka_server.Client(*await asyncio.open_connection(node.host, node.kafka_port))
     fetched = await kafka.call(Key.FETCH, 12, fetch_values({"default": {0: 0}}))
