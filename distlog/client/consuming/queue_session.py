@@ -21,7 +21,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import math
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
@@ -511,6 +510,7 @@ class QueueSession:
             sending.cancel()
             checking.cancel()
             call.cancel()
+            self._turns.leave(stream.shard)
             # The next call does not name these jobs, so the leader takes them back.
             for job in self._drain_ready(stream):
                 stream.release(job)
@@ -660,12 +660,9 @@ class QueueSession:
             room -= len(each.held)
         prefetch = self._prefetch_count()
         wanted_count = max(0, min(len(self.waiters) + prefetch - len(self._ready), room))
-        if not (self._is_spread and wanted_count):
+        if not self._is_spread:
             return wanted_count
-        if not self._turns.may_ask(stream.shard, asyncio.get_running_loop().time()):
-            return 0
-        share = math.ceil(prefetch / len(self._job_shards))
-        return min(wanted_count, len(self.waiters) + share)
+        return self._turns.share_of(stream.shard, wanted_count, self._now_s)
 
     def _prefetch_count(self) -> int:
         prefetch = self.settings.prefetch
@@ -693,6 +690,10 @@ class QueueSession:
                     stream.unannounced += [job for job in jobs if job.was_lost]
             if stream.unannounced:
                 stream.work.set()
+            if self._is_spread and response.HasField("has_jobs"):
+                note = self._turns.enter if response.has_jobs else self._turns.leave
+                note(stream.shard)
+                self._wake_senders()
             if response.is_empty:
                 self.is_stopped = True
             if response.jobs or response.is_empty:
@@ -716,8 +717,9 @@ class QueueSession:
             else:
                 self._return_early(job)
         if kept:
-            self._turns.kept(stream.shard)
+            self._turns.leave(stream.shard)
             self._lost_jobs += [job for job in kept if job.was_lost]
+        self._turns.enter(stream.shard)
         self._wake_senders()
         return kept
 
@@ -736,7 +738,6 @@ class QueueSession:
     def _return_early(self, job: Job) -> None:
         """Give back a job that the program has not seen."""
         job.is_late = True
-        self._turns.returned(job.shard)
         self._add(job, RETURNED)
 
     def _confirmed(self, stream: QueueStream, message: log_pb2.WorkConfirmation) -> None:

@@ -1,14 +1,14 @@
 """The streams of one worker, and how they share the worker's demand for jobs.
 
 A worker has a stream to shard 0, and one to each further shard that has partitions of its topics.
-It cannot know which shards have jobs, so it asks all of them, and returns the jobs that it cannot
-begin.  The fastest shard would then always win.  So the shards whose jobs went back have the next
-*turn*, during which the worker asks no other shard.
+The shards that are known to have jobs take turns, because otherwise the fastest would always win.
+All other shards are asked all the time.  If several deliver at once, the surplus goes back.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
@@ -16,8 +16,8 @@ from typing import Any, NamedTuple
 from distlog.client.consuming.job import Confirmation, Job
 from distlog.client.transport.routing import RemoteNode, Routing
 
-# A turn ends after this time without a job, because other workers may have taken the returned jobs.
-TURN_S = 0.15
+# A shard that does not answer for this long loses its turn.
+TURN_S = 0.5
 
 
 class Sent(NamedTuple):
@@ -82,26 +82,31 @@ class QueueStream:
 
 
 class Turns:
-    """Decides which shards a worker asks for jobs."""
+    """Divides a worker's demand among the shards."""
 
     def __init__(self) -> None:
-        # The shards that have the turn.  While there are none, the worker asks all shards.
-        self._shards: set[int] = set()
-        # When the worker began to ask these shards for the next job.
-        self._asked_s: float | None = None
+        # The shards that have jobs, the next one first.  With each: since when it has been asked.
+        self._line: dict[int, float | None] = {}
 
-    def returned(self, shard: int) -> None:
-        self._shards.add(shard)
-        self._asked_s = None
+    def enter(self, shard: int) -> None:
+        """Note that a shard has jobs.  It keeps its place if it has one."""
+        self._line[shard] = None
 
-    def kept(self, shard: int) -> None:
-        self._shards.discard(shard)
-        self._asked_s = None
+    def leave(self, shard: int) -> None:
+        self._line.pop(shard, None)
 
-    def may_ask(self, shard: int, now_s: float) -> bool:
-        """Tell whether a worker that wants jobs may ask a shard."""
-        if self._asked_s is None:
-            self._asked_s = now_s
-        elif now_s - self._asked_s >= TURN_S:
-            self._shards.clear()
-        return not self._shards or shard in self._shards
+    def share_of(self, shard: int, wanted_count: int, now_s: float) -> int:
+        """Return how many of the wanted jobs to ask of a shard."""
+        for each, asked_s in list(self._line.items()):
+            if asked_s is not None and now_s - asked_s > TURN_S:
+                self.leave(each)
+        if shard not in self._line:
+            return math.ceil(wanted_count / (len(self._line) + 1))
+        share, rest = divmod(wanted_count, len(self._line))
+        if list(self._line).index(shard) < rest:
+            share += 1
+        if not share:
+            self._line[shard] = None
+        elif self._line[shard] is None:
+            self._line[shard] = now_s
+        return share

@@ -25,6 +25,10 @@ async def visit(
     timeout_s: float = VISIT_TIMEOUT_S,
 ) -> Response:
     """Make a call that is safe to repeat.  Raises ShardUnavailable, and the handler's error."""
+    if not links.view(shard).leader_id:
+        # The caller retries.  Waiting here could use up a client's time, and hide the reason.
+        problem = links.problem(shard) or "it has no leader"
+        raise ShardUnavailable(shard=shard, problem=problem, retry_delay_s=RETRY_DELAY_S)
     try:
         return await links.call(shard, method, request, timeout_s)
     except OutcomeUnknown as error:

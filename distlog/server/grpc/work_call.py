@@ -335,6 +335,9 @@ class WorkCall:
         queues = self._log.queues
         member = self._member
         turn = ReadTurn()
+        wait_s = EMPTY_WAIT_S if reports_empty else WAIT_S
+        # A worker of several shards believes that this shard has jobs, and waits for an answer.
+        is_awaited = False
         with contextlib.suppress(GroupMemberUnknown):
             while True:
                 await self._until_credit()
@@ -345,10 +348,14 @@ class WorkCall:
                     member,
                     count_max=min(self._credit, DELIVERED_COUNT_MAX),
                     size_max=READ_SIZE if meter is None else meter.read_size_max(READ_SIZE),
-                    wait_s=EMPTY_WAIT_S if reports_empty else WAIT_S,
+                    wait_s=0.0 if is_awaited else wait_s,
                 )
                 if taken:
+                    is_awaited = member.isolation.is_spread
                     await self._send(taken)
+                elif is_awaited:
+                    is_awaited = False
+                    await self._write(log_pb2.WorkResponse(has_jobs=False))
                 elif reports_empty and queues.is_empty(member):
                     await confirm(self._log, self._limits.read_timeout_s)
                     is_empty = queues.is_empty(member)
@@ -381,6 +388,8 @@ class WorkCall:
             if (meter := stream_meter()) is not None:
                 meter.read(size, ROUND_S + RECORD_S * count)
             await self._write(response_with(taken))
+        elif self._member.isolation.is_spread:
+            await self._write(log_pb2.WorkResponse(has_jobs=True))
         self._reader.release()
 
     async def _write(self, response: log_pb2.WorkResponse) -> None:

@@ -1,0 +1,148 @@
+"""Share groups, the job routes of HTTP and workers of 0.4.0, on several shards."""
+
+import asyncio
+
+import pytest
+
+from distlog.security.policy import Permission
+from distlog.server.kafka.wire.error_codes import Code
+from distlog.state.configs import TAKES_DEAD_LETTERS
+from tests.compat.kafka_parity.share_scenarios import ACCEPT
+from tests.simulation.consoles import Console, basic
+from tests.simulation.queues.jobs import CONFIGS
+from tests.simulation.queues.test_share_requests import Worker, node_of
+from tests.simulation.shards.python_clients import released_client
+from tests.simulation.shards.queue_jobs import create, put, state_of
+from tests.support.running import run_by
+from tests.support.simulated_shards import sharded
+from tests.support.users import user_with
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_share_member_lives_with_its_session(shards):
+    first = await create(shards, (1,), "t")
+    await first.queue_admin.configure("s", {"share.auto.offset.reset": "earliest"})
+    await put(shards[1], b"a", b"b", topic="t")
+    further = await node_of(shards[1], "s1n1")
+    there = await Worker(further).join()
+    assert there.joined["error_code"] == Code.NOT_COORDINATOR
+    assert await there.fetch() == {}, "only shard 0 adds a topic to a queue"
+    here = await Worker(await node_of(shards[0], "n1")).join()
+    assert await here.fetch() == {}
+    assert here.codes() == [Code.NOT_LEADER_OR_FOLLOWER]
+    assert here.partitions[0]["current_leader"]["leader_id"] == -1
+    assert await there.fetch() == {0: 1, 1: 1}
+    await there.fetch((0, 0, ACCEPT), share_session_epoch=-1)
+    assert not further.log.queues.queue("s").members
+    shards[0].kill_all()
+    there.session.epoch = -1
+    assert await there.fetch() == {1: 2}
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_share_offsets_of_a_further_shard(shards):
+    await create(shards, (1,), "t")
+    await put(shards[1], b"a", b"b", b"c", topic="t")
+    call = Worker(await node_of(shards[0], "n1")).c.call
+
+    async def alter(offset):
+        partitions = [{"partition_index": 0, "start_offset": offset}]
+        topics = [{"topic_name": "t", "partitions": partitions}]
+        answer = await call("AlterShareGroupOffsets", 0, group_id="s", topics=topics)
+        return answer["responses"][0]["partitions"][0]["error_code"]
+
+    async def describe():
+        groups = [{"group_id": "s", "topics": None}]
+        (group,) = (await call("DescribeShareGroupOffsets", 1, groups=groups))["groups"]
+        partitions = [each for topic in group["topics"] for each in topic["partitions"]]
+        return [(each["start_offset"], each["lag"]) for each in partitions]
+
+    assert [await alter(4), await alter(1)] == [Code.OFFSET_OUT_OF_RANGE, 0]
+    assert await describe() == [(1, 2)]
+    await call("DeleteShareGroupOffsets", 0, group_id="s", topics=[{"topic_name": "t"}])
+    assert await describe() == []
+    assert state_of(shards[1]).queues.position_count == 0
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_released_worker_must_upgrade(shards):
+    first = await create(shards, (0,))
+    await put(shards[0], b"a")
+    async with released_client(shards[1].leader()) as client, asyncio.timeout(10):
+        async with client.queue("jobs", group="q") as jobs:
+            await (await anext(jobs)).accept()
+            await first.admin.add_partitions("jobs", 2, "1", force=True)
+            with pytest.raises(Exception, match="upgrade the client"):
+                await anext(jobs)
+        with pytest.raises(Exception, match="upgrade the client"):
+            await anext(client.queue("jobs", group="other"))
+    assert first.queue_admin.names() == ["q"]
+
+
+class Http:
+    """The routes of the queue.  alice may do everything, and bob may write nothing."""
+
+    async def start(self, shards, places):
+        first = await create(shards, places)
+        await create(shards, (0,), "dead", [(TAKES_DEAD_LETTERS, "true")])
+        await first.queue_admin.configure("q", CONFIGS)
+        rules = [Permission("alice", "*", "*"), Permission("bob", "group:q", "*")]
+        await first.policy.change([*rules, Permission("bob", "*", "consume")], ())
+        for name in ("alice", "bob"):
+            await first.users.set(user_with(name, "a password"))
+        self.console, *self._others = [Console(each, each.leader()) for each in shards]
+        await asyncio.sleep(1)
+        return self
+
+    async def post(self, route, user="alice", **body):
+        return await self.console.call("POST", f"/v1/queues/q/{route}", basic(user), body)
+
+    async def take(self, **body):
+        status, answer = await self.post("take", topic="jobs", limit=1, **body)
+        assert status == 200, answer
+        return answer["jobs"]
+
+    async def settle(self, jobs, action, user="alice"):
+        receipts = [each["receipt"] for each in jobs]
+        status, _ = await self.post("settle", user, receipts=receipts, action=action)
+        return status
+
+
+@run_by(sharded, 3, node_count=1)
+async def test_http_takes_and_settles_on_all_shards(shards):
+    http = await Http().start(shards, (0, 1, 2))
+    waiting = asyncio.create_task(http.take(wait_ms=10_000))
+    await asyncio.sleep(2.5)
+    await put(shards[2], b"late")
+    late = await asyncio.wait_for(waiting, 0.3)
+    assert await http.console.ask("DELETE", "/v1/queues/q", basic("alice")) == 409
+    assert await http.settle(late, "accept") == 204
+    for each in shards:
+        await put(each, *[b""] * 20)
+    jobs = [job for _ in range(15) for job in await http.take()]
+    assert {(job["partition"], job["delivery_count"]) for job in jobs} == {(0, 1), (1, 1), (2, 1)}
+    assert await http.settle(jobs + late, "accept") == 409
+    assert await http.settle(jobs, "accept") == 204
+    shards[1].kill_all()
+    jobs = [job for _ in range(10) for job in await http.take()]
+    assert len(jobs) == 10
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_rights_hold_for_topics_of_a_further_shard(shards):
+    http = await Http().start(shards, (1,))
+    await put(shards[1], b"a")
+    status, _ = await http.post("take", "bob", topic="jobs")
+    assert status == 403, "bob may not write dead letters"
+    jobs = await http.take()
+    assert await http.settle(jobs, "accept", "bob") == 409
+    assert await http.settle(jobs, "reject") == 204
+    status, answer = await http.post("redrive", "bob")
+    assert status == 403
+    assert "jobs" in str(answer)
+    _, answer = await http.post("redrive")
+    assert answer["sent_count"] == 1
+    shards[1].kill_all()
+    status, answer = await http.post("take", topic="jobs")
+    assert status == 503
+    assert "shard 1" in str(answer)
