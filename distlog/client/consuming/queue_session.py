@@ -660,6 +660,9 @@ class QueueSession:
             room -= len(each.held)
         prefetch = self._prefetch_count()
         wanted_count = max(0, min(len(self.waiters) + prefetch - len(self._ready), room))
+        if stream.shard not in self._job_shards:
+            # Shard 0 reports an empty queue only to a worker that wants a job.
+            return min(wanted_count, 1) if self.settings.until_empty else 0
         if not self._is_spread:
             return wanted_count
         return self._turns.share_of(stream.shard, wanted_count, self._now_s)

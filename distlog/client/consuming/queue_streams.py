@@ -2,13 +2,12 @@
 
 A worker has a stream to shard 0, and one to each further shard that has partitions of its topics.
 The shards that are known to have jobs take turns, because otherwise the fastest would always win.
-All other shards are asked all the time.  If several deliver at once, the surplus goes back.
+Each other shard is asked for one job.  If several deliver at once, the surplus goes back.
 """
 
 from __future__ import annotations
 
 import asyncio
-import math
 from collections import deque
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
@@ -101,10 +100,9 @@ class Turns:
             if asked_s is not None and now_s - asked_s > TURN_S:
                 self.leave(each)
         if shard not in self._line:
-            return math.ceil(wanted_count / (len(self._line) + 1))
-        share, rest = divmod(wanted_count, len(self._line))
-        if list(self._line).index(shard) < rest:
-            share += 1
+            return min(wanted_count, 1)
+        # One shard gets the whole demand, because a large batch costs less than several small ones.
+        share = wanted_count if shard == next(iter(self._line)) else 0
         if not share:
             self._line[shard] = None
         elif self._line[shard] is None:

@@ -72,9 +72,9 @@ async def test_released_worker_must_upgrade(shards):
         async with client.queue("jobs", group="q") as jobs:
             await (await anext(jobs)).accept()
             await first.admin.add_partitions("jobs", 2, "1", force=True)
-            with pytest.raises(Exception, match="upgrade the client"):
+            with pytest.raises(Exception, match="upgrade it to distlog"):
                 await anext(jobs)
-        with pytest.raises(Exception, match="upgrade the client"):
+        with pytest.raises(Exception, match="upgrade it to distlog"):
             await anext(client.queue("jobs", group="other"))
     assert first.queue_admin.names() == ["q"]
 
