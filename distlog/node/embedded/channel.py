@@ -38,6 +38,9 @@ class InProcessChannel:
         self._peer = f"embedded:{id(self):x}"
         self._streams: set[InProcessStream] = set()
 
+    def get_state(self) -> grpc.ChannelConnectivity:
+        return grpc.ChannelConnectivity.READY
+
     def unary_unary(
         self, path: str, request_serializer: Any, response_deserializer: Any, **_options: Any
     ) -> Callable[..., Coroutine[Any, Any, Any]]:
