@@ -23,9 +23,11 @@ async def visit(
     method: Method[Request, Response],
     request: Request,
     timeout_s: float = VISIT_TIMEOUT_S,
+    *,
+    awaits_election: bool = False,
 ) -> Response:
     """Make a call that is safe to repeat.  Raises ShardUnavailable, and the handler's error."""
-    if not links.view(shard).leader_id:
+    if not (awaits_election or links.view(shard).leader_id):
         # The caller retries.  Waiting here could use up a client's time, and hide the reason.
         problem = links.problem(shard) or "it has no leader"
         raise ShardUnavailable(shard=shard, problem=problem, retry_delay_s=RETRY_DELAY_S)

@@ -156,7 +156,7 @@ class JobCalls:
 
     async def _await_job(self, shard: int, taking: Taking, deadline_s: float) -> int | None:
         """Return the shard once it has a job; None at the deadline."""
-        while not await visit(self._log.links, shard, HAS_JOB, taking):
+        while not await visit(self._log.links, shard, HAS_JOB, taking, awaits_election=True):
             left_s = deadline_s - self._log.clock.monotonic()
             if left_s <= 0:
                 return None

@@ -24,11 +24,15 @@ from distlog.api.log.v1 import log_pb2
 from distlog.cluster.queues.coordinator import TOPIC_COUNT_MAX, Action, Outcome
 from distlog.cluster.queues.dispatch import Delivery, Member
 from distlog.cluster.queues.record_cache import size_of
-from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.replicated_log import ReplicatedLog
-from distlog.errors import GroupMemberUnknown, InvalidRequest
+from distlog.errors import GroupMemberUnknown, InvalidRequest, NoLeader
 from distlog.security.operations import Operation
-from distlog.server.common.deadlines import confirm, confirm_leadership, write_deadline
+from distlog.server.common.deadlines import (
+    RETRY_DELAY_S,
+    confirm,
+    confirm_leadership,
+    write_deadline,
+)
 from distlog.server.common.gate import DEFAULT_TOPIC, Access
 from distlog.server.common.limits import ServerLimits
 from distlog.server.common.queue_rights import check_new_topic
@@ -163,7 +167,8 @@ class WorkCall:
         if join.shard != log.shards.number:
             if join.shard == 0:
                 log.shards.require_first()
-            raise no_leader(f"this node is of shard {log.shards.number}, not of {join.shard}")
+            problem = f"this node is of shard {log.shards.number}, not of {join.shard}"
+            raise NoLeader(problem, RETRY_DELAY_S)
         await confirm_leadership(log, self._limits.read_timeout_s)
         offers_configs = False
         if join.shard == 0:
