@@ -22,7 +22,13 @@ def fill(node):
     api.call("POST", "groups/counters/reset", {"to": "earliest", "topic": "clicks"})
     api.call("PATCH", "queues/mail", {})
     api.call("POST", "queues/mail/take", {"topic": "clicks"})
-    producer = Producer({"bootstrap.servers": node.kafka_address, "transactional.id": "billing"})
+    producer = Producer(
+        {
+            "bootstrap.servers": node.kafka_address,
+            "transactional.id": "billing",
+            "transaction.timeout.ms": 600_000,
+        }
+    )
     producer.init_transactions(30)
     producer.begin_transaction()
     for partition in range(2):
