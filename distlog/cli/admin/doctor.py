@@ -189,7 +189,7 @@ async def groups_and_queues(
             request = log_pb2.ListGroupsRequest(finds_stalls=True, partial=True)
             groups = await leader.groups.ListGroups(request, timeout=10 * TIMEOUT_S)
             queues = await leader.queues.ListQueues(
-                log_pb2.ListQueuesRequest(), timeout=10 * TIMEOUT_S
+                log_pb2.ListQueuesRequest(partial=True), timeout=10 * TIMEOUT_S
             )
     return groups, queues
 

@@ -27,6 +27,7 @@ export function transactionsView({ root, rights, signal }) {
             "#Open for": (each) => (each.state === "open" ? duration(Math.max(0, time_ms - each.started_ms)) : muted("–")),
             "#Timeout": (each) => duration(each.timeout_ms),
             Partitions: (each) =>
+              (each.awaited_shards && muted("unknown")) ||
               some(each.partitions.map(({ topic, partition }) => `${topic}:${partition}`)) ||
               muted(each.partition_count ? count(each.partition_count) : "none yet"),
             Producer: (each) => h("code", {}, each.producer_id),
@@ -45,9 +46,10 @@ export function transactionsView({ root, rights, signal }) {
 }
 
 /** @param {import("./api.js").Got<"/v1/transactions">["transactions"][number]} transaction @param {() => void} refresh */
-function abort({ transactional_id, partition_count }, refresh) {
+function abort({ transactional_id, partition_count, awaited_shards }, refresh) {
+  const elsewhere = awaited_shards ? `, and to ${shardNames(awaited_shards)},` : "";
   const losses = [
-    `All records that it has written to ${plural(partition_count, "partition")} are lost, and so are the offsets that it was to commit.`,
+    `All records that it has written to ${plural(partition_count, "partition")}${elsewhere} are lost, and so are the offsets that it was to commit.`,
     "If its producer has committed it and begun another meanwhile, that one is aborted. The producer gets an error, and must start again.",
   ];
   confirmLoss(`Abort ${transactional_id}?`, losses, "Abort", async () => {
