@@ -18,6 +18,7 @@ from distlog.state.groups.stored import CommittedOffset, GroupTable, StoredGroup
 from distlog.state.shards import table
 from distlog.state.shards.orders import TopicStart
 from tests.simulation import tiered
+from tests.simulation.shards.kafka_producer import Producer, begun
 from tests.simulation.shards.python_clients import values_in
 from tests.simulation.shards.recoveries import (
     plan,
@@ -29,7 +30,6 @@ from tests.simulation.shards.recoveries import (
     start_empty,
     states,
 )
-from tests.simulation.shards.test_kafka_transactions import Producer, begun
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.simulated_shards import sharded

@@ -32,6 +32,7 @@ class DrillClients:
         }
         self._values = (b"%d" % each for each in itertools.count())
         self._is_writing = True
+        self.ended = asyncio.Event()
         # (writer, shard) -> the values, in the order of their acknowledgements.
         self.acknowledged = defaultdict(list)
         self.seen = {name: set() for name in READERS}
@@ -45,19 +46,25 @@ class DrillClients:
         yield self._restarting(self._python_reads)
         yield self._restarting(self._works)
 
+    async def _pause(self, pause_s):
+        """Limit the rate of a client."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(pause_s):
+                await self.ended.wait()
+
     async def _restarting(self, program, *arguments):
-        while not asyncio.current_task().cancelling():
+        while not self.ended.is_set():
             with suppress(DistlogError):
                 async with Client(self._cluster.addresses, timeout_s=5) as client:
                     await program(client, *arguments)
-            await asyncio.sleep(0.5)
+            await self._pause(0.5)
 
     async def _python_writes(self, client, shard):
         while self._is_writing:
             value = next(self._values)
             await client.produce(TOPIC, value, partition=self._partitions[shard])
             self.acknowledged["python", shard].append(value)
-            await asyncio.sleep(PAUSE_S)
+            await self._pause(PAUSE_S)
 
     async def _python_reads(self, client):
         async with client.consume(TOPIC, group="python") as records:
@@ -82,7 +89,7 @@ class DrillClients:
             for each in shards:
                 producer.produce(TOPIC, next(self._values), partition=each, on_delivery=delivered)
             producer.poll(0)
-            await asyncio.sleep(PAUSE_S)
+            await self._pause(PAUSE_S)
 
     async def _kafka_reads(self, protocol):
         settings = {
@@ -94,10 +101,10 @@ class DrillClients:
         consumer = Consumer(self._kafka | settings)
         consumer.subscribe([TOPIC])
         try:
-            while True:
+            while not self.ended.is_set():
                 messages = consumer.consume(1000, 0)
                 self.seen[protocol].update(each.value() for each in messages if not each.error())
-                await asyncio.sleep(PAUSE_S)
+                await self._pause(PAUSE_S)
         finally:
             await asyncio.to_thread(consumer.close)
 
@@ -159,7 +166,10 @@ async def running_clients(cluster):
     clients = DrillClients(cluster, {each.shard: each.partition for each in topic.partitions})
     async with asyncio.TaskGroup() as group:
         tasks = list(map(group.create_task, clients.tasks()))
-        await clients.go_on()
-        yield clients
-        for task in tasks:
-            task.cancel()
+        try:
+            await clients.go_on()
+            yield clients
+        finally:
+            clients.ended.set()
+            for task in tasks:
+                task.cancel()

@@ -13,7 +13,14 @@ from tests.system.commands import run
 from tests.system.member_changes import all_vote
 from tests.system.runbooks import books, filled, run_at_terminal
 from tests.system.shards.drill_clients import running_clients
-from tests.system.test_tiered import CONFIGS, QUICK, VALUES
+
+CONFIGS = {"remote.storage.enable": "true", "local.retention.bytes": 0, "segment.bytes": 65536}
+VALUES = [b"%d " % number + bytes(20_000) for number in range(30)]
+QUICK = (
+    *("--retention-interval-s", "0.1"),
+    *("--object-store-sweep-interval-s", "0.2"),
+    *("--checkpoint-interval-s", "1"),
+)
 
 
 class Runbook:
