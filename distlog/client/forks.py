@@ -12,6 +12,7 @@ This is the only global state of the package, because it concerns the whole proc
 from __future__ import annotations
 
 import os
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Protocol
@@ -36,6 +37,8 @@ class Forks:
     def __init__(self) -> None:
         self._open: WeakSet[Forked] = WeakSet()
         self._was_forked_while_open = False
+        # Groups and workers connect in threads of their own.
+        self._variable_lock = threading.Lock()
         os.register_at_fork(after_in_child=self._in_child)
 
     def opened(self, each: Forked) -> None:
@@ -46,15 +49,16 @@ class Forks:
     @contextmanager
     def beginning(self) -> Iterator[None]:
         """Switch off gRPC's fork support while gRPC starts, unless the variable is already set."""
-        if SUPPORT_VARIABLE in os.environ:
-            yield
-            return
-        os.environ[SUPPORT_VARIABLE] = "0"
-        try:
-            yield
-        finally:
-            # Child programs must not inherit the variable.
-            del os.environ[SUPPORT_VARIABLE]
+        with self._variable_lock:
+            if SUPPORT_VARIABLE in os.environ:
+                yield
+                return
+            os.environ[SUPPORT_VARIABLE] = "0"
+            try:
+                yield
+            finally:
+                # Child programs must not inherit the variable.
+                del os.environ[SUPPORT_VARIABLE]
 
     def closed(self, each: Forked) -> None:
         self._open.discard(each)
@@ -65,6 +69,8 @@ class Forks:
             raise ClientForked
 
     def _in_child(self) -> None:
+        # The thread that holds the lock does not exist in the child.
+        self._variable_lock = threading.Lock()
         self._was_forked_while_open = self._was_forked_while_open or bool(self._open)
         for each in self._open:
             each.forked()

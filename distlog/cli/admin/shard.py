@@ -123,7 +123,7 @@ def _replace(runner: asyncio.Runner, client: Client, namespace: argparse.Namespa
             "shard": number,
             "cluster_id": result.cluster_id,
             "effects": list(result.effects or plan.effects),
-            "replaced": result.is_done,
+            "accepted": result.is_done,
         }
         print(json.dumps(fields, indent=2))
     elif plan.is_done:

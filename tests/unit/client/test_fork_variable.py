@@ -1,0 +1,20 @@
+"""Threads share the variable that switches gRPC's fork support off."""
+
+import os
+from concurrent.futures import ThreadPoolExecutor
+
+from distlog.client.forks import FORKS, SUPPORT_VARIABLE
+
+
+def test_threads_connect_at_once(monkeypatch):
+    monkeypatch.delenv(SUPPORT_VARIABLE, raising=False)
+
+    def connect(_number):
+        with FORKS.beginning():
+            # A system call lets the other threads run.
+            os.listdir()
+            return os.environ.get(SUPPORT_VARIABLE)
+
+    with ThreadPoolExecutor(4) as threads:
+        assert set(threads.map(connect, range(1000))) == {"0"}
+    assert SUPPORT_VARIABLE not in os.environ
