@@ -107,7 +107,9 @@ class LogService:
             shard=shards.number, cluster_id=response.cluster_id, servers=response.servers
         )
         first = listed.pop(0, log_pb2.ShardServers())
-        response.cluster_id = first.cluster_id
+        # A restored or retired group may know an old id, which would outvote shard 0 at a client.
+        is_outdated = shards.number != 0 and not shards.is_accepted
+        response.cluster_id = "" if is_outdated else first.cluster_id
         del response.servers[:]
         response.servers.extend(first.servers)
         response.shard = shards.number

@@ -7,6 +7,7 @@ from contextlib import suppress
 
 import pytest
 
+from distlog import Client
 from distlog.cluster.shards import issuer, plans
 from distlog.errors import DistlogError, InvalidRequest, OutcomeUnknown, ShardUnavailable
 from distlog.server.kafka.wire.error_codes import Code
@@ -31,7 +32,7 @@ from tests.simulation.shards.recoveries import (
     states,
 )
 from tests.support.running import run_by
-from tests.support.simulated_client import client_of
+from tests.support.simulated_client import Connections, client_of
 from tests.support.simulated_shards import sharded
 from tests.support.stories import led, records_of
 from tests.support.users import user_with
@@ -335,6 +336,19 @@ async def test_unaccepted_group_serves_and_deletes_nothing(shards):
     assert names(shards[1]) == ["gone", "t"]
     assert "has deleted: gone." in await replace(shards, 1)
     assert await read(shards, "t") == [b"a"]
+    await require_one_catalogue(shards)
+
+
+@two_shards
+async def test_unaccepted_group_names_no_old_cluster(shards):
+    saved = snapshot(shards[1])
+    await recover(shards[0])
+    await replace(shards, 0)
+    await recover(shards[1], saved)
+    async with Client([each.address for each in shards.machines.values()]) as client:
+        client._routing._nodes = Connections(shards[0], lambda: False)
+        assert len(await client.list_shards()) == 2
+    await replace(shards, 1)
     await require_one_catalogue(shards)
 
 
