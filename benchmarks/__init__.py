@@ -5,7 +5,7 @@ usual            the loads of Kafka's users, beside Kafka and an earlier release
 speed            latency and throughput of distlog's own client, beside etcd and an earlier release;
                  writes a table of that page
 operations       failover, membership changes, restarts and memory; writes a table of that page
-celery_brokers   Celery on distlog, RabbitMQ and Redis; writes a table of that page
+celery_brokers   Celery on distlog, RabbitMQ and Redis; writes a table of docs/use/celery.md
 clients          the other ways in which one client writes and reads
 many_clients     hundreds of producers, and the commits of a consumer group
 overhead         the cost of TLS, permissions, metrics, traces, a long history and many topics

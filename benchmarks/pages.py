@@ -12,7 +12,12 @@ from benchmarks.figures import markdown, number
 ROOT = Path(__file__).parents[1]
 PAGE = "docs/operate/performance.md"
 PLOT = "docs/operate/performance.png"
-PAGES = (PAGE, "docs/change/measurements.md", "docs/change/measurements-scale.md")
+PAGES = (
+    PAGE,
+    "docs/use/celery.md",
+    "docs/change/measurements.md",
+    "docs/change/measurements-scale.md",
+)
 WIDTH = 150
 # One for each system of the plot.  They differ in brightness too.
 COLOURS = ("#1f6fb2", "#55595e", "#b4b9bf")
