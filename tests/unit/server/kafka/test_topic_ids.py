@@ -34,7 +34,7 @@ def gate_with(*rules: Permission) -> Gate:
 @run_by(on_node)
 async def test_id_belongs_to_one_topic_of_one_cluster(node: OneNode) -> None:
     log = node.log
-    other: Any = Overlay(log, cluster_id="decade")
+    other: Any = Overlay(log, shards=Overlay(log.shards, cluster_id="decade"))
     await node.create("a")
     uuid = uuid_of(log, "a")
     assert (name_of(log, uuid), name_of(other, uuid)) == ("a", None)
