@@ -125,6 +125,11 @@ class Horizon(NamedTuple):
         starts = {each.partition_id: each.start_offset for each in state.partitions()}
         return cls(state.last_applied_index, starts, state.shards.newest_id)
 
+    def sparing(self, later: Horizon) -> Horizon:
+        """Spare all newer partitions, because those that a recovery regains have old ids."""
+        starts = dict.fromkeys(later.start_offsets, 0) | self.start_offsets
+        return self._replace(start_offsets=starts)
+
     def is_garbage(self, partition_id: int, next_offset: int) -> bool:
         if partition_id in self.start_offsets:
             return next_offset <= self.start_offsets[partition_id]
@@ -242,7 +247,8 @@ class Archiver:
             self._horizon = Horizon.of(replica.state_machine)
             if not is_leader or previous is None:
                 return None
-            return self._run_sweep(store, replica.configuration.cluster_id, previous)
+            horizon = previous.sparing(self._horizon)
+            return self._run_sweep(store, replica.configuration.cluster_id, horizon)
 
         def begin_inventory() -> Round:
             self._inventory_due_at = math.inf

@@ -148,7 +148,9 @@ async def test_further_shard_compacts(shards):
     assert log_id & LOCAL_ID
 
 
-def sweep_on_a_busy_shard():
+def sweep_on_a_busy_shard(monkeypatch):
+    # As if each topic were created while a slow store lists its objects.
+    monkeypatch.setattr(Horizon, "sparing", lambda horizon, _later: horizon)
     store = FaultyStore()
 
     async def story(shards):
@@ -174,8 +176,8 @@ def sweep_on_a_busy_shard():
     sharded(story, node_count=1, replicated_log=tiered.SETTINGS, stores=stores)
 
 
-def test_sweep_deletes_only_deleted_topics():
-    sweep_on_a_busy_shard()
+def test_sweep_deletes_only_deleted_topics(monkeypatch):
+    sweep_on_a_busy_shard(monkeypatch)
 
 
 def test_sweep_by_raft_index_loses_objects(monkeypatch):
@@ -185,4 +187,4 @@ def test_sweep_by_raft_index_loses_objects(monkeypatch):
 
     monkeypatch.setattr(Horizon, "is_garbage", is_garbage)
     with pytest.raises(AssertionError, match="objects are lost"):
-        sweep_on_a_busy_shard()
+        sweep_on_a_busy_shard(monkeypatch)
