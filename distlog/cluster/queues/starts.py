@@ -1,7 +1,7 @@
 """Decides where a queue begins in the partitions of a topic.
 
-Only shard 0 adds a topic to a queue.  For a start at the latest records, it first asks the other
-shards for their ends, and orders these as cursors.  Every shard also gets a time, from which it
+Only shard 0 adds a topic to a queue.  Unless the queue needs all records, it first asks the other
+shards for offsets, and orders these as cursors.  Every shard also gets a time, from which it
 finds the cursors that it still lacks.
 
 Invariant: a queue skips no record that is acknowledged after its start.  So no shard ever begins at
@@ -95,23 +95,28 @@ class Starts:
         self, name: str, settings: QueueSettings, topic: Topic, check: CheckNewTopic
     ) -> None:
         start = self._start_in(topic, settings)
-        foreign_ids = [each.partition_id for each in topic.partitions if each.shard]
+        foreign = {each.partition_id: each.name for each in topic.partitions if each.shard}
         committed = settings.reads_committed
         cursors = []
         for each in list(topic.own_partitions):
             if settings.start_age_ms == LATEST:
                 cursor = self._attachment.state.readable_end(each, committed=committed)
+            elif start.timestamp_ms is None:
+                cursor = each.start_offset
             else:
-                cursor = await self._cursor(each, start)
+                cursor = (await self._reads.offset_for_time(each.name, start.timestamp_ms)).offset
             cursors.append((each.partition_id, cursor))
-        if not foreign_ids:
+        if not foreign:
             await start_queue(
                 self._attachment, self._writes, StartQueue(name, tuple(cursors)), check
             )
             return
-        if settings.start_age_ms == LATEST:
-            for partition_id, ends in (await self._owners.foreign(foreign_ids)).items():
+        if settings.start_age_ms != EARLIEST:
+            for partition_id, ends in (await self._owners.foreign(foreign)).items():
                 cursor = ends.stable_offset if committed else ends.high_watermark
+                if start.timestamp_ms is not None:
+                    place = foreign[partition_id]
+                    cursor = (await self._owners.offset_for_time(place, start.timestamp_ms)).offset
                 cursors.append((partition_id, cursor))
         command = StartOnShards(name, ((topic.topic_id, start),), tuple(cursors))
         await start_on_shards(self._attachment, self._writes, command, check)
@@ -119,25 +124,27 @@ class Starts:
     def _start_in(self, topic: Topic, settings: QueueSettings) -> TopicStart:
         if settings.start_age_ms == EARLIEST:
             return FROM_BEGINNING
-        since_ms = self._clock.wall_ms() - settings.start_age_ms
+        since_ms = self._clock.wall_ms()
+        timestamp_ms = None
         if settings.start_age_ms != LATEST:
-            return TopicStart(topic.partition_count, max(0, since_ms))
+            timestamp_ms = max(0, since_ms - settings.start_age_ms)
         if settings.reads_committed:
             # The records of an open transaction become jobs only with its commit.
             for each in self._attachment.state.transactions.open_rows():
                 since_ms = min(since_ms, each.began_ms)
         since_ms = max(0, since_ms - CLOCK_SKEW_MS)
-        return TopicStart(topic.partition_count, since_ms, is_append_time=True)
+        return TopicStart(topic.partition_count, since_ms, timestamp_ms)
 
     async def _cursor(self, partition: Partition, start: TopicStart) -> int:
         if partition.name.partition >= start.partition_count:
             return partition.start_offset
-        if start.is_append_time:
-            # A bisection reads from the disk, so let the event loop run between two of them.
-            await asyncio.sleep(0)
-            return first_appended_since(partition, start.since_ms)
-        found = await self._reads.offset_for_time(partition.name, start.since_ms)
-        return found.offset
+        # A bisection reads from the disk, so let the event loop run between two of them.
+        await asyncio.sleep(0)
+        cursor = first_appended_since(partition, start.since_ms)
+        if start.timestamp_ms is None:
+            return cursor
+        found = await self._reads.offset_for_time(partition.name, start.timestamp_ms)
+        return min(cursor, found.offset)
 
 
 def first_appended_since(partition: Partition, since_ms: int) -> int:

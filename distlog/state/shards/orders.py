@@ -106,11 +106,12 @@ class PutQueue(Stored, frozen=True, tag=20):
 class TopicStart(Stored, frozen=True):
     """Where a queue begins in those partitions of a topic for which it has got no cursor."""
 
-    # The topic's first partitions begin at the records of `since_ms`, and the rest at their start.
+    # The topic's first partitions begin with the records that were appended from `since_ms` on, and
+    # the rest at their start.
     partition_count: Count = 0
     since_ms: Count = 0
-    # Whether the time of a record's append counts, instead of its timestamp.
-    is_append_time: bool = False
+    # They begin earlier if an earlier record has this timestamp, or a later one.
+    timestamp_ms: Count | None = None
 
 
 class PutQueueTopic(Stored, frozen=True, tag=21):

@@ -75,6 +75,20 @@ async def test_older_queue_reads_all_of_a_new_shard(shards, *, has_rule, monkeyp
         assert await drain(client) == ([b"new"] if has_rule else [])
 
 
+@run_by(sharded, 3, node_count=1)
+async def test_start_by_duration_skips_no_later_job_with_an_old_timestamp(shards):
+    first = await create(shards, (1, 2))
+    await put(shards[2], b"old")
+    await first.queue_admin.configure("q", {"share.auto.offset.reset": "by_duration:PT1H"})
+    shards.cut(0, 1)
+    first.queues.leave(await first.queues.join("q", "a", ["jobs"], subject=""))
+    await put(shards[1], b"new")
+    await put(shards[2], b"new")
+    shards.heal()
+    async with client_of(shards[0]) as client:
+        assert await drain(client) == [b"new", b"new"]
+
+
 @run_by(sharded, 2, node_count=1)
 async def test_image_and_restart_keep_progress(shards, *, monkeypatch):
     first = await create(shards, (1,))

@@ -219,7 +219,7 @@ SAMPLES: list[tuple[int, int, Command]] = [
     (53, 6, ForgetOrders(1, 2, 3)),
     (54, 6, Obey(1, encode_order(2, Image(1, CHANGES)))),
     (50, 6, TrimFinished((1, 2))),
-    (56, 6, StartOnShards("q", ((1, TopicStart(2, 3, True)),), ((1, 4),), is_reset=True)),
+    (56, 6, StartOnShards("q", ((1, TopicStart(2, 3, 1)),), ((1, 4),), is_reset=True)),
     (57, 6, TrimFinishedUpTo(((1, 2),))),
     (15, 6, SetTopicSettings(1, SettingsChange(configs=((REPLICATION_FACTOR, "2"),)))),
     (15, 6, SetTopicSettings(1, SettingsChange(configs=((TRIMS_FINISHED, "true"),)))),
