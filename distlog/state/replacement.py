@@ -30,10 +30,17 @@ class Applicant(Stored, frozen=True):
     # Its last applied order, and the checksum up to it.
     obeyed: Count
     checksum: Count
-    # Partition id -> high watermark, of a new group.
+    # Partition id -> the highest committed offset that stays valid: a new group's high watermark.
+    # Empty for a running group whose records are those that the offsets have counted.
     ends: dict[Count, Count]
     # The transactional id, the producer id and the number of each open transaction.
     copies: tuple[tuple[str, Count, Count], ...]
+    # The queue and the topic id of all progress that was deleted in the group's lost history.
+    dropped_queues: tuple[tuple[str, Count], ...] = ()
+
+    @property
+    def has_lost_records(self) -> bool:
+        return self.is_new or bool(self.ends)
 
 
 # --- Orders --------------------------------------------------------------------------------------

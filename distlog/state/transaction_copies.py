@@ -55,9 +55,7 @@ def apply_with_orders(state: State, command: ProducerCommand) -> Result:
         is_commit = after.state is TransactionState.COMMITTED
         order = CloseCopy(name, before.producer_id, before.number, is_commit)
         for shard in shards:
-            # A shard may have been removed after the deletion of its topics.
-            if shard in state.shards.lists:
-                state.shards.send(shard, order, transaction_key(name))
+            state.shards.send(shard, order, transaction_key(name))
     return result
 
 

@@ -1,7 +1,8 @@
 """Compares the copies of the catalogue after a recovery, and merges them for a new shard 0.
 
-The newest copy decides about users, rules, quotas, queues and settings.  A topic that only shard 0
-knows stays, unless a shard has deleted its records, or a newer topic has its name.
+The newest copy decides about users, rules, quotas, queues and settings.  A topic that it lacks
+stays if shard 0 knows it or a running shard stores it, unless a shard has deleted its records, or a
+newer topic has its name.
 """
 
 from __future__ import annotations
@@ -36,6 +37,11 @@ class Catalogue:
         infos = [each.info for each in changes if isinstance(each, PutShard)]
         self.shards = {each.number: each for each in infos}
 
+    def queue_topics(self) -> set[tuple[str, int]]:
+        """Return the name of each queue with the id of each of its topics."""
+        found = (each for each in self.changes if isinstance(each, PutQueueTopic))
+        return {(each.name, each.topic_id) for each in found}
+
 
 class WaitingGroup:
     """A petition, with its catalogue decoded."""
@@ -66,6 +72,22 @@ class WaitingGroup:
         newest = rank_of(self.petition.newest_id)
         return any(rank_of(each) <= newest for each in self.own_ids(topic))
 
+    def eras_ahead(self, state: State) -> int:
+        """Compare this copy's era of the shard with shard 0's.  Each replacement raises the era."""
+        own = self.copy.shards.get(self.number)
+        known = state.shards.by_number.get(self.number)
+        return own.era - known.era if own and known else 0
+
+    def has_lost_orders(self, state: State) -> bool:
+        """Tell whether the group has applied orders that shard 0 no longer knows of."""
+        orders = state.shards.lists.get(self.number)
+        if orders is None:
+            return bool(self.copy.shards)
+        # A replacement restarts the list, so the numbers of an earlier group say nothing.
+        if not self.copy.shards or self.eras_ahead(state) < 0:
+            return False
+        return self.applicant.obeyed >= orders.forgotten and not is_in_step(state, self.applicant)
+
 
 def newest_copy(state: State, own: Catalogue, groups: Sequence[WaitingGroup]) -> Catalogue:
     """Return the catalogue with the most changes that shard 0 has lost, or else shard 0's own."""
@@ -75,22 +97,22 @@ def newest_copy(state: State, own: Catalogue, groups: Sequence[WaitingGroup]) ->
 
 def _is_newer(state: State, group: WaitingGroup) -> bool:
     orders = state.shards.lists.get(group.number)
-    if orders is None:
-        return bool(group.copy.shards)
     if group.copy.version > state.shards.version:
         return True
     # A shard 0 that ran on after a rollback has counted the same versions again.  Its changes of
     # rights have all reported errors, so they yield to those that it has lost.
-    applicant = group.applicant
-    has_lost_orders = applicant.obeyed >= orders.forgotten and not is_in_step(state, applicant)
-    return has_lost_orders and not applicant.is_new and not orders.needs_image
+    return group.has_lost_orders(state) and not (orders and orders.needs_image)
 
 
 def merge(
     state: State, own: Catalogue, newest: Catalogue, groups: Sequence[WaitingGroup]
 ) -> Catalogue:
     """Return the catalogue for a new shard 0, without the shards and their lineage."""
-    by_name = {each.name: each for each in own.topics.values()}
+    # A deletion succeeds only after the topic's shards have applied it.  So if a running shard
+    # still stores a topic, nobody was told that it is deleted.
+    running = [each for each in groups if not each.applicant.is_new]
+    by_name = {topic.name: topic for each in running for topic in each.stored_topics()}
+    by_name |= {each.name: each for each in own.topics.values()}
     for topic in newest.topics.values():
         known = own.topics.get(topic.topic_id, topic)
         ids = max(topic.partition_ids, known.partition_ids, key=len)

@@ -38,6 +38,8 @@ class Petition(msgspec.Struct, frozen=True):
     # The newest partition that it has ever heard of.
     newest_id: Count
     level: Count
+    # Partition id -> start offset.
+    starts: dict[Count, Count]
 
 
 ASK_LINEAGE = Method("Lineage", type(None), Lineage)
@@ -104,4 +106,5 @@ class Petitioner:
             version=table.version,
             newest_id=table.newest_id,
             level=state.level,
+            starts={each.partition_id: each.start_offset for each in state.partitions()},
         )

@@ -61,8 +61,8 @@ def no_group_waits(number: int) -> ShardUnavailable:
 def plan_further(state: State, group: WaitingGroup) -> Plan:
     """Plan to accept a group as a further shard.  Raises InvalidRequest."""
     own = _own_catalogue(state)
-    if group.copy.version > own.version:
-        problem = f"shard 0 has an older catalogue than the new group of shard {group.number}: "
+    if group.copy.version > own.version or group.has_lost_orders(state):
+        problem = f"shard 0 has lost changes that the new group of shard {group.number} knows: "
         raise InvalidRequest("shard", problem + RECOVER_FIRST.format(number=0))
     old_id = own.shards[group.number].cluster_id
     return _plan(state, own, own, [group], state.shards.lineage.retiring([old_id]))
@@ -138,7 +138,7 @@ def _plan(
     stored = [*own.topics.values(), *(topic for each in groups for topic in each.stored_topics())]
     dropped = {each.topic_id: each.name for each in stored if each.topic_id not in result.topics}
     copies = [own, *(each.copy for each in groups)]
-    applicants = tuple(in_new_era(each.applicant, copies) for each in groups)
+    applicants = tuple(in_new_era(_applicant(state, each, own, result), copies) for each in groups)
     replacement = Replacement(
         groups=applicants,
         dropped_ids=tuple(sorted(dropped)),
@@ -150,7 +150,21 @@ def _plan(
     if dropped:
         listed = ", ".join(sorted(dropped.values()))
         effects.append(f"DELETES the rest of the topics that another shard has deleted: {listed}.")
+    namesakes = {each.name for each in result.topics.values()}.intersection(dropped.values())
+    effects += _sentences(("Of two topics with one name, keeps the newest catalogue's", namesakes))
     return Plan(replacement, [*effects, *_effects_on_clients(state, applicants)])
+
+
+def _applicant(state: State, group: WaitingGroup, own: Catalogue, result: Catalogue) -> Applicant:
+    """Complete a group's description of itself by a comparison of the catalogues."""
+    applicant = group.applicant
+    if group.eras_ahead(state) > 0:
+        # Shard 0 has forgotten a replacement, so any of its offsets may count lost records.
+        applicant = replace(applicant, ends=group.petition.starts)
+    if applicant.is_new:
+        deleted = group.copy.queue_topics() - own.queue_topics() - result.queue_topics()
+        applicant = replace(applicant, dropped_queues=tuple(sorted(deleted)))
+    return applicant
 
 
 def in_new_era(group: Applicant, copies: Sequence[Catalogue]) -> Applicant:
@@ -199,7 +213,7 @@ def _effects_on_clients(state: State, groups: Sequence[Applicant]) -> list[str]:
     readers = [
         (name, each)
         for each in groups
-        if each.is_new
+        if each.has_lost_records
         for name in readers_of(state, each.info.number)
     ]
     lowered = {name for name, each in readers if any(lowered_offsets(state, name, each))}

@@ -36,6 +36,7 @@ from distlog.cluster.writes import Writes
 from distlog.errors import DistlogError, InvalidRequest, Overloaded, ShardUnavailable
 from distlog.state.commands import RemoveShard, ReplaceShards
 from distlog.state.ids import SHARD_COUNT_MAX
+from distlog.state.shards.orders import is_backup_name
 from distlog.state.shards.table import replaced_key
 
 logger = logging.getLogger("distlog.consensus.shards")
@@ -171,12 +172,15 @@ class ShardRecovery:
     def _has_lost_shard(self) -> bool:
         """Tell whether a group that shard 0 does not list has had later orders than it knows."""
         table = self._attachment.state.shards
-        return any(
-            each.version >= table.version
-            and not each.group.is_new
-            and not table.binds(each.group.info.number, each.group.info.cluster_id)
-            for each in self._current_petitions()
-        )
+        for each in self._current_petitions():
+            info = each.group.info
+            if each.group.is_new or table.binds(info.number, info.cluster_id):
+                continue
+            bound = table.by_number.get(info.number)
+            # The versions alone cannot tell, because shard 0 may have counted on since.
+            if bound is None or is_backup_name(bound.cluster_id) or each.version >= table.version:
+                return True
+        return False
 
     # --- The commands ----------------------------------------------------------------------------
 

@@ -34,6 +34,7 @@ from distlog.state.commands import (
 )
 from distlog.state.shards.orders import is_backup_name
 from distlog.state.shards.table import NEXT_IMAGE, topic_key
+from distlog.state.tables import TERM_JUMP
 from distlog.state.transaction_commands import BeginTransaction, ProducerCommand
 from distlog.state.transaction_copies import by_further_shard
 
@@ -282,10 +283,19 @@ class Shards:
         if self.number:
             problem = f"this is shard {self.number}: --first-shard must name the nodes of shard 0"
             raise InvalidRequest("shard", problem)
+        if self._may_have_had(origin):
+            # Even a state from before the first shard must now pass `admit`.
+            self._writes.shards = self
         is_new = origin.shard not in self._attachment.state.shards.lists
         if is_new and not poll.has_data and (problem := self.recovery.frozen_because):
             raise InvalidRequest("shard", problem)
         return await self.issuer.answer(origin, poll)
+
+    def _may_have_had(self, origin: Origin) -> bool:
+        """Tell whether the caller may have joined in a history that this group has lost."""
+        replica = self._attachment.replica
+        is_recovered = replica.raft.term >= TERM_JUMP
+        return is_recovered or origin.first_cluster_id == replica.configuration.cluster_id
 
     async def _answer_last_order(self, origin: Origin, _request: None) -> int:
         await self._reads.confirm()

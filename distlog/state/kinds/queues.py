@@ -179,7 +179,8 @@ def apply_start(state: State, command: StartQueue) -> None:
 
 def apply_delete(state: State, command: DeleteQueue) -> None:
     queue = state.queues.by_name[command.queue]
-    if not state.shards.lists:
+    # A queue keeps its `starts` when the last further shard is removed.
+    if not (state.shards.lists or queue.starts):
         state.queues.drop(queue, command.partition_ids or list(queue.positions))
         if not command.partition_ids:
             del state.queues.by_name[command.queue]
@@ -263,7 +264,7 @@ def apply_on_shards(state: State, command: StartOnShards) -> None:
         order = PutCursors(name, tuple(cursors), command.is_reset)
         if shard == 0:
             queue_catalogue.apply_order(state, order)
-        elif shard in state.shards.lists:
+        else:
             state.shards.send(shard, order, queue_catalogue.progress_key(name))
     for topic_id, start in new_topics.items():
         addition = PutQueueTopic(name, topic_id, start)

@@ -16,6 +16,7 @@ from distlog.state.results import Done
 from distlog.state.shards.orders import (
     Change,
     Count,
+    DropQueue,
     DropShard,
     DropTopic,
     Image,
@@ -97,11 +98,11 @@ def apply_replace(state: State, command: ReplaceShards) -> Done:
     table.lineage = replacement.lineage
     for group in replacement.groups:
         table.put(group.info)
-        if group.is_new:
+        if group.has_lost_records:
             rewind_readers(state, group)
     table.version += 1
     for group in replacement.groups:
-        _send_catalogue(state, group.info.number, replacement.dropped_ids)
+        _send_catalogue(state, group, replacement.dropped_ids)
     # Only now, because a group takes clients as soon as its catalogue names it.
     for group in replacement.groups:
         table.announce(PutShard(group.info), SHARDS)
@@ -117,13 +118,16 @@ def _adopt(state: State, adoption: Adoption, dropped_ids: tuple[int, ...]) -> No
     state.shards.version = max(state.shards.version, adoption.version)
 
 
-def _send_catalogue(state: State, shard: int, dropped_ids: tuple[int, ...]) -> None:
+def _send_catalogue(state: State, group: Applicant, dropped_ids: tuple[int, ...]) -> None:
+    shard = group.info.number
     table = state.shards
     key = replaced_key(shard)
     # This order also makes the group discard the parts of an order that will never be completed.
     table.send(shard, table.lineage, key)
     for topic_id in dropped_ids:
         table.send(shard, DropTopic(topic_id), key)
+    for name, topic_id in group.dropped_queues:
+        table.send(shard, DropQueue(name, topic_id), key)
     table.send_image(image_for(state, shard))
     orders = table.lists[shard]
     orders.awaited[key] = orders.issued

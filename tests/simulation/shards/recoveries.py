@@ -1,14 +1,21 @@
 """The steps of the runbooks for shards, on simulated machines."""
 
+import asyncio
 from random import Random
 
 from distlog.client.admin import routing_of
 from distlog.client.shard_admin import remove_shard, replace_shard
 from distlog.client.transport.attempts import Deadline
 from distlog.cluster.snapshot.offline import force_new_cluster
+from distlog.state.catalogue import image_for
+from tests.simulation.shards.python_clients import values_in
+from tests.simulation.shards.queue_jobs import state_of
 from tests.support.simulated_client import client_of
 from tests.support.stories import led
 from tests.support.watch import Watch
+
+# Longer than the pauses between dials, polls and petitions.
+NOTICE_S = 6
 
 
 def snapshot(group):
@@ -68,3 +75,21 @@ async def remove(shards, number):
 async def states(shards):
     async with client_of(shards[0]) as client:
         return [each.state for each in await client.list_shards()]
+
+
+async def write(shards, topic, *values, on=1, **settings):
+    async with client_of(shards[0]) as client:
+        await client.create_topic(topic, shards=on, exist_ok=True, **settings)
+        for value in values:
+            await client.produce(topic, value)
+
+
+async def read(shards, topic, **options):
+    async with client_of(shards[0]) as client:
+        return await values_in(client, topic, **options)
+
+
+async def require_one_catalogue(shards):
+    await asyncio.sleep(2)
+    assert len({frozenset(image_for(state_of(each), 0).changes) for each in shards}) == 1
+    assert set(await states(shards)) == {"ok"}

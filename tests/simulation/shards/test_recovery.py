@@ -12,7 +12,6 @@ from distlog.cluster.shards import issuer, plans
 from distlog.errors import DistlogError, InvalidRequest, OutcomeUnknown, ShardUnavailable
 from distlog.server.kafka.wire.error_codes import Code
 from distlog.state import queue_catalogue, replacement
-from distlog.state.catalogue import image_for
 from distlog.state.commands import CommitOffsets, StoreGroup
 from distlog.state.groups.classic import GroupProblem
 from distlog.state.groups.stored import CommittedOffset, GroupTable, StoredGroup, StoredMember
@@ -20,16 +19,20 @@ from distlog.state.shards import table
 from distlog.state.shards.orders import TopicStart
 from tests.simulation import tiered
 from tests.simulation.shards.kafka_producer import Producer, begun
-from tests.simulation.shards.python_clients import values_in
+from tests.simulation.shards.queue_jobs import state_of
 from tests.simulation.shards.recoveries import (
+    NOTICE_S,
     plan,
+    read,
     recover,
     remove,
     replace,
+    require_one_catalogue,
     roll_back,
     snapshot,
     start_empty,
     states,
+    write,
 )
 from tests.support.running import run_by
 from tests.support.simulated_client import Connections, client_of
@@ -37,22 +40,8 @@ from tests.support.simulated_shards import sharded
 from tests.support.stories import led, records_of
 from tests.support.users import user_with
 
-# Longer than the pauses between dials, polls and petitions.
-NOTICE_S = 6
 two_shards = run_by(sharded, 2, node_count=1)
 three_shards = run_by(sharded, 3, node_count=1)
-
-
-async def write(shards, topic, *values, on=1, **settings):
-    async with client_of(shards[0]) as client:
-        await client.create_topic(topic, shards=on, exist_ok=True, **settings)
-        for value in values:
-            await client.produce(topic, value)
-
-
-async def read(shards, topic, **options):
-    async with client_of(shards[0]) as client:
-        return await values_in(client, topic, **options)
 
 
 async def work(shards, topic):
@@ -65,18 +54,8 @@ async def work(shards, topic):
         return values
 
 
-def state_of(group):
-    return group.leader().replica.state_machine
-
-
 def names(group):
     return sorted(topic.name for topic in state_of(group).topics() if topic.topic_id != 1)
-
-
-async def require_one_catalogue(shards):
-    await asyncio.sleep(2)
-    assert len({frozenset(image_for(state_of(each), 0).changes) for each in shards}) == 1
-    assert set(await states(shards)) == {"ok"}
 
 
 # --- The invariants, each with and without its rules ----------------------------------------------
@@ -180,7 +159,7 @@ def has_number(orders, poll):
 def image_from_the_end(state, image=queue_catalogue.image_of_queues):
     for order in image(state):
         has_start = hasattr(order, "start")
-        start = TopicStart(1, 1 << 60, is_append_time=True)
+        start = TopicStart(1, 1 << 60)
         yield type(order)(order.name, order.topic_id, start) if has_start else order
 
 
@@ -188,7 +167,7 @@ def image_from_the_end(state, image=queue_catalogue.image_of_queues):
     ("story", "owner", "rule", "stand_in", "violation"),
     [
         (rollback_deletes_nothing, issuer, "continues", has_number, "are deleted"),
-        (rollback_deletes_nothing, plans, "newest_copy", lambda _, own, __: own, "are deleted"),
+        (rollback_deletes_nothing, plans, "newest_copy", lambda _, own, __: own, "the users"),
         (group_skips_nothing, replacement, "lowered_offsets", lambda *_: (), "are skipped"),
         (group_skips_nothing, GroupTable, "remove_members", lambda *_: None, "are skipped"),
         (queue_skips_nothing, queue_catalogue, "image_of_queues", image_from_the_end, "skipped"),
