@@ -83,10 +83,7 @@ class TransactionAdmin:
             lambda node, timeout_s: node.cluster.ListTransactions(request, timeout=timeout_s),
             deadline,
         )
-        return [
-            TransactionSummary(**_summary_values(each))
-            for each in response.transactions
-        ]
+        return [TransactionSummary(**_summary_values(each)) for each in response.transactions]
 
     async def describe(self, transactional_id: str, deadline: Deadline) -> TransactionDescription:
         request = log_pb2.DescribeTransactionRequest(transactional_id=transactional_id)

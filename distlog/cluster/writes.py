@@ -9,7 +9,7 @@ OutcomeUnknown.  Appends are never forwarded to another node.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from distlog.cluster.raft.read_index import no_leader
@@ -264,7 +264,7 @@ class Writes:
         opened: ProducerOpened = await self.execute(command)
         return opened
 
-    def execute(self, command: Callable[[], Command], key: str = "") -> Coroutine[Any, Any, Any]:
+    async def execute(self, command: Callable[[], Command], key: str = "") -> Any:
         """Propose a command, and return its result once further shards have applied its orders.
 
         An immediate refusal goes through `confirmed_refusal` before it is raised.
@@ -273,8 +273,8 @@ class Writes:
             key: The key of the orders to wait for if `command` itself raises.
         """
         if self.shards is None:
-            return self._execute(command)
-        return self._execute_with_orders(self.shards, command, key)
+            return await self._execute(command)
+        return await self._execute_with_orders(self.shards, command, key)
 
     async def _execute_with_orders(
         self, shards: ShardRules, command: Callable[[], Command], key: str
