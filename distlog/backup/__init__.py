@@ -4,7 +4,7 @@ A backup is a checkpoint of each shard, the segments that these need, and one ma
 
     upload                     takes a backup, from the `node_stream` of any node
     node_choice                chooses the node for each attempt
-    common_instant             pauses the writes of all shards, to find them at one instant
+    shared_instant             pauses the writes of all shards, to find them at one instant
     mending                    saves a segment that no node has intact
     restore                    makes a data directory from a backup, with a `selection` of topics
     isolation                  cuts a restored shard off from the cluster that was backed up

@@ -328,10 +328,10 @@ def _upload(
 ) -> tuple[Manifest, float]:
     """Take the backup.  Return its manifest, and for how many seconds it has paused the writes."""
     # Imported here, because they load gRPC.
-    from distlog.backup.common_instant import CommonInstant
+    from distlog.backup.shared_instant import SharedInstant
     from distlog.backup.node_stream import NodeCall, NodeStream
 
-    instant = CommonInstant(routings)
+    instant = SharedInstant(routings)
 
     def connect(chosen: Mapping[int, str]) -> list[NodeStream]:
         if len(routings) == 1:

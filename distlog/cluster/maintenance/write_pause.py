@@ -1,6 +1,6 @@
 """Pauses a leader's writes, so that a backup finds all shards at one instant.
 
-Commands are admitted as usual, and wait in the proposal queue.  backup/common_instant.py has the
+Commands are admitted as usual, and wait in the proposal queue.  backup/shared_instant.py has the
 caller's side.
 """
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 from random import Random
 
 from distlog.api.log.v1 import log_pb2
-from distlog.backup.common_instant import CommonInstant
+from distlog.backup.shared_instant import SharedInstant
 from distlog.backup.repository import Repository
 from distlog.backup.restore import Target, restore
 from distlog.backup.upload import Upload
@@ -27,7 +27,7 @@ async def instants_of(shards):
         routing = routing_of(client)
         routings = {each: routing.of_shard(each) for each in await routing.shard_numbers()}
         sources = {each: shards.random.choice(shards[each].used()).address for each in routings}
-        return [await _pull(call) for call in await CommonInstant(routings).open(sources)]
+        return [await _pull(call) for call in await SharedInstant(routings).open(sources)]
 
 
 async def _pull(call):

@@ -6,7 +6,7 @@ import itertools
 import pytest
 
 from distlog.api.log.v1 import log_pb2
-from distlog.backup import common_instant
+from distlog.backup import shared_instant
 from distlog.backup.node_stream import NodeCall, NodeFailed
 from distlog.backup.restore import replace_command
 from distlog.client.admin import routing_of
@@ -86,7 +86,7 @@ async def test_without_the_pause_work_is_lost(shards, *, monkeypatch):
         return pause
 
     monkeypatch.setattr(WritePause, "_begin", go_on)
-    monkeypatch.setattr(common_instant, "_check_indexes", ignore)
+    monkeypatch.setattr(shared_instant, "_check_indexes", ignore)
     # Otherwise shard 0 drops orders that the others lack, and the restore does not even start.
     monkeypatch.setattr(issuer, "UPKEEP_INTERVAL_S", 1000.0)
     delay_freezing(monkeypatch, [1.0, 0.0, 0.5])

@@ -33,7 +33,7 @@ Calls = Mapping[int, NodeCall]
 Responses = Mapping[int, log_pb2.BackupResponse]
 
 
-class CommonInstant:
+class SharedInstant:
     """Opens the calls for the attempts of one backup."""
 
     def __init__(self, routings: Mapping[int, Routing]) -> None:
