@@ -9,6 +9,8 @@ import contextlib
 import itertools
 from collections import Counter
 
+from tests.support.process_cluster import until
+
 PARTITION_COUNT = 3
 TORN = "a torn transaction"
 BEYOND = "an offset beyond its log"
@@ -47,10 +49,11 @@ class BackupLoad:
     async def advance(self, count):
         """Wait until each program has done this much more."""
         wanted = {name: len(values) + count for name, values in self.done.items()}
-        async with asyncio.timeout(60):
-            for name, values in self.done.items():
-                while len(values) < wanted[name]:  # noqa: ASYNC110
-                    await asyncio.sleep(0.02)
+
+        async def is_done():
+            return all(len(values) >= wanted[name] for name, values in self.done.items())
+
+        await until(is_done, "each program goes on", timeout_s=60)
 
     def acknowledged(self):
         return {topic: set(self.done[topic]) for topic in ("jobs", "results", "ledger")}

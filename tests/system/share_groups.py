@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import time
+from collections.abc import Iterator
+
+from confluent_kafka import AcknowledgeType, ShareConsumer
 from confluent_kafka.admin import (
     AdminClient,
     AlterConfigOpType,
@@ -11,7 +15,7 @@ from confluent_kafka.admin import (
     ResourceType,
 )
 
-from tests.support.kafka_clients import confluent_write
+from tests.support.kafka_clients import TIMEOUT_S, confluent_write
 
 CONFIGS = {
     "share.auto.offset.reset": "earliest",
@@ -35,3 +39,26 @@ def prepare(address: str, name: str = "workers", configs: dict[str, str] | None 
     group = ConfigResource(ResourceType.GROUP, name, incremental_configs=entries)
     admin.incremental_alter_configs([group])[group].result()
     confluent_write(address, "jobs", [b"bad", *JOBS], "lz4")
+
+
+def confirmed_jobs(consumer: ShareConsumer) -> Iterator[bytes]:
+    """Accept all jobs but the bad one.
+
+    Yield those whose accept was confirmed, and b"" for the bad one's last delivery.
+    """
+    deadline_s = time.monotonic() + TIMEOUT_S
+    while time.monotonic() < deadline_s:
+        messages = list(consumer.poll(1))
+        assert len(messages) <= 10
+        for each in messages:
+            is_bad = each.value() == b"bad"
+            consumer.acknowledge(
+                each, AcknowledgeType.RELEASE if is_bad else AcknowledgeType.ACCEPT
+            )
+        failed = {each.partition for each, error in consumer.commit_sync().items() if error}
+        for each in messages:
+            if each.partition() not in failed and each.value() != b"bad":
+                yield each.value()
+            elif each.partition() not in failed and each.delivery_count() == 2:
+                yield b""
+    raise AssertionError("some jobs did not come")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 from typing import cast
 
@@ -58,7 +59,7 @@ CLOSED_AT_ONCE = (
 )
 
 
-class Link(asyncio.Protocol):
+class Link(asyncio.Protocol, ABC):
     """Frames, the far end's identity, and silence: the part that is equal at both ends."""
 
     def __init__(self, network: Network, changed: Callable[[], None]) -> None:
@@ -132,9 +133,9 @@ class Link(asyncio.Protocol):
         self.far = presence
         self._changed()
 
+    @abstractmethod
     def _message_received(self, origin: Origin, message: Ask | Reply) -> None:
         """Handle a message of an identified node.  Raises MalformedMessage."""
-        raise NotImplementedError
 
     def announce(self, presence: Presence) -> None:
         """Send this node's Presence, unless the far end has just received the same."""
@@ -181,9 +182,9 @@ class Link(asyncio.Protocol):
         self.end_calls()
         self._changed()
 
+    @abstractmethod
     def end_calls(self) -> None:
         """Give up the calls that are under way."""
-        raise NotImplementedError
 
 
 class OutgoingLink(Link):

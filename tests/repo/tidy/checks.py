@@ -109,8 +109,8 @@ VIRTUAL_TIME = (
     "tests/support/virtual_loop",
     "tests/fuzz/flood/",
 )
-# Its pauses make a line slow, and wait for nothing.
-SLOW_LINE = "tests/system/s3_drill.py"
+# Their pauses wait for nothing: they make a line slow, pace a load, or give a fault its length.
+PACED = ("tests/system/s3_drill.py", "tests/clients/test_shards.py", "tests/support/backup_load.py")
 
 
 def sleeps(source: Source) -> Problems:
@@ -118,7 +118,7 @@ def sleeps(source: Source) -> Problems:
 
     Giving way once, sleep(0), is no waiting; nor is it on virtual time.
     """
-    if not source.is_test or source.path == SLOW_LINE:
+    if not source.is_test or source.path in PACED:
         return
     virtual = source.path.startswith(VIRTUAL_TIME)
     for node in calls(source):

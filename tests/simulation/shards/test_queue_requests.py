@@ -10,7 +10,7 @@ from distlog.state.configs import TAKES_DEAD_LETTERS
 from tests.compat.kafka_parity.share_scenarios import ACCEPT
 from tests.simulation.consoles import Console, basic
 from tests.simulation.queues.jobs import CONFIGS
-from tests.simulation.queues.test_share_requests import Worker, node_of
+from tests.simulation.queues.share_workers import Worker, node_of
 from tests.simulation.shards.python_clients import released_client
 from tests.simulation.shards.queue_jobs import create, put, state_of
 from tests.support.running import run_by
