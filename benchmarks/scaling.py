@@ -220,7 +220,7 @@ def unlimited(bench: Bench) -> list[Figure]:
 
 def storage(bench: Bench) -> list[Figure]:
     """Write the same keys to both clusters, and compare the growth of the nodes' files."""
-    record = bytes(4096)
+    record = b"x" * 4096
     record_count = bench.size(500, 10_000)
 
     async def growth(cluster: ShardedCluster, topic: str, client: Client) -> list[int]:

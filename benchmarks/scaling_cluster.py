@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 
 from benchmarks.cluster import NAMES, running_cluster, until
 from benchmarks.processes import busy_percent, processor_s
@@ -83,11 +84,7 @@ class ShardedCluster:
 
     def stored_sizes(self) -> list[int]:
         """Return the bytes of the records in each node's directory."""
-        return [
-            sum(each.stat().st_size for each in group.root.glob(f"{name}/groups/0/topics/*/*.log"))
-            for group in self._groups
-            for name in NAMES
-        ]
+        return [written_size(group.root / name) for group in self._groups for name in NAMES]
 
     def sample(self, loads: Sequence[Load], limits: AbstractContextManager[None]) -> Sample:
         """Run loads within `limits`, and measure them after a warm-up.  Raises LoadFailed."""
@@ -105,3 +102,9 @@ class ShardedCluster:
                 for address, pid in self.pids.items()
             }
         return Sample(count / taken_s, shares, busy)
+
+
+def written_size(data_dir: Path) -> int:
+    """Return the bytes in a node's segments, without the zeros that it has allocated ahead."""
+    stores = data_dir.glob("groups/0/topics/*/*.log")
+    return sum(len(each.read_bytes().rstrip(b"\0")) for each in stores)
