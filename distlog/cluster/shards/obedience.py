@@ -16,6 +16,7 @@ from distlog.cluster.shards.polls import ORDERS, POLL_WAIT_S, Orders, Poll, own_
 from distlog.cluster.writes import Writes
 from distlog.errors import DistlogError, InvalidRequest, UpgradeNeeded
 from distlog.state.commands import Obey
+from distlog.state.levels import SHARDING
 from distlog.state.shards.orders import decode_order
 
 logger = logging.getLogger("distlog.consensus.shards")
@@ -78,6 +79,10 @@ class Obedience:
                 self.problem = ""
 
     async def _poll_once(self) -> None:
+        level = self._attachment.replica.level
+        if level.reached < SHARDING.level:
+            # A member of a new group that is still connecting would count as too old.
+            await level.await_reports(level.lacking(SHARDING.level))
         self._attachment.require_leadership()
         poll = self._poll()
         reply = await self._links.call(0, ORDERS, poll, POLL_TIMEOUT_S)
