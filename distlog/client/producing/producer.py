@@ -229,7 +229,10 @@ class Producer:
             headers = delayed(headers, delay_s, deliver_at_ms)
         sender = self._only
         if sender is None:
+            may_move = key is None and partition is None
             partition = self._choose(key_of(key), partition)
+            if may_move and self._sender_of[partition].window.is_full:
+                partition = await self._find_room(partition)
             sender = self._sender_of[partition]
         if sender.window.is_full:
             await self._wait_for_room(sender)
@@ -302,7 +305,7 @@ class Producer:
             partition = 0 if self._partition_count == 1 else self._choose(None, None)
             sender = self._sender_of[partition]
             if sender.window.is_full:
-                await self._wait_for_room(sender)
+                partition = await self._find_room(partition)
                 self.check_working()
             elif sender.window.next_sequence != sender.noticed_sequence:
                 await sender.let_send()
@@ -361,11 +364,15 @@ class Producer:
                 f"most {BATCH_SIZE_MAX} bytes"
             )
             raise InvalidRequest("records", problem)
+        is_named = partition is not None
         if self._partition_count > 1 or partition:
             partition = self._choose_for_all(records, partition)
         partition = partition or 0
         if self._sender_of[partition].window.is_full:
-            await self._wait_for_room(self._sender_of[partition])
+            if is_named or _keys_of(records):
+                await self._wait_for_room(self._sender_of[partition])
+            else:
+                partition = await self._find_room(partition)
         self.check_working()
         sender = self._sender_of[partition]
         if not len(sender.window):
@@ -441,10 +448,20 @@ class Producer:
 
     async def _wait_for_room(self, sender: Sender) -> None:
         while sender.window.is_full and self.failure is None:
-            sender.changed.clear()
-            # No more records can join the open blocks, so the batching delay is useless.
-            sender.end_linger()
-            await sender.changed.wait()
+            await sender.wait_for_change()
+
+    async def _find_room(self, partition: int) -> int:
+        """Wait for room for records without a key; return another partition if this one is down.
+
+        A busy producer fills the window of a shard long before it notices that the shard is down.
+        """
+        while (sender := self._sender_of[partition]).window.is_full and self.failure is None:
+            other = self._choose(None, None) if sender.seems_down else partition
+            if other == partition or self._sender_of[other].seems_down:
+                await sender.wait_for_change()
+            else:
+                partition = other
+        return partition
 
     def _choose(self, key: bytes | None, partition: int | None) -> int:
         """Return the partition of a record.  `partition` is the caller's choice, or None."""
@@ -483,8 +500,7 @@ class Producer:
 
     def _choose_for_all(self, records: Sequence[bytes | NewRecord], partition: int | None) -> int:
         """Return the common partition of the records, or raise InvalidRequest."""
-        keys = {key_of(each.key) for each in records if isinstance(each, NewRecord)} - {None}
-        partitions = {self._choose(key, partition) for key in keys}
+        partitions = {self._choose(key, partition) for key in _keys_of(records)}
         if len(partitions) > 1:
             problem = (
                 "their keys belong to several partitions: name one, or produce them by themselves"
@@ -741,6 +757,10 @@ class Producer:
                     # Marks the exception as retrieved: `flush` and `close` raise the failure
                     # anyway.
                     future.exception()
+
+
+def _keys_of(records: Sequence[bytes | NewRecord]) -> set[bytes | None]:
+    return {key_of(each.key) for each in records if isinstance(each, NewRecord)} - {None}
 
 
 def _is_forgotten(error: DistlogError) -> bool:

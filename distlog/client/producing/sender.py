@@ -134,6 +134,13 @@ class Sender:
         if self.window.has_unsent:
             await asyncio.sleep(0)
 
+    async def wait_for_change(self) -> None:
+        """Wait until a block leaves the full window, or a stream ends."""
+        self.changed.clear()
+        # No more records can join the open blocks, so the batching delay is useless.
+        self.end_linger()
+        await self.changed.wait()
+
     def begin(self) -> None:
         """Wake the task: the first record after an idle period has arrived."""
         check_timers(self._loop)

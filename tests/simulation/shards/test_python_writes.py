@@ -305,3 +305,19 @@ async def test_transaction_writes_to_one_shard(shards):
             await client.create_topic(topic, shards=shard)
             await transact(client, topic, *others)
             assert await values_in(client, topic) == [b"result"]
+
+
+@pytest.mark.parametrize("method", ["produce", "produce_many", "produce_batch"])
+@three_shards
+async def test_waiting_record_without_a_key_leaves_a_hung_shard(shards, *, method):
+    values = [b"%0500d" % number for number in range(30)]
+    async with any_client(shards) as client:
+        await spread(client)
+        async with client.producer("t", memory_size=1000) as producer:
+            (hung,) = shards[1].used()
+            hung.pause()
+            async with asyncio.timeout(10):
+                for value in values:
+                    await getattr(producer, method)(value if method == "produce" else [value])
+            hung.resume()
+        assert sorted(await values_in(client)) == values
