@@ -154,6 +154,11 @@ async def read_partition(
     if not routing.has_answered:
         # Unlike `meet`, this begins at the preferred node, and fails as a read does.
         await routing.read(_no_call, deadline, prefer, at_any_shard=True)
+    if not routing.shards.by_number:
+        try:
+            return await routing.read(call, deadline, prefer)
+        except WrongShard as error:
+            forget_placement(routing, topic, error)
     return await at_partition(
         routing, topic, partition, deadline, lambda shard: shard.read(call, deadline, prefer)
     )
