@@ -148,6 +148,7 @@ class Table(TableView):
         Raises:
             TopicNotFound: The topic does not exist.
             TransactionOpen: An open transaction held the table back until the client's timeout.
+            ShardUnavailable: A shard of the topic is down, even if it does not have this key.
             Unreachable: The table did not catch up in that time for another reason.
             InvalidRequest: The key does not begin with the table's prefix.
         """

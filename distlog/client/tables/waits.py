@@ -16,7 +16,7 @@ from distlog.client.tables.load import TopicLoad
 from distlog.client.transaction_admin import TransactionDescription, TransactionSummary
 from distlog.client.transport.attempts import Deadline
 from distlog.client.values import TopicRange
-from distlog.errors import DistlogError, TransactionOpen, Unreachable
+from distlog.errors import DistlogError, ShardUnavailable, TransactionOpen, Unreachable
 
 logger = logging.getLogger("distlog.client.table")
 
@@ -61,7 +61,8 @@ class Waits:
     async def until(self, deadline: Deadline) -> AsyncIterator[Wait]:
         """Limit a wait for the table.
 
-        At the deadline, raises TransactionOpen if a transaction is the cause, and else Unreachable.
+        At the deadline, raises TransactionOpen or ShardUnavailable if a transaction or a shard is
+        the cause, and else Unreachable.
         """
         follower = self.follower
         wait = Wait(self)
@@ -74,6 +75,9 @@ class Waits:
             found = wait.obstacle
             if found is not None:
                 raise TransactionOpen(addresses, found.problem, found.transactional_id) from None
+            if (shard := self._unavailable_shard()) is not None:
+                problem = f"the table needs all partitions of {settings.topic}"
+                raise ShardUnavailable(problem, 0.0, shard) from follower.last_error
             if follower.waits_for_quota:
                 cause = "a quota holds its records back"
             else:
@@ -83,6 +87,15 @@ class Waits:
                 f"{settings.timeout_s:g} s: {cause}"
             )
             raise Unreachable(addresses, problem) from follower.last_error
+
+    def _unavailable_shard(self) -> int | None:
+        """Return a shard of the table's topic that is down, if one is known."""
+        follower = self.follower
+        if isinstance(follower.last_error, ShardUnavailable):
+            return follower.last_error.shard
+        # The first round of an outage ends only after its caller's deadline.
+        shards = () if follower.shown is None else follower.shown.topic.shards
+        return next(filter(follower.routing.shards.seems_down, shards), None)
 
     async def find_obstacle(self, ends: Mapping[int, int]) -> Obstacle | None:
         """Return the transaction that keeps readers from `ends`, and log it once.

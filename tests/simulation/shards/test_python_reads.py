@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from distlog.client.admin import all_servers, at_shard, list_available
+from distlog.client.admin import all_servers, at_shard, list_available, routing_of
 from distlog.errors import InvalidRequest, PartitionNotFound, ShardUnavailable, TopicNotFound
 from tests.simulation.shards.python_clients import any_client, client_at, spread, values_in
 from tests.support.running import run_by
@@ -136,3 +136,29 @@ async def test_wrong_names_and_placements(shards):
         with pytest.raises(InvalidRequest, match="force"):
             await client.configure_topic("u", partition_count=2, configs={"distlog.shards": 1})
         assert not (await client.describe_topic("u")).configs
+
+
+@pytest.mark.parametrize("fault", ["kill", "pause"])
+@three_shards
+async def test_open_table_names_the_shard_that_is_down(shards, *, fault):
+    async with any_client(shards, timeout_s=10) as client:
+        await spread(client, cleanup_policy="compact")
+        async with client.table("t") as table:
+            getattr(shards[1].used()[0], fault)()
+            for _ in range(2):
+                with pytest.raises(ShardUnavailable) as raised:
+                    await table.latest(b"key")
+                assert raised.value.shard == 1
+            shards[1].used()[0].resume()
+
+
+@run_by(sharded, 1, node_count=1)
+async def test_read_finds_the_first_further_shard(shards):
+    async with any_client(shards, 0) as reader, any_client(shards, 0) as writer:
+        await reader.describe_topic()
+        await shards.add()
+        await writer.create_topic("t", shards=1)
+        await writer.produce("t", b"x")
+        # As before the reader's next refresh.
+        routing_of(reader).shards.by_number.clear()
+        assert (await reader.read("t", 0)).value == b"x"
