@@ -91,6 +91,8 @@ class ShardReads:
         On return, this object knows all partitions that this node knows.
         Raises TopicNotFound and ShardUnavailable.
         """
+        loop = asyncio.get_running_loop()
+        ends_at_s = loop.time() + ENDS_TIMEOUT_S
         asked: list[int] = []
         while (ids := self._log.reads.partition_ids(self._topic)) != asked:
             if ids[0] != self._topic_id:
@@ -99,19 +101,26 @@ class ShardReads:
             for number, partition_id in enumerate(ids):
                 if shard_of(partition_id) and self._partition in (None, number):
                     shares.setdefault(shard_of(partition_id), {})[number] = partition_id
-            await asyncio.gather(*(self._refresh_at(*each) for each in shares.items()))
-            asked = ids
+            answers = await asyncio.gather(*(self._refresh_at(*each) for each in shares.items()))
+            if all(answers):
+                asked = ids
+            elif loop.time() < ends_at_s:
+                # A shard has not created a partition yet, or has deleted it before this node.
+                await asyncio.sleep(RETRY_DELAY_S)
+            else:
+                raise self._log.shards.owners.unavailable(list(shares)[answers.index(False)])
 
-    async def _refresh_at(self, shard: int, ids: dict[int, int]) -> None:
+    async def _refresh_at(self, shard: int, ids: dict[int, int]) -> bool:
+        """Store the extents of a shard's partitions; return whether it has all of them."""
         described = await self._ask(shard, DESCRIBE, list(ids.values()), ENDS_TIMEOUT_S)
         for number, partition_id in ids.items():
             found = described.get(partition_id)
             if found is None:
-                # The shard has not created the partition yet, or has deleted it already.
-                raise self._log.shards.owners.unavailable(shard)
+                return False
             self._foreign[TopicPartition(self._topic, number)] = LogExtent(
                 found.start_offset, found.high_watermark, partition_id, found.stable_offset
             )
+        return True
 
     def extent(self, name: TopicPartition) -> LogExtent:
         return self._foreign.get(name) or self._log.reads.extent(name)

@@ -405,3 +405,23 @@ async def test_large_batch_comes_in_pieces(site):
         200,
         [value],
     )
+
+
+@run_by(on_site)
+async def test_busy_tail_waits_until_a_shard_has_its_new_partition(site):
+    await site.create("t", 1, "0")
+    tail = asyncio.create_task(site.get("topics/t/tail"))
+    await asyncio.sleep(1)
+    # The shard still answers reads, but takes a while to store the order.
+    site.shards[1].leader().extra_delay_s = lambda disk: 0.4
+    growing = asyncio.create_task(grow(site, "1"))
+    for each in "abcde":
+        await site.write(0, each)
+        await asyncio.sleep(0.1)
+    await growing
+    await site.write(1, "f")
+    await asyncio.sleep(1)
+    await site.ok("DELETE", "topics/t")
+    *pages, failure = events(await tail)
+    assert failure["reason"] == "TOPIC_NOT_FOUND"
+    assert [value for page in pages for value in values(page)] == list("abcdef")
