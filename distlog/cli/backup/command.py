@@ -328,8 +328,8 @@ def _upload(
 ) -> tuple[Manifest, float]:
     """Take the backup.  Return its manifest, and for how many seconds it has paused the writes."""
     # Imported here, because they load gRPC.
-    from distlog.backup.shared_instant import SharedInstant
     from distlog.backup.node_stream import NodeCall, NodeStream
+    from distlog.backup.shared_instant import SharedInstant
 
     instant = SharedInstant(routings)
 

@@ -4,9 +4,9 @@ from dataclasses import replace
 from random import Random
 
 from distlog.api.log.v1 import log_pb2
-from distlog.backup.shared_instant import SharedInstant
 from distlog.backup.repository import Repository
 from distlog.backup.restore import Target, restore
+from distlog.backup.shared_instant import SharedInstant
 from distlog.backup.upload import Upload
 from distlog.client.admin import routing_of
 from distlog.records.block import Block
