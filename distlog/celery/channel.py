@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 import re
 import uuid
 from collections.abc import Callable, Iterator
@@ -22,6 +23,8 @@ from distlog.celery.protocol import Action, Delivery
 logger = logging.getLogger("distlog.celery")
 
 UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+# `rpc://` names its queues by a hash of the process and the thread: a UUID of version 3 or 5.
+RESULT_QUEUE = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[35][0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}")
 # The reasons in dead letters.
 REQUEUED = "The task was requeued at its last attempt: its process died, or it raised Reject."
 REJECTED = "The worker rejected the task. Its log has the cause."
@@ -64,6 +67,8 @@ class Channel(StdChannel):  # type: ignore[misc]
         self._unacknowledged: dict[int, int] = {}
         self._prefetch_count = 0
         self._ids = connection.ids
+        # The kind of the next queue's exchange, which kombu declares just before the queue.
+        self._exchange_kind = "direct"
 
     @property
     def _link(self) -> Link:
@@ -77,6 +82,7 @@ class Channel(StdChannel):  # type: ignore[misc]
         self, exchange: str, type: str = "direct", passive: bool = False, **_: Any
     ) -> None:
         self._link.call(protocol.DeclareExchange(exchange, type or "direct", bool(passive)))
+        self._exchange_kind = type or "direct"
 
     def exchange_delete(self, exchange: str, if_unused: bool = False, **_: Any) -> None:
         self._link.call(protocol.DeleteExchange(exchange, bool(if_unused)))
@@ -91,8 +97,11 @@ class Channel(StdChannel):  # type: ignore[misc]
 
     def queue_declare(self, queue: str = "", passive: bool = False, **options: Any) -> Any:
         queue = queue or f"amq.gen-{uuid.uuid4()}"
-        request = protocol.DeclareQueue(queue, _is_private(queue, options), bool(passive))
-        counts = self._link.call(request)
+        is_private = _is_private(queue, self._exchange_kind, options)
+        self._exchange_kind = "direct"
+        # A sender may close its connection, and ask for the result on another one.
+        owner_pid = os.getpid() if RESULT_QUEUE.fullmatch(queue) else None
+        counts = self._link.call(protocol.DeclareQueue(queue, is_private, bool(passive), owner_pid))
         return queue_declare_ok_t(queue, counts.message_count, counts.consumer_count)
 
     def queue_bind(self, queue: str, exchange: str, routing_key: str = "", **_: Any) -> None:
@@ -268,14 +277,16 @@ class Channel(StdChannel):  # type: ignore[misc]
             self.forget()
 
 
-def _is_private(queue: str, options: dict[str, Any]) -> bool:
+def _is_private(queue: str, exchange_kind: str, options: dict[str, Any]) -> bool:
     """Tell whether a queue serves only the program that declares it.
 
     `auto_delete` alone does not say so: workers may share such a queue, and each would then get all
     tasks.  Celery puts a UUID into the names of its queues for events, broadcasts and results.
+    So do apps with a task queue for each customer, but those queues have a direct exchange.
     """
     if options.get("exclusive") or queue.endswith(protocol.CONTROL_SUFFIX):
         return True
     is_temporary = options.get("auto_delete") or "x-expires" in (options.get("arguments") or ())
-    # The direct queue of a worker has a UUID if the worker's name has one.
-    return bool(is_temporary and UUID.search(queue) and not queue.endswith(".dq2"))
+    if exchange_kind == "direct":
+        return bool(is_temporary and RESULT_QUEUE.fullmatch(queue))
+    return bool(is_temporary and UUID.search(queue))

@@ -73,6 +73,8 @@ class DeclareQueue(Struct, frozen=True):
     queue: str
     is_private: bool
     is_passive: bool
+    # A private queue outlives its connections for as long as this process runs.
+    owner_pid: int | None
 
 
 class DeleteQueue(Struct, frozen=True):

@@ -56,12 +56,12 @@ class Broker:
         name = request.queue
         if request.is_passive:
             pass
-        elif request.is_private:
+        elif request.is_private or name in self.private.by_name:
             # Nobody addresses a worker's queue of commands by its name, and workers should not
             # read the replies of all others.
             if not name.endswith(protocol.CONTROL_SUFFIX):
                 await self.private.listen("direct")
-            self.private.declare(name, owner)
+            self.private.declare(name, owner, request.owner_pid)
         else:
             await self._task_queue(name).ensure()
             await self.bindings.refresh()
@@ -110,6 +110,7 @@ class Broker:
         elif await self.bindings.has_queue(request.routing_key):
             await self._task_queue(request.routing_key).publish(request)
         else:
+            self.private.refuse_stranded_task("direct", request)
             await self.private.publish("direct", request)
 
     async def _route(self, request: protocol.Publish) -> None:
@@ -118,7 +119,10 @@ class Broker:
         if not is_event:
             # A queue that another program has just bound must get the message.
             await self.bindings.refresh()
-        for name in self.bindings.queues_for(request.exchange, kind, request.routing_key):
+        names = self.bindings.queues_for(request.exchange, kind, request.routing_key)
+        if not names:
+            self.private.refuse_stranded_task(kind, request)
+        for name in names:
             await self._task_queue(name).publish(request)
         if not self.bindings.has("private", request.exchange):
             return
@@ -135,7 +139,7 @@ class Broker:
 
 
 class Brokers:
-    """The brokers that have sessions, and their client."""
+    """The brokers that have sessions or private queues, and their client."""
 
     def __init__(self, settings: protocol.ClientSettings) -> None:
         self._settings = settings
@@ -153,11 +157,13 @@ class Brokers:
 
     async def release(self, broker: Broker) -> None:
         broker.session_count -= 1
-        if not broker.session_count:
+        if not broker.session_count and not broker.private.by_name:
             del self._open[broker.settings]
             await broker.close()
 
     async def close(self) -> None:
+        for broker in self._open.values():
+            await broker.close()
         if self._client is not None:
             await self._client.close()
 

@@ -10,7 +10,9 @@ import asyncio
 import contextlib
 import logging
 import math
+import os
 from collections import deque
+from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import timedelta
 
@@ -20,7 +22,7 @@ from distlog.celery.bridge.bindings import matches, texts_in
 from distlog.celery.bridge.topics import ensure_topic
 from distlog.celery.protocol import Counts, Publish
 from distlog.client import Client, Producer, Record
-from distlog.errors import DistlogError, OffsetOutOfRange, TopicNotFound
+from distlog.errors import DistlogError, InvalidRequest, OffsetOutOfRange, TopicNotFound
 
 logger = logging.getLogger("distlog.celery")
 
@@ -62,8 +64,9 @@ class PrivateQueue:
         self.name = name
         # Pairs of exchange and pattern.
         self.bindings: set[tuple[str, str]] = set()
-        # The sessions that use the queue.  It ends with the last of them.
+        # The sessions that use the queue.  It ends with the last of them, unless this process runs.
         self.owners: set[object] = set()
+        self.owner_pid: int | None = None
         self.consumer_count = 0
         self._jobs: deque[PrivateJob] = deque()
         self._size = 0
@@ -125,18 +128,19 @@ class PrivateQueues:
         self._events: Producer | None = None
         self._opening = asyncio.Lock()
 
-    def declare(self, name: str, owner: object) -> None:
+    def declare(self, name: str, owner: object, owner_pid: int | None) -> None:
         queue = self.by_name.pop(name, None) or PrivateQueue(name)
         if len(self.by_name) >= QUEUE_COUNT_MAX:
             unused = (each.name for each in self.by_name.values() if not each.consumer_count)
             self.by_name.pop(next(unused, name), None)
         self.by_name[name] = queue
         queue.owners.add(owner)
+        queue.owner_pid = owner_pid
 
     def release(self, owner: object) -> None:
         for queue in list(self.by_name.values()):
             queue.owners.discard(owner)
-            if not queue.owners:
+            if not queue.owners and not _is_running(queue.owner_pid):
                 del self.by_name[queue.name]
 
     # --- Reading ---
@@ -174,16 +178,30 @@ class PrivateQueues:
 
     def _distribute(self, kind: str, record: Record) -> None:
         match texts_in(record.key or b""):
-            case ("", name):
-                if (queue := self.by_name.get(name)) is not None:
-                    queue.put(PrivateJob(queue, record.value))
             case (exchange, routing_key):
-                for queue in self.by_name.values():
-                    patterns = (each for source, each in queue.bindings if source == exchange)
-                    if any(matches(kind, each, routing_key) for each in patterns):
-                        queue.put(PrivateJob(queue, record.value))
+                for queue in self._queues_for(exchange, kind, routing_key):
+                    queue.put(PrivateJob(queue, record.value))
+
+    def _queues_for(self, exchange: str, kind: str, routing_key: str) -> Iterator[PrivateQueue]:
+        if exchange:
+            for queue in self.by_name.values():
+                patterns = (each for source, each in queue.bindings if source == exchange)
+                if any(matches(kind, each, routing_key) for each in patterns):
+                    yield queue
+        elif routing_key in self.by_name:
+            yield self.by_name[routing_key]
 
     # --- Writing ---
+
+    def refuse_stranded_task(self, kind: str, request: Publish) -> None:
+        """Raise InvalidRequest if a task would wait for its worker in the sender's own memory."""
+        if request.task_id is None or kind == "fanout":
+            return
+        for queue in self._queues_for(request.exchange, kind, request.routing_key):
+            if not queue.consumer_count:
+                advice = "declare it without `exclusive`, `auto_delete` and `expires`"
+                problem = f"{queue.name!r} lives only in this program, and would lose the task"
+                raise InvalidRequest("queue", f"{problem}: {advice}")
 
     async def publish(self, kind: str, request: Publish) -> None:
         topic = self._topics[kind]
@@ -216,6 +234,16 @@ class PrivateQueues:
         for reader in self._readers.values():
             reader.cancel()
         await self._close_events()
+
+
+def _is_running(pid: int | None) -> bool:
+    if pid is None:
+        return False
+    try:
+        os.getpgid(pid)
+    except ProcessLookupError:
+        return False
+    return True
 
 
 def _key(request: Publish) -> bytes:

@@ -2,11 +2,13 @@
 
 import signal
 import threading
+import uuid
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 
 import pytest
 from amqp.exceptions import NotFound, PreconditionFailed
+from celery import Celery
 from kombu import Connection, Exchange, Queue
 from kombu.common import Broadcast
 from kombu.exceptions import OperationalError
@@ -168,6 +170,33 @@ def test_broadcasts_share_topics(connection, log):
     names = [each.name.partition(".") for each in log.list_topics()]
     own = {name for prefix, _, name in names if prefix == connection.virtual_host}
     assert own == {"bindings", "broadcasts", "replies"}
+
+
+@pytest.mark.parametrize("options", [{"expires": 3600}, {"auto_delete": True}])
+def test_temporary_task_queue_outlives_its_sender(connection, options):
+    queue = Queue(f"customer.{uuid.uuid4()}", Exchange("customers"), **options)
+    with connection.clone(transport_options={}) as sender:
+        sender.Producer().publish(1, routing_key=queue.name, declare=[queue])
+    queue(connection).declare()
+    assert payloads(queue(connection)) == [1]
+
+
+@pytest.mark.parametrize("exchange", ["", "customers"])
+def test_task_never_waits_in_its_sender(connection, exchange):
+    name = f"customer.{uuid.uuid4()}"
+    Queue(name, Exchange("customers", "topic"), name, auto_delete=True)(connection).declare()
+    with pytest.raises(PreconditionFailed, match="would lose the task"):
+        connection.Producer().publish(1, name, exchange=exchange, headers={"task": "t", "id": "1"})
+
+
+def test_result_outlives_connection_of_sender(connection):
+    results = Celery(backend="rpc://", set_as_current=False).backend.binding
+    with connection.clone() as sender:
+        results(sender).declare()
+    with connection.clone(transport_options={}) as worker:
+        worker.Producer().publish("result", routing_key=results.name)
+    assert Inbox(connection, results).next().payload == "result"
+    results(connection).delete()
 
 
 def test_purge_spares_unacknowledged(connection):
