@@ -46,7 +46,13 @@ from distlog.client.transport.attempts import (
 )
 from distlog.client.transport.connections import Connections, channel_options
 from distlog.client.transport.login import NO_LOGIN, Login
-from distlog.client.transport.shards import KnownShard, KnownShards, is_authoritative, view_of
+from distlog.client.transport.shards import (
+    KnownShard,
+    KnownShards,
+    is_authoritative,
+    is_unaccepted,
+    view_of,
+)
 from distlog.client.values import Server
 from distlog.errors import (
     DistlogError,
@@ -393,7 +399,10 @@ class Routing:
         if now - self._verified.get(address, float("-inf")) > POLL_AGE_MAX_S:
             await self.servers(address)
         if self.shards.by_number and not self._may_be_own(address):
-            raise Unreachable(address, f"it is not a node of shard {self.shard}")
+            problem = f"it is not a node of shard {self.shard}"
+            if self._node_problem:
+                problem += f"; a node says: {self._node_problem}"
+            raise Unreachable(address, problem)
         # A stream opens without waiting, so its token must be ready.
         await self._login.renew()
         return self._connection(address) if is_idle else self.node(address)
@@ -734,7 +743,7 @@ class Routing:
         first = self.of_shard(0)
         first.cluster_id = first.cluster_id or response.cluster_id
         if response.cluster_id in ("", first.cluster_id):
-            self.shards.learn(address, response)
+            self._learn_shards(address, response)
         elif not self.cluster_id or view.cluster_id != self.cluster_id:
             raise Unreachable(address, f"it belongs to cluster {response.cluster_id}")
         return view
@@ -749,7 +758,7 @@ class Routing:
                 raise self._replaced()
             self._reject_foreign(address, response.cluster_id)
         if not self.shard and (response.shards or self.shards.by_number):
-            self.shards.learn(address, response)
+            self._learn_shards(address, response)
         self._foreign.pop(address, None)
         self._verified[address] = asyncio.get_running_loop().time()
         self.has_answered = True
@@ -760,6 +769,13 @@ class Routing:
         if response.shard != self.shard:
             self._announce([servers])
         return servers
+
+    def _learn_shards(self, address: str, response: log_pb2.GetServersResponse) -> None:
+        if is_unaccepted(response) and self.of_shard(0).cluster_id:
+            # That group lists itself, and would displace the real shard with its number.
+            self.shards.at[address] = response.shard
+        else:
+            self.shards.learn(address, response)
 
     def _replaced(self) -> InvalidRequest:
         problem = (

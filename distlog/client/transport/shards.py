@@ -84,6 +84,11 @@ def is_authoritative(response: log_pb2.GetServersResponse) -> bool:
     return response.shard == 0 and not response.problem
 
 
+def is_unaccepted(response: log_pb2.GetServersResponse) -> bool:
+    """Return whether the node is in a further shard's group that is new, refused or retired."""
+    return response.shard != 0 and not response.cluster_id
+
+
 def view_of(response: log_pb2.GetServersResponse, shard: int) -> log_pb2.GetServersResponse:
     """Return a response with the servers and the cluster id of `shard`, in place of shard 0's."""
     if shard == 0:
