@@ -88,7 +88,7 @@ class Restored:
     losses: tuple[Loss, ...]
 
 
-def shard_to_restore(manifest: Manifest, shard: int | None) -> int:
+def shard_to_restore(repository: Repository, manifest: Manifest, shard: int | None) -> int:
     """Check the choice of a shard, which a backup of several requires.  Raises InvalidRequest."""
     numbers = ", ".join(map(str, manifest.saved))
     if shard is None and manifest.is_sharded:
@@ -99,13 +99,26 @@ def shard_to_restore(manifest: Manifest, shard: int | None) -> int:
     elif (shard or 0) in manifest.saved:
         return shard or 0
     elif shard is not None and shard in manifest.raft_indexes:
-        problem = (
-            f"lacks shard {shard}, which did not answer: restore all shards from a complete "
-            f"--backup, or only this one, and then run `{replace_command(manifest, shard)}`"
-        )
+        remedy = _remedy_for_absent(repository, manifest.cluster_id, shard)
+        problem = f"lacks shard {shard}, which did not answer: {remedy}"
     else:
         problem = f"has no shard {shard}, only {numbers}"
     raise InvalidRequest(f"backup {manifest.name}", problem)
+
+
+def _remedy_for_absent(repository: Repository, cluster_id: str, shard: int) -> str:
+    names = [
+        name
+        for name, each in repository.manifests(cluster_id).items()
+        if isinstance(each, Manifest) and shard in each.saved
+    ]
+    if not names:
+        return "no other backup of this cluster has it either"
+    return (
+        f"restore its newest copy with --backup {names[-1]}. If the other shards still run, "
+        f"accept it with `distlog shard replace {shard}`. Otherwise restore all shards from one "
+        "complete backup"
+    )
 
 
 def replace_command(manifest: Manifest, absent: int) -> str:

@@ -112,7 +112,7 @@ def run(namespace: argparse.Namespace) -> int:
     try:
         manifest = repository.choose(namespace.backup)
         which = f"the backup {manifest.name}"
-        shard = shard_to_restore(manifest, namespace.shard)
+        shard = shard_to_restore(repository, manifest, namespace.shard)
         lease = Lease(repository, manifest.cluster_id, BACKUP, time.time)
         with (
             then_moving_journal(config),

@@ -107,7 +107,10 @@ def test_backup_without_a_shard_is_incomplete(instants, backups, down):
     assert f"MISSING: all of shard {down}" in backups.run(1, "backup", "verify")
     pruned = json.loads(backups.run(0, "backup", "prune", "--keep", "1", "--json"))
     assert pruned["kept"] == [complete.name, newest.name]
-    assert f"lacks shard {down}" in backups.restore(1, "--shard", str(down))
+    refusal = backups.restore(1, "--shard", str(down))
+    assert f"lacks shard {down}" in refusal
+    assert f"--backup {complete.name}" in refusal
+    assert f"distlog shard replace {down}" in refusal
     saved = ("--shard", str(1 - down))
     assert complete.name in backups.restore(1, *saved)
     assert "distlog shard replace 0" in backups.restore(0, *saved, "--skip-damaged")
