@@ -9,6 +9,7 @@ from distlog.client.responses import member_of
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.routing import Routing
 from distlog.client.values import Member
+from distlog.errors import OutcomeUnknown, ShardUnavailable
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,9 +44,13 @@ class ShardSummary:
 
 async def list_shards(routing: Routing, deadline: Deadline) -> list[ShardSummary]:
     request = log_pb2.ListShardsRequest()
-    response: log_pb2.ListShardsResponse = await routing.write(
-        lambda node, timeout_s: node.cluster.ListShards(request, timeout=timeout_s), deadline
-    )
+    try:
+        response: log_pb2.ListShardsResponse = await routing.write(
+            lambda node, timeout_s: node.cluster.ListShards(request, timeout=timeout_s), deadline
+        )
+    except OutcomeUnknown as error:
+        # The call changes nothing, so nothing is in doubt.
+        raise ShardUnavailable(problem=error.cause, retry_delay_s=0.0, shard=0) from None
     return [
         ShardSummary(
             number=each.number,

@@ -243,7 +243,7 @@ class ShardUnavailable(NoLeader):
     reason = "SHARD_UNAVAILABLE"
     text = (
         "shard {shard} is not available ({problem}): start its nodes or mend the network, and "
-        "see `distlog shard list`"
+        "see `distlog doctor`"
     )
     shard: int
 

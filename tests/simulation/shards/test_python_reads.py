@@ -162,3 +162,11 @@ async def test_read_finds_the_first_further_shard(shards):
         # As before the reader's next refresh.
         routing_of(reader).shards.by_number.clear()
         assert (await reader.read("t", 0)).value == b"x"
+
+
+@three_shards
+async def test_error_names_a_command_that_works_without_shard_0(shards):
+    shards[0].kill_all()
+    async with any_client(shards, timeout_s=3) as client:
+        with pytest.raises(ShardUnavailable, match=r"shard 0 is not .* `distlog doctor`"):
+            await client.list_shards()
