@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from importlib import import_module
-from secrets import token_hex
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -111,6 +110,8 @@ def distlog_cluster(request: pytest.FixtureRequest, distlog_nodes: Cluster) -> C
 @pytest.fixture
 def distlog_broker_url(distlog: Cluster) -> str:
     """Return a `broker_url` for Celery at a real node, with queues that only this test uses."""
+    from secrets import token_hex
+
     import_module("distlog.celery")
     return f"distlog://{distlog.address}/test-{token_hex(6)}"
 

@@ -20,7 +20,7 @@ from distlog.celery.envelope import Envelope, decode_envelope
 from distlog.celery.link import Link
 from distlog.celery.protocol import Action, Delivery
 
-logger = logging.getLogger("distlog.celery")
+logger = logging.getLogger("distlog.client.celery")
 
 UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 # `rpc://` names its queues by a hash of the process and the thread: a UUID of version 3 or 5.

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
+from dataclasses import asdict
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any
@@ -277,6 +278,9 @@ class Machine:
         itself = (node.discovery if hasattr(node, "discovery") else node.finding).itself()
         if itself is None:
             raise ConnectionRefusedError(f"{machine.name} is about to start")
+        if self.release is None:
+            # As on the wire, the fields that a released node lacks get their defaults.
+            return NodeDescription(**asdict(itself.description)), itself.run
         return itself.description, itself.run
 
     async def _remove_member(self, address: tuple[str, int], member: MemberIdentity) -> None:

@@ -24,7 +24,7 @@ from distlog.celery.protocol import Counts, Publish
 from distlog.client import Client, Producer, Record
 from distlog.errors import DistlogError, InvalidRequest, OffsetOutOfRange, TopicNotFound
 
-logger = logging.getLogger("distlog.celery")
+logger = logging.getLogger("distlog.client.celery")
 
 # By the kind of the exchange.
 TOPICS = {"fanout": "broadcasts", "topic": "events", "direct": "replies"}

@@ -16,7 +16,7 @@ from distlog.celery.bridge.broker import Brokers
 from distlog.celery.bridge.session import Session
 from distlog.celery.protocol import SIZE, ClientSettings
 
-logger = logging.getLogger("distlog.celery")
+logger = logging.getLogger("distlog.client.celery")
 
 
 def main() -> None:

@@ -14,7 +14,7 @@ from distlog.client import Client, Job, Table
 from distlog.errors import DistlogError, TopicNotFound
 from distlog.records.delays import DELIVER_AT
 
-logger = logging.getLogger("distlog.celery")
+logger = logging.getLogger("distlog.client.celery")
 
 # Longer than the longest delay of a task.
 KEPT = timedelta(days=35)

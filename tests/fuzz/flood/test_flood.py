@@ -41,6 +41,8 @@ NEVER_SUCCEED = {
     "log.v1.Queues.SettleJobs",
     *("log.v1.Cluster.RemoveMember", "log.v1.Cluster.Leave"),
     "StreamsGroupHeartbeat",
+    # The flooded cluster has no shards.
+    *("log.v1.Cluster.RemoveShard", "log.v1.Cluster.ReplaceShard"),
 }
 # The leader gathers these for a moment, so those of many clients meet in its entries.
 COMMITS = ("OffsetCommit", "log.v1.Groups.CommitOffsets")

@@ -229,6 +229,7 @@ def test_wrong_type_names_its_argument(log: SyncClient) -> None:
         "decode": {"record": log.encoder("default", '"int"')(1)},
         "encoder": {"schema": '"int"'},
         "scan": {"format": "json"},
+        "take": {"count_max": 1},
     }
     found = list(unnamed_arguments(Client, addresses="127.0.0.1:1"))
     found += unnamed_arguments(log.consume, group="wrong")

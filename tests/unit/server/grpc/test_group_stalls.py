@@ -18,14 +18,13 @@ def test_stall_counts_from_the_later_of_record_and_commit() -> None:
         await cluster.start()
         await cluster.wait_until(lambda: cluster.leader() is not None, "a leader")
 
+        def stall(log):
+            view = log.groups.describe("g")
+            return stalled_ms(log, view, log.groups.progress(view))
+
         async def stalled_s_after(pause_s: float) -> int:
             await loop.pass_time(pause_s)
-            return round(
-                await cluster.leader().ask(
-                    lambda log: stalled_ms(log, log.groups.describe("g"), ["jobs"])
-                )
-                / 1000
-            )
+            return round(await cluster.leader().ask(stall) / 1000)
 
         async with client_of(cluster) as client:
             await client.create_topic("jobs")
