@@ -13,6 +13,7 @@ from distlog.server.kafka.steps import administration
 from distlog.server.kafka.steps.topic_ids import find_uuid
 from distlog.server.kafka.table import APIS
 from distlog.server.kafka.wire.error_codes import Code
+from distlog.state.kinds import shards as shard_kinds
 from tests.compat.kafka_parity.conversation import SCHEMAS
 from tests.compat.kafka_parity.scenarios import (
     BATCH,
@@ -248,6 +249,17 @@ async def test_assignments_choose_shards(shards):
         for text, problem in (("5", "there is no shard 5"), ("some", "must be all, or numbers")):
             answer = await kafka.ask(1, "CreateTopics", 7, **placed("u", text), validate_only=dry)
             assert problem in answer["topics"][0]["error_message"]
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_stale_rules_reveal_nothing_of_shard_0(shards, *, monkeypatch):
+    kafka = Kafka(shards)
+    monkeypatch.setattr(shard_kinds, "conflict_of", lambda *_: "a conflict")
+    await kafka.create("t", 0)
+    topics = nested({"__cluster_metadata": [0]}, "topic_name")
+    assert await kafka.code(1, "DescribeQuorum", 2, topics=topics) == Code.NOT_LEADER_OR_FOLLOWER
+    listed = await kafka.code(1, "ListConfigResources", 1, resource_types=[32])
+    assert listed == Code.REQUEST_TIMED_OUT
 
 
 ACLS_OF_BOB = {

@@ -15,9 +15,7 @@ from distlog.server.kafka.messages.list_config_resources import (
 from distlog.server.kafka.steps.brokers import all_brokers
 from distlog.server.kafka.steps.configs import ResourceType
 from distlog.server.kafka.steps.known_topics import all_topics
-from distlog.server.kafka.steps.leadership import (
-    refresh_catalogue,
-)
+from distlog.server.kafka.steps.leadership import confirm_catalogue, refresh_catalogue
 from distlog.server.kafka.wire.error_codes import Code
 
 # Topics, brokers, their loggers, client metrics and groups.
@@ -49,8 +47,11 @@ async def list_config_resources(
 
 
 async def _groups(context: KafkaContext, request: Request) -> list[str]:
-    access = request.access(Operation.LIST_GROUPS)
     try:
+        if context.log.shards.number:
+            # Some names come from shard 0, so its present rules decide.
+            await request.caller.catch_up(confirm_catalogue(context))
+        access = request.access(Operation.LIST_GROUPS)
         settings = await context.log.first_shard.group_settings()
         names = sorted({*context.log.queue_admin.names(), *settings.timings})
         return names if access is None else sorted(await access.allowed(access.allows_group, names))
