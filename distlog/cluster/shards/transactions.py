@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from distlog.cluster.coordinators.transaction_coordinator import HeldBack, TransactionCoordinator
 from distlog.cluster.raft.read_index import no_leader
+from distlog.cluster.relay import COUNT_MAX
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.links import Method, Origin
 from distlog.cluster.shards.shards import RETRY_DELAY_S, Shards
@@ -34,6 +35,8 @@ from distlog.state.transaction_copies import KEY_PREFIX, transaction_key
 from distlog.state.transactions.table import ABORTED_QUEUE, Transaction, TransactionState
 
 JOIN_TIMEOUT_S = 3.0
+# A Join waits for an order, so the link must keep room for the call that fetches orders.
+JOIN_COUNT_MAX = COUNT_MAX // 2
 HELD_BACK_TIMEOUT_S = 2.0
 # A reply ends with the transaction that reaches this number of partitions.
 HELD_BACK_COUNT_TARGET = 2000
@@ -76,6 +79,8 @@ class ShardTransactions:
         self._writes = writes
         self._shards = shards
         self._coordinator = coordinator
+        # The calls of Join that wait for shard 0.
+        self._join_count = 0
         shards.links.serve(JOIN, self._answer_join)
         shards.links.serve(HELD_BACK, self._answer_held_back)
 
@@ -99,11 +104,20 @@ class ShardTransactions:
             raise Overloaded(ABORTED_QUEUE, limit)
 
     async def _join(self, join: Join) -> None:
+        if problem := self._shards.problem:
+            # No copy would arrive, and the transaction could not even abort.  This shard may also
+            # have admitted the producer by outdated rules.
+            raise ShardUnavailable(problem, RETRY_DELAY_S, shard=self._shards.number)
+        if self._join_count >= JOIN_COUNT_MAX:
+            raise Overloaded("transactions that wait for shard 0", JOIN_COUNT_MAX)
+        self._join_count += 1
         try:
             await self._shards.links.call(0, JOIN, join, JOIN_TIMEOUT_S)
         except OutcomeUnknown as error:
             # The batches are not written, whatever shard 0 has done.
             raise ShardUnavailable(error.cause, RETRY_DELAY_S, shard=0) from None
+        finally:
+            self._join_count -= 1
         if not self._has_own_epoch(join.producer):
             # During the call, the producer may have given the batches up, and begun the next
             # transaction in the same epoch.  If it still wants them, it sends them again.

@@ -9,11 +9,13 @@ from dataclasses import replace
 import pytest
 
 from distlog.cli.admin.transaction import describe_transaction, list_transactions
+from distlog.cluster.shards import link_connection, transactions
 from distlog.cluster.shards.issuer import SILENCE_S
 from distlog.cluster.shards.transactions import ShardTransactions
 from distlog.errors import OutcomeUnknown, TransactionStateInvalid
 from distlog.server.kafka.wire.error_codes import Code
 from distlog.state import commands
+from distlog.state.kinds import shards as shard_kinds
 from distlog.state.shards import table
 from distlog.state.transaction_commands import (
     EndTransaction,
@@ -147,6 +149,43 @@ async def test_batch_behind_a_failed_join_is_sent_again(shards):
     await heal(shards)
     assert await producer.send(1, b"c", sequence=1) == AGAIN
     assert not await producer.send(1, b"b")
+
+
+@pytest.mark.parametrize("partition", [0, 7])
+@two_shards
+async def test_batch_without_its_partition_opens_nothing(shards, *, partition):
+    producer = await begun(shards, 2)
+    assert not await producer.end(commit=True)
+    assert await producer.send(partition, b"b", shard=1) == AGAIN
+    assert not (await led(shards[0])).transactions.table.open_count
+
+
+@two_shards
+async def test_stuck_shard_opens_nothing(shards, *, monkeypatch):
+    producer = await begun(shards, 2)
+    assert not await producer.end(commit=True)
+    monkeypatch.setattr(shard_kinds, "conflict_of", lambda *_: "a conflict")
+    await producer.kafka.create("u", 0)
+    assert await producer.send(1, b"b") == AGAIN
+    assert not (await led(shards[0])).transactions.table.open_count
+    assert not await producer.end(commit=False)
+
+
+@two_shards
+async def test_joins_leave_room_for_their_orders(shards, *, monkeypatch):
+    kafka = (await begun(shards, 2)).kafka
+    producers = [Producer(kafka, 2, f"p{each}") for each in range(20)]
+    for each in producers:
+        assert not await each.open()
+    monkeypatch.setattr(link_connection, "COUNT_MAX", 8)
+    monkeypatch.setattr(transactions, "JOIN_COUNT_MAX", 4)
+
+    async def write(producer):
+        while code := await producer.send(1, b"b"):
+            assert code == Code.NOT_ENOUGH_REPLICAS
+
+    async with asyncio.timeout(1):
+        await asyncio.gather(*map(write, producers))
 
 
 @two_shards

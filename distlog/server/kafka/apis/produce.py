@@ -502,8 +502,9 @@ async def _with_copies(produce: Produce, checked: Checked) -> Checked:
     log = produce.context.log
     may_join = is_version_2(produce.request)
     by_producer = defaultdict(list)
+    await _refuse(produce, _without_partitions(produce, checked))
     for batch, found in checked:
-        if isinstance(found, CheckedBatch) and found.is_transactional:
+        if batch.code is None and isinstance(found, CheckedBatch) and found.is_transactional:
             name = produce.transactional_id or ""
             producer = TransactionalProducer(name, found.producer_id, found.producer_epoch)
             by_producer[producer].append((batch, found.base_sequence))
@@ -517,6 +518,26 @@ async def _with_copies(produce: Produce, checked: Checked) -> Checked:
                 log.writes.note_refusal(stamp, batch.target, error)
                 produce.report(batch, error)
     return deque((batch, found) for batch, found in checked if batch.code is None)
+
+
+def _without_partitions(produce: Produce, checked: Checked) -> Refusals:
+    """Return the refusals of the transactional batches whose partitions this shard lacks.
+
+    Shard 0 would add any name to the transaction, and all transactions share one limit of names.
+    """
+    log = produce.context.log
+    refused: Refusals = []
+    for batch, found in checked:
+        if isinstance(found, CheckedBatch) and found.is_transactional:
+            try:
+                log.reads.extent(batch.target)
+            except DistlogError as error:
+                stamp = ProducerStamp(
+                    found.producer_id, found.producer_epoch, found.base_sequence, is_kafka=True
+                )
+                log.writes.note_refusal(stamp, batch.target, error)
+                refused.append((batch, error))
+    return refused
 
 
 def _propose(produce: Produce, checked: Checked, *, waits: bool = True) -> Refusals:
