@@ -194,6 +194,23 @@ async def test_repeat_finds_its_shard_after_growth(site, *, shards, has_rule, mo
     assert (new["partition"], new["duplicate"]) == (1, False)
 
 
+@pytest.mark.parametrize("partition_count", [1, 3])
+@pytest.mark.parametrize("shards", ["01", "10"])
+@run_by(on_site)
+async def test_spread_topic_recognises_an_earlier_batch(site, *, shards, partition_count):
+    await site.create("t", partition_count, shards[0])
+    records = [{"key": {"text": str(each)}, "value": None} for each in range(9)]
+    first = await site.ok("POST", "topics/t/batches", {"records": records}, ONCE)
+    await site.ok("PATCH", "topics/t", {"partition_count": 4, "shards": shards[1], "force": True})
+    repeat = await site.ok("POST", "topics/t/batches", {"records": records}, ONCE)
+    assert repeat == first | {"duplicate": True}
+    for each in records:
+        status, error = await site.call("POST", "topics/t/batches", {"records": [each] * 2}, ONCE)
+        assert status == 400
+        assert 'name a "partition"' in error["message"]
+    assert (await site.get("topics/t"))["record_count"] == len(records)
+
+
 @run_by(on_site)
 async def test_settings_and_shards_change_together(site):
     await site.create("t", 1, "0")

@@ -225,12 +225,10 @@ class WriteRoutes:
         if len(shards) == 1:
             return shards
         if len(records) > 1:
-            # The keys at hand do not count, or a program would pass its tests by luck.
-            problem = (
-                f"a batch is atomic only within a shard, and {topic} is on the shards "
-                f'{", ".join(map(str, shards))}: name a "partition", or send one record at a time'
-            )
-            raise InvalidRequest("records", problem)
+            if not (call.idempotency_key and _earlier_counts(ids)):
+                _require_one_shard(topic, ids)
+            # The topic may have been on this shard alone.  Its leader accepts only a repeat.
+            return [shard_of(ids[0])]
         if not call.idempotency_key and not records[0].HasField("key"):
             led = [each for each in shards if self._log.shards.links.view(each).leader_id] or shards
             choices = [number for number, each in enumerate(ids) if shard_of(each) in led]
@@ -344,6 +342,8 @@ class WriteRoutes:
             # The stored epoch is the number of partitions at the first attempt.
             _, partition_count = window
             partitions = self._partitions(call, records, partition_count)
+        elif call.last_partition_id:
+            _require_one_shard(topic, self._log.reads.partition_ids(topic))
         if len(set(partitions)) > 1:
             stamp = ProducerStamp(spread_id, partition_count, 0, is_kafka=True)
         return Placement(partitions, stamp)
@@ -425,6 +425,20 @@ class WriteRoutes:
                 raise Overloaded(f"{name}, for anonymous callers,", limit // 2)
             self._anonymous_key_count += key_count
         self._key_count += key_count
+
+
+def _require_one_shard(topic: str, ids: list[int]) -> None:
+    """Refuse a new batch without a partition if its topic is on several shards.
+
+    The keys at hand do not count, or a program would pass its tests by luck.
+    """
+    shards = sorted(set(map(shard_of, ids)))
+    if len(shards) > 1:
+        problem = (
+            f"a batch is atomic only within a shard, and {topic} is on the shards "
+            f'{", ".join(map(str, shards))}: name a "partition", or send one record at a time'
+        )
+        raise InvalidRequest("records", problem)
 
 
 def _earlier_counts(ids: list[int]) -> list[int]:
