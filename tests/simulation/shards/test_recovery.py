@@ -9,7 +9,13 @@ import pytest
 
 from distlog import Client
 from distlog.cluster.shards import issuer, plans
-from distlog.errors import DistlogError, InvalidRequest, OutcomeUnknown, ShardUnavailable
+from distlog.errors import (
+    DistlogError,
+    InvalidRequest,
+    OutcomeUnknown,
+    ShardUnavailable,
+    StorageFull,
+)
 from distlog.server.kafka.wire.error_codes import Code
 from distlog.state import queue_catalogue, replacement
 from distlog.state.commands import CommitOffsets, StoreGroup
@@ -472,3 +478,19 @@ async def test_lost_commit_is_named(shards):
     await recover(shards[0], saved)
     assert "part of a transaction of: x." in await replace(shards, 0)
     assert [await producer.read(each) for each in (0, 1)] == [[], [b"a"]]
+
+
+@two_shards
+async def test_full_first_shard_names_the_way_to_a_replacement(shards):
+    await write(shards, "t", b"kept")
+    await write(shards, "large", *[bytes(500_000)] * 16, on=0)
+    await recover(shards[1])
+    shards[0].leader().fill_disk(100_000)
+    with pytest.raises(StorageFull):
+        await write(shards, "large", *[bytes(100_000)] * 100, on=0)
+    with pytest.raises(StorageFull, match="distlog topic delete"):
+        await replace(shards, 1)
+    async with client_of(shards[0]) as client:
+        await client.delete_topic("large")
+    await replace(shards, 1)
+    assert await read(shards, "t") == [b"kept"]
