@@ -143,6 +143,11 @@ async def describe_part(client: AdminMethods, topic: str, partition: int | None)
     return await describe_partition(client._routing, topic_name(topic), partition, deadline)
 
 
+async def shards_of_topic(client: AdminMethods, topic: str) -> tuple[int, ...]:
+    """Return the shard of each partition, even if some are down.  Raises TopicNotFound."""
+    return (await client._placement(topic)).shards
+
+
 async def list_available(client: AdminMethods) -> tuple[list[TopicRange], dict[str, list[int]]]:
     """Return the topics whose shards answer, and the silent shards of each other topic."""
     response = await client._list(log_pb2.ListTopicsRequest(partial=True))

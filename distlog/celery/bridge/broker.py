@@ -67,6 +67,8 @@ class Broker:
             await self.bindings.refresh()
             await self.bindings.add("queue", name)
             self._declared.add(name)
+            # Each sender and worker declares its queues at its start, and ignores the counts.
+            return await self._task_queue(name).counts_or_zeros()
         return await (await self.queue(name)).counts()
 
     async def delete_queue(self, request: protocol.DeleteQueue) -> None:

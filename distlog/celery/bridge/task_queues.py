@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import hashlib
+import logging
 import math
 import re
 from functools import partial
@@ -11,7 +13,16 @@ from functools import partial
 from distlog.celery.bridge.revocations import STAMP_HEADER
 from distlog.celery.protocol import Counts, Open, Publish
 from distlog.client import Client, QueueWorker
-from distlog.errors import GroupNotEmpty, GroupNotFound, NotAuthorized, TopicNotFound
+from distlog.client.admin import shards_of_topic
+from distlog.errors import (
+    GroupNotEmpty,
+    GroupNotFound,
+    NotAuthorized,
+    ShardUnavailable,
+    TopicNotFound,
+)
+
+logger = logging.getLogger("distlog.client.celery")
 
 UNUSUAL = re.compile(r"[^A-Za-z0-9._-]")
 NAME_LENGTH_MAX = 150
@@ -22,6 +33,8 @@ LINGER_S = 0.02
 PURGE_STEP_COUNT = 2000
 # How long to wait for a job that the leader has counted.  A new leader holds jobs back for 3 s.
 TAKE_TIMEOUT_S = 4.0
+# How long a declaration waits for the counts of further shards.
+COUNT_TIMEOUT_S = 2.0
 
 
 class TaskQueue:
@@ -36,7 +49,7 @@ class TaskQueue:
     async def ensure(self) -> None:
         """Create the topics if they are missing."""
         try:
-            await self._client.describe_topic(self._topic)
+            await shards_of_topic(self._client, self._topic)
         except TopicNotFound:
             # The topic of the tasks comes last, so that it proves the existence of both.
             await self._create(self._dead_letters, {"errors.deadletterqueue.group.enable": "true"})
@@ -92,6 +105,19 @@ class TaskQueue:
                 return Counts(queue.waiting_count, queue.worker_count)
         # No worker has come yet.
         return Counts((await self._client.describe_topic(self._topic)).record_count, 0)
+
+    async def counts_or_zeros(self) -> Counts:
+        """Return zeros if a further shard of the queue does not answer."""
+        if not any(await shards_of_topic(self._client, self._topic)):
+            return await self.counts()
+        try:
+            async with asyncio.timeout(COUNT_TIMEOUT_S):
+                return await self.counts()
+        except (TimeoutError, ShardUnavailable):
+            logger.warning(
+                "a shard does not answer: see `distlog shard list` queue=%s", self._topic
+            )
+            return Counts(0, 0)
 
     async def unfinished_count(self) -> int:
         with contextlib.suppress(GroupNotFound):
