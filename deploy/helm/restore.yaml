@@ -2,7 +2,8 @@
 #
 # Set the image, the size and class of the volume, and the backup's URL.  The names are those of the release `distlog`.
 # With shards, add --shard=0 to the arguments, and apply a copy for each further shard.  For shard 1, it has --shard=1, and distlog-s1 for
-# distlog in the node's id, in the names of the job and the claim, and in the label app.kubernetes.io/name.
+# distlog in the node's id, in the names of the job and the claim (also in claimName), and in the label app.kubernetes.io/name.
+# Give all copies the same --backup=NAME, and first delete the old claims of every shard.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
