@@ -212,6 +212,10 @@ class Upload:
             shards.append(_Pulled.of(stream, patience))
             keep_streams()
         head = shards[0].head
+        # The caller may have had the address of a shard that was removed.
+        self.absent = {
+            shard: each for shard, each in self.absent.items() if shard in head.shard_ids
+        }
         cluster_id = head.shard_ids.get(0, head.cluster_id)
         lease = Lease(self.repository, cluster_id, BACKUP, self.now)
 

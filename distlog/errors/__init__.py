@@ -441,6 +441,7 @@ class OutcomeUnknown(DistlogError):
 
     Attributes:
         cause: Why the outcome is unknown.
+        advice: A remedy that replaces the one for producers, or None.
     """
 
     reason = "OUTCOME_UNKNOWN"
@@ -449,6 +450,10 @@ class OutcomeUnknown(DistlogError):
         "what there is now"
     )
     cause: str
+    advice: str | None = None
+
+    def __str__(self) -> str:
+        return f"{self.cause}: {self.advice}" if self.advice else super().__str__()
 
 
 # --- Producers ------------------------------------------------------------------------------------

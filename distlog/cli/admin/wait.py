@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 from distlog.base.addresses import DEFAULT_SERVERS, SERVER_VARIABLE, tls_variable
 from distlog.cli.common.arguments import TLS_FILES, add_timeout_argument, count, server_addresses
 from distlog.cli.common.connecting import WaitNotice, identity_of
-from distlog.errors import DistlogError, NoLeader
+from distlog.errors import DistlogError, NoLeader, ShardUnavailable
 
 if TYPE_CHECKING:
     from distlog.client import Client, NodeStatus
@@ -113,7 +113,7 @@ async def wait_for_leader(
                 answers = answers or f"no node at --server knows the nodes of shard {shard}"
                 problem = NoLeader(problem=answers, retry_delay_s=1.0)
                 if time.monotonic() >= deadline:
-                    raise problem
+                    raise ShardUnavailable(answers, 1.0, shard) if shard else problem
                 waiting.failed(problem)
             await asyncio.sleep(PAUSE_S)
 

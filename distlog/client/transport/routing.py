@@ -861,7 +861,7 @@ class Routing:
                 except DistlogError as failure:
                     error = failure
                 if isinstance(error, AMBIGUOUS):
-                    unknown = OutcomeUnknown(cause=str(getattr(error, "cause", error)))
+                    unknown = _unknown_outcome(error, unknown)
                 if failed is not None:
                     failed(error)
             last = error
@@ -955,3 +955,11 @@ class Routing:
                 # The last attempt had little time, so an earlier refusal says more.
                 raise refusal or routing.naming_shard(error)
             await asyncio.sleep(pause_s)
+
+
+def _unknown_outcome(error: DistlogError, earlier: DistlogError | None) -> OutcomeUnknown:
+    """Prefer an error with advice, because the deadline may cut the last attempt short."""
+    for each in (error, earlier):
+        if isinstance(each, OutcomeUnknown) and each.advice:
+            return each
+    return OutcomeUnknown(cause=str(getattr(error, "cause", error)))

@@ -259,7 +259,7 @@ class Issuer:
         if not self._attachment.is_leader:
             raise OutcomeUnknown("leadership was lost before the other shards had the change")
         if shards := missing():
-            raise OutcomeUnknown(_not_applied(key, shards))
+            raise _not_applied(key, shards)
 
     async def spread(self) -> None:
         """Give the shards that are in reach a moment to apply all orders so far."""
@@ -333,10 +333,10 @@ def _after(orders: OrderList, number: int) -> list[bytes]:
     return found
 
 
-def _not_applied(key: str, shards: list[int]) -> str:
+def _not_applied(key: str, shards: list[int]) -> OutcomeUnknown:
     names = " and ".join(f"shard {each}" for each in shards)
     effect = ", where the old users and rules still hold" if key == RIGHTS else ""
-    return (
-        f"shard 0 has the change, but it has not reached {names}{effect}; start those nodes or "
-        "mend the network, and see `distlog shard list`"
+    return OutcomeUnknown(
+        f"shard 0 has the change, but it has not reached {names}{effect}",
+        advice="start those nodes or mend the network, and see `distlog shard list`",
     )

@@ -55,7 +55,10 @@ class Backups:
             return self.streams
 
         addresses = {each.shard: ["a", "b"] for each in instant}
-        return Upload(self.repository, ignore).from_any(addresses, connect, 0, ignore)
+        if down is not None:
+            addresses[down] = ["a", "b"]
+        self.upload = Upload(self.repository, ignore)
+        return self.upload.from_any(addresses, connect, 0, ignore)
 
     def run(self, status, *arguments):
         found = main([*arguments, self.url])
@@ -102,6 +105,7 @@ def test_backup_without_a_shard_is_incomplete(instants, backups, down):
     complete = backups.take(instants[1])
     backups.take(instants[2], down)
     newest = backups.take(instants[3], down)
+    assert list(backups.upload.absent) == [down]
     assert not any(each.is_completed for each in backups.streams)
     assert "1 of 2" in backups.run(0, "backup", "list")
     assert f"MISSING: all of shard {down}" in backups.run(1, "backup", "verify")
@@ -150,3 +154,8 @@ def test_released_prune_deletes_nothing(instants, backups, down):
     pruned = release.find("prune")(repository, 1, now=lambda: 0)
     assert pruned.problems or pruned.postponed
     assert objects_of(backups.repository.store) == before
+
+
+def test_removed_shard_is_not_absent(instants, backups):
+    assert is_complete(backups.take(instants[1], down=2).name)
+    assert not backups.upload.absent

@@ -188,3 +188,15 @@ def test_sweep_by_raft_index_loses_objects(monkeypatch):
     monkeypatch.setattr(Horizon, "is_garbage", is_garbage)
     with pytest.raises(AssertionError, match="objects are lost"):
         sweep_on_a_busy_shard(monkeypatch)
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_unfinished_removal_advises_the_operator(shards, *, monkeypatch):
+    # A real node answers before the deadline of an attempt, which a simulated one does not learn.
+    monkeypatch.setattr("distlog.cluster.shards.shards.ORDER_WAIT_S", 4.0)
+    first = await led(shards[0])
+    await first.users.set(user_with("jane", "secret"))
+    shards.cut(0, 1)
+    async with client_of(shards[0]) as client:
+        with pytest.raises(OutcomeUnknown, match=r"not reached shard 1.*`distlog shard list`$"):
+            await client.remove_user("jane")

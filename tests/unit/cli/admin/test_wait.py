@@ -130,3 +130,12 @@ def test_wait_reason_is_printed(
         asyncio.run(wait_for_leader(["127.0.0.1:1"], None, 0.2))
     (line,) = capsys.readouterr().err.splitlines()
     assert line.startswith("distlog: waiting for a leader: 127.0.0.1:1: ")
+
+
+def test_wait_names_an_unregistered_shard(monkeypatch):
+    async def no_addresses(*_):
+        return []
+
+    monkeypatch.setattr("distlog.cli.admin.addresses.addresses_in", no_addresses)
+    with pytest.raises(NoLeader, match=r"^shard 2 is not available \(no node at --server knows"):
+        asyncio.run(wait_for_leader(["127.0.0.1:1"], None, 0, shard=2))
