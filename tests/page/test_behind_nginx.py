@@ -218,7 +218,7 @@ def test_login_works_with_tls_on_both_sides(make_cluster, tmp_path):
             await page.get_by_label("Password").fill("a secret")
             # The button must work before the topic is loaded.
             held = []
-            await page.route("**/v1/topics/default", lambda route: held.append(route), times=1)
+            await page.route("**/v1/topics/default?*", lambda route: held.append(route), times=1)
             await page.keyboard.press("Enter")
             await fill_in(page, "Write a record", "Write", value="hello")
             await held[0].continue_()

@@ -263,7 +263,7 @@ def test_lists_sort_and_dialogs_name_the_loss(desk: Desk) -> None:
             await is_released.wait()
             await route.continue_()
 
-        await page.route("**/v1/groups/wide", hold, times=3)
+        await page.route("**/v1/groups/wide?*", hold, times=3)
         await follow(page, "wide")
         await page.get_by_role("button", name="Delete group").dblclick()
         is_released.set()

@@ -76,7 +76,7 @@ async def test_commands_on_two_shards(make_cluster, tmp_path):
     partitions = json.loads(await run("topic describe t --json"))["partitions"]
     assert [each["shard"] for each in partitions] == [1, 0]
     await asyncio.to_thread(use_sync_client, address)
-    await run("bench produce --topic rows --duration 0.2")
+    await run("bench produce --topic rows --count 100 --warm-up 0")
 
     export = f"export t {tmp_path / 'export'}"
     await run(export)
