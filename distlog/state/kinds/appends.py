@@ -221,7 +221,7 @@ def _check_producer(
     name = state.topic_table.partitions[command.partition_id].name
     if refused := state.transactions.check_append(stamp, command.partition_id, name):
         return refused
-    return state.kafka_producers.check(
+    found = state.kafka_producers.check(
         stamp,
         command.partition_id,
         command.block.record_count,
@@ -229,6 +229,15 @@ def _check_producer(
         expected=expected,
         name=name,
     )
+    if state.shards.number and stamp.is_transactional and isinstance(found, int):
+        # Between transactions, a further shard has no row that keeps other writers from using the
+        # producer's id.  So a batch repeats another only if that is in the open transaction.
+        written = state.transactions.partitions.written_by(stamp.producer_id)
+        first, end = written.get(command.partition_id, (0, 0))
+        if not first <= found < end:
+            following = stamp.next_sequence(command.block.record_count)
+            return OutOfSequence(stamp.producer_id, following, stamp.sequence)
+    return found
 
 
 def _next_offset(state: State, partition_id: int) -> int:

@@ -24,8 +24,10 @@ from distlog.state.transaction_commands import (
     Participant,
     TransactionalProducer,
 )
+from tests.compat.kafka_parity.scenarios import producing
 from tests.simulation.shards.kafka_client import code_in
 from tests.simulation.shards.kafka_producer import Producer, begun
+from tests.support.kafka_batches import kafka_batch
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.simulated_shards import sharded
@@ -70,6 +72,21 @@ async def test_successor_waits_until_the_shard_fences(shards, *, version):
     assert not await successor.open()
     assert await zombie.send(1, b"c") == Code.INVALID_PRODUCER_EPOCH
     assert await successor.read(1) == []
+
+
+@both_versions
+@two_shards
+async def test_batch_repeats_only_one_of_its_own_transaction(shards, *, version):
+    producer = await begun(shards, version)
+    assert not await producer.send(1, b"a", sequence=0)
+    producer.sequences[1] = 1
+    assert not await producer.end(commit=True)
+    _, producer_id, epoch = producer.fields.values()
+    plain = kafka_batch([b"other"], producer=(producer_id, epoch, producer.sequences[1]))
+    assert not await producer.kafka.code(1, "Produce", 9, **producing({"t": [1]}, plain))
+    assert await producer.write(1, b"b") == Code.OUT_OF_ORDER_SEQUENCE_NUMBER
+    assert not await producer.end(commit=False)
+    assert await producer.read(1) == [b"a", b"other"]
 
 
 @two_shards
