@@ -29,19 +29,17 @@ def write_table(
     headings: Sequence[str],
     rows: Sequence[Sequence[str]],
     root: Path = ROOT,
-    *,
-    above: str = "",
 ) -> None:
     """Replace the named table in the page that has its marks.
 
-    Also update the rows of the README that have the same label.  `above` precedes the table.
+    Also update the rows of the README that have the same label.
     """
     marks = f"<!-- benchmarks.{name} writes from here -->", "<!-- to here -->"
     for page in (root / each for each in PAGES if (root / each).exists()):
         before, begin, rest = page.read_text("utf-8").partition(marks[0])
         _, end, after = rest.partition(marks[1])
         if end:
-            text = f"{above}{markdown(headings, rows)}\n\n{fill(method, WIDTH)}"
+            text = f"{markdown(headings, rows)}\n\n{fill(method, WIDTH)}"
             page.write_text(f"{before}{begin}\n\n{text}\n\n{end}{after}", "utf-8")
             _update_readme(root / "README.md", rows)
             return

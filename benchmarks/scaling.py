@@ -316,8 +316,7 @@ def write(figures: Sequence[Figure], method: str, root: Path = ROOT) -> None:
     rows = [(row, *(found.get(each, "") for each in columns)) for row, found in cells.items()]
     share = "a core" if HAS_ENOUGH_CORES else f"a quota of {cpu_quotas.SHARE:g} core"
     method = f"{method} Each node had {share}."
-    picture = f"![The gain with two and three shards]({Path(PLOT).name})\n\n"
-    write_table("scaling", method, ("", *columns), rows, root, above=picture)
+    write_table("scaling", method, ("", *columns), rows, root)
     remark = (
         f"Without quotas, with {CALLER_COUNT} callers at a time. A member sends a heartbeat and "
         f"commits 8 partitions every {ROUND_INTERVAL_S:g} s. The calculation takes all costs as "

@@ -185,9 +185,11 @@ def test_scaling_counts_only_saturated_leaders(used, busy_percent, counts):
 
 @pytest.mark.full_only
 def test_scaling_writes_ratios_into_the_manual(tmp_path):
-    page = tmp_path / PAGE
+    name = "docs/change/measurements.md"
+    (tmp_path / scaling.PLOT).parent.mkdir(parents=True)
+    page = tmp_path / name
     page.parent.mkdir(parents=True)
-    page.write_bytes((ROOT / PAGE).read_bytes())
+    page.write_bytes((ROOT / name).read_bytes())
     (tmp_path / "README.md").write_text("")
     gains = scaling.gain_figures("writes", {1: [50], 2: [95], 3: [120]}, at_least=2.5)
     assert [each.is_met for each in gains] == [None, None, False]
