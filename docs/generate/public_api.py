@@ -39,7 +39,17 @@ INTERNAL = {
     "DistlogError": {"text"},
     "Encoder": {"schema"},
     "GroupConsumer": {"take", "take_batch", "wait"},
-    "Job": {"confirmation", "id", "interrupt", "is_late", "is_taken", "is_trial", "seen", "shard", "was_lost"},
+    "Job": {
+        "confirmation",
+        "id",
+        "interrupt",
+        "is_late",
+        "is_taken",
+        "is_trial",
+        "seen",
+        "shard",
+        "was_lost",
+    },
     "Producer": {"check_working", "forked", "give_up", "is_failure_told"},
     "SyncProducer": {"give_up", "taken"},
 }
