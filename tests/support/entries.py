@@ -205,7 +205,7 @@ def queue_commands() -> st.SearchStrategy[Command]:
         st.builds(
             StartOnShards,
             name,
-            some(st.tuples(small, st.builds(TopicStart, small, small, st.booleans()))),
+            some(st.tuples(small, st.builds(TopicStart, small, small, st.none() | small))),
             some(st.tuples(small, small)),
             st.booleans(),
         ),
