@@ -31,8 +31,9 @@ class ShardedRecords:
         self._tracer = tracer
         self._partitions = KnownPartitions()
         self._by_shard: dict[int, SingleRecords] = {}
-        # The id of the client's first identity, which decides where its turns begin; 0 before.
-        self._producer_id = 0
+        # Decides where the turns begin; 0 before the first record.  It comes from the clock: the
+        # client has no producer id yet, and many programs write only one record.
+        self._seed = 0
 
     async def produce(
         self,
@@ -50,11 +51,9 @@ class ShardedRecords:
             if routing.shard not in self._by_shard:
                 self._by_shard[routing.shard] = SingleRecords(routing, self._tracer)
             records = self._by_shard[routing.shard]
-            offset = await records.produce(
+            return await records.produce(
                 topic, record, chosen, deadline, expected_offset, timestamp_ms, count
             )
-            self._producer_id = self._producer_id or records.first_producer_id
-            return offset
 
         routing = self._routing
         if partition is not None:
@@ -81,8 +80,9 @@ class ShardedRecords:
     def _choose(self, topic: str, key: bytes | None, shards: tuple[int, ...]) -> int:
         """Return the partition of a record.  Without a key, skip the shards that seem down."""
         self._partitions.learn(topic, len(shards))
+        self._seed = self._seed or int(asyncio.get_running_loop().time() * 1e6)
         for _ in shards:
-            partition = self._partitions.choose(topic, key, self._producer_id, 0)
+            partition = self._partitions.choose(topic, key, self._seed, 0)
             if key is not None or not self._routing.shards.seems_down(shards[partition]):
                 break
         return partition

@@ -131,10 +131,6 @@ class SingleRecords:
         # Whether the cluster is known to check expected offsets.
         self._has_conditions = False
 
-    @property
-    def first_producer_id(self) -> int:
-        return self._identities.first_producer_id
-
     def produce(
         self,
         topic: str,
