@@ -6,8 +6,8 @@ The log gets each record exactly once, and in order within each partition.
 
 One task runs as long as the producer.  Each shard of the topic has a sender with a window and a
 stream of its own, so a shard that is down holds up only the records for its partitions.
-After a final refusal, or `delivery_timeout_s` without progress, the producer stops for good,
-because it must not write a record behind a missing one.
+After a final refusal, or `delivery_timeout_s` without progress on any shard, the producer stops for
+good, because it must not write a record behind a missing one.
 
 The cluster forgets a producer that was idle for a week, and the sequences of a deleted topic.
 The producer then continues with a new identity, unless the log may hold an unacknowledged record.
@@ -448,6 +448,9 @@ class Producer:
 
     async def _wait_for_room(self, sender: Sender) -> None:
         while sender.window.is_full and self.failure is None:
+            if self._only is None and sender.seems_down and not sender.window.has_no_memory:
+                # The caller's next records may be for other shards.
+                return
             await sender.wait_for_change()
 
     async def _find_room(self, partition: int) -> int:
@@ -630,6 +633,11 @@ class Producer:
             self.duplicate_count += response.record_count
         if not any(self._windows):
             self._idle.set()
+        elif self._only is None:
+            # A sender that gave up its shard would stop the working shards too.
+            now = self._loop.time()
+            for sender in self._senders.values():
+                sender.progress_at = now
         # New records may go to added partitions.
         if response.partition_count > self._partition_count and self._partition is None:
             if response.has_shards:

@@ -18,9 +18,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.client.monkey_patches import check_timers
 from distlog.client.producing.opening import admit
 from distlog.client.producing.window import Window
-from distlog.client.records import (
-    refusal_of,
-)
+from distlog.client.records import refusal_of
 from distlog.client.transport.attempts import AMBIGUOUS, Deadline, is_retried
 from distlog.client.transport.routing import Routing
 from distlog.client.transport.streams import IdleTimeout, ProduceStream
@@ -84,9 +82,9 @@ class Sender:
         # When the delay ends for the open blocks, on the loop's clock.
         self._linger_end = 0.0
         self._linger_timer: asyncio.TimerHandle | None = None
-        # Time of the last acknowledgement, or of the first record after an idle period, on the
-        # loop's clock.
-        self._progress_at = 0.0
+        # Time of the last acknowledgement from any shard, or of the first record after an idle
+        # period, on the loop's clock.
+        self.progress_at = 0.0
         self._out_of_sequence_count = 0
         # How often a node has said that a quota holds the blocks back.
         self._throttle_count = 0
@@ -108,7 +106,7 @@ class Sender:
         self._is_admitted = self._routing.shard == home_of(producer_id)
         self._out_of_sequence_count = 0
         self._offsets_min.clear()
-        self._progress_at = self._loop.time()
+        self.progress_at = self._loop.time()
         self.changed.set()
 
     @property
@@ -144,7 +142,7 @@ class Sender:
     def begin(self) -> None:
         """Wake the task: the first record after an idle period has arrived."""
         check_timers(self._loop)
-        self._progress_at = self._loop.time()
+        self.progress_at = self._loop.time()
         self._is_failing = False
         self._idle.clear()
         self._work.set()
@@ -189,7 +187,7 @@ class Sender:
             if not self._is_worth_another_stream(error):
                 return error
             pause_s = pauses.next_pause_s(error)
-            is_overdue = loop.time() + pause_s > self._progress_at + self._delivery_timeout_s
+            is_overdue = loop.time() + pause_s > self.progress_at + self._delivery_timeout_s
             if is_overdue and len(self.window):
                 return self._routing.naming_shard(error)
             await asyncio.sleep(pause_s)
@@ -217,7 +215,7 @@ class Sender:
 
         def note_quota() -> None:
             self._throttle_count += 1
-            is_overdue = self._loop.time() > self._progress_at + self._delivery_timeout_s
+            is_overdue = self._loop.time() > self.progress_at + self._delivery_timeout_s
             if is_overdue and len(self.window):
                 stream.cancel(
                     f"a quota has held the records back for {self._delivery_timeout_s:g} s"
@@ -335,7 +333,7 @@ class Sender:
             raise AnswerInvalid(topic, problem)
         block = self.window.take_answered(response.producer_byte_rate)
         self._offsets_min[partition] = base_offset + record_count
-        self._progress_at = self._loop.time()
+        self.progress_at = self._loop.time()
         self._is_failing = False
         block.settle(base_offset)
         self.changed.set()

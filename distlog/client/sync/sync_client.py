@@ -278,6 +278,7 @@ class SyncClient(SyncBase):
             producer_id: 0 for a new id.  An id that was used before fences its older producers,
                 which then raise ProducerFenced.
             delivery_timeout_s: The producer stops after this time without an acknowledgement.
+                Records for a shard that is down wait for as long as other shards acknowledge.
             answer_timeout_s: The producer sends a batch again if the node has not answered after
                 this time.
             linger_s: The batching delay.  With 0, the producer sends a record at once, and batches
@@ -330,6 +331,7 @@ class SyncClient(SyncBase):
             producer_id: 0 for a new id.  An id that was used before fences its older producers,
                 which then raise ProducerFenced.
             delivery_timeout_s: The producer stops after this time without an acknowledgement.
+                Records for a shard that is down wait for as long as other shards acknowledge.
             answer_timeout_s: The producer sends a batch again if the node has not answered after
                 this time.
             linger_s: The batching delay.  With 0, the producer sends a record at once, and batches

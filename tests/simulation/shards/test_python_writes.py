@@ -321,3 +321,33 @@ async def test_waiting_record_without_a_key_leaves_a_hung_shard(shards, *, metho
                     await getattr(producer, method)(value if method == "produce" else [value])
             hung.resume()
         assert sorted(await values_in(client)) == values
+
+
+@pytest.mark.parametrize(("down", "fault"), [(0, "kill"), (1, "pause")])
+@three_shards
+async def test_producer_outlasts_a_long_outage_of_one_shard(shards, *, down, fault):
+    values = [b"%030000d" % number for number in range(60)]
+    async with any_client(shards) as client:
+        partitions = await spread(client)
+        async with client.producer("t", delivery_timeout_s=3, answer_timeout_s=1) as producer:
+            await (await producer.produce(b"", partition=partitions[down]))
+            (machine,) = shards[down].used()
+            getattr(machine, fault)()
+            for value in values:
+                await producer.produce_batch([value], partition=partitions[down])
+                await (await producer.produce(b"", partition=partitions[2]))
+                await asyncio.sleep(0.2)
+            machine.resume()
+            await shards.restart_all()
+        assert await values_in(client, partition=partitions[down]) == [b"", *values]
+
+
+@three_shards
+async def test_first_records_of_clients_reach_all_partitions(shards):
+    async with any_client(shards) as client:
+        await spread(client)
+    used = set()
+    for _ in range(12):
+        async with any_client(shards) as client:
+            used.add(partition_of(await client.produce("t", b"")))
+    assert used == {0, 1, 2}
