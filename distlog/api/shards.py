@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-# In the metadata of each call: the client sends each request to the shard of its partition.
+# In the metadata of a call: the client sends each request to the shard of its partition.
 # Nodes keep all other clients to the topics of shard 0.
 KNOWS_SHARDS = ("knows-shards", "1")
 

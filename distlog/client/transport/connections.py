@@ -25,7 +25,9 @@ from distlog.api.shards import KNOWS_SHARDS
 from distlog.api.status import DETAILS_KEY
 from distlog.client.forks import FORKS
 from distlog.client.monkey_patches import is_wall_clock_patched
+from distlog.client.transport.attempts import read_error
 from distlog.client.transport.login import NO_LOGIN, Login
+from distlog.errors import InvalidRequest
 
 MESSAGE_SIZE_MAX = 64 << 20
 # How long the client waits for a connection.
@@ -41,6 +43,8 @@ PING_TIMEOUT_S = 10.0
 SILENCE_MIN_S = 0.9
 # This call needs no login, and finds the nodes also while the issuer of tokens is down.
 GET_SERVERS = "/log.v1.Log/GetServers"
+# Without KNOWS_SHARDS, a node does not refuse these calls, but places partitions differently.
+PLACING = {f"/log.v1.Cluster/{each}" for each in ("CreateTopic", "AddPartitions", "ConfigureTopic")}
 
 
 def channel_options() -> list[tuple[str, int | str]]:
@@ -97,6 +101,9 @@ class Connections:
         """
         self._login = login
         self._open_channel = open_channel
+        # Whether unary calls leave out KNOWS_SHARDS, which costs time.  Streams always have it,
+        # because they may be open when the cluster gains a shard.
+        self.assumes_no_shards = False
         # Connections for new calls.  The first one with room gets the next call.
         self._connections: list[ClientConnection] = []
         # The connection of each stream, also after its end.
@@ -130,11 +137,12 @@ class Connections:
     # --- What the stubs call ---
 
     def unary_unary(self, path: str, *serializers: Any, **options: Any) -> Callable[..., Any]:
-        async def call(*arguments: Any, **settings: Any) -> Any:
+        async def call(*arguments: Any, **given: Any) -> Any:
             if self._login.is_due and path != GET_SERVERS:
                 await self._login.renew()
             began_at = asyncio.get_running_loop().time()
-            self._add_metadata(settings)
+            knows_shards = not self.assumes_no_shards or path in PLACING
+            settings = self._with_metadata(given, knows_shards=knows_shards)
             connection = self._take()
             try:
                 method = self._method(connection, "unary_unary", path, serializers, options)
@@ -144,7 +152,11 @@ class Connections:
                     response = await method(*arguments, **settings)
             except grpc.aio.AioRpcError as failure:
                 self._learn_from(failure, connection, began_at)
-                raise
+                if knows_shards or not _is_refused_as_older(failure):
+                    raise
+                # The cluster has just gained a shard.  The refused call had no effect.
+                self.assumes_no_shards = False
+                return await call(*arguments, **given)
             except asyncio.CancelledError:
                 task = asyncio.current_task()
                 if task is None or task.cancelling():
@@ -170,7 +182,7 @@ class Connections:
 
     def _stream(self, kind: str, path: str, serializers: Any, options: Any) -> Callable[..., Any]:
         def call(*arguments: Any, **settings: Any) -> Any:
-            self._add_metadata(settings)
+            settings = self._with_metadata(settings, knows_shards=True)
             connection = self._take()
             try:
                 method = self._method(connection, kind, path, serializers, options)
@@ -184,9 +196,13 @@ class Connections:
 
         return call
 
-    def _add_metadata(self, settings: dict[str, Any]) -> None:
-        login = self._login.metadata + self._login.client_id
-        settings["metadata"] = (*(settings.get("metadata") or ()), *login, KNOWS_SHARDS)
+    def _with_metadata(self, settings: dict[str, Any], *, knows_shards: bool) -> dict[str, Any]:
+        added = self._login.metadata + self._login.client_id
+        if knows_shards:
+            added += (KNOWS_SHARDS,)
+        if not added:
+            return settings
+        return {**settings, "metadata": (*(settings.get("metadata") or ()), *added)}
 
     def _ended(self, stream: Any) -> None:
         self._release(self._streams[stream])
@@ -261,6 +277,12 @@ class Connections:
             make = getattr(connection.channel, kind)
             connection.methods[path] = make(path, *serializers, **options)
         return connection.methods[path]
+
+
+def _is_refused_as_older(failure: grpc.aio.AioRpcError) -> bool:
+    """Return whether a node took the caller for a client that knows no shards."""
+    refusal = read_error(failure, "")
+    return isinstance(refusal, InvalidRequest) and refusal.field == "client"
 
 
 async def _with_own_timer(

@@ -367,7 +367,10 @@ class Routing:
                 in_process=self._in_process,
                 login=self._login,
             )
-        return self._nodes[address]
+        node = self._nodes[address]
+        has_shards = self.shards.by_number or self._further
+        node.connections.assumes_no_shards = self.has_answered and not has_shards
+        return node
 
     def _check_use(self) -> None:
         """Raise InvalidRequest if the client is closed, or cannot work in this event loop.

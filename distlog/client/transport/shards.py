@@ -93,7 +93,9 @@ def view_of(response: log_pb2.GetServersResponse, shard: int) -> log_pb2.GetServ
     """Return a response with the servers and the cluster id of `shard`, in place of shard 0's."""
     if shard == 0:
         return response
-    view = log_pb2.GetServersResponse(shard=response.shard, problem=response.problem)
+    view = log_pb2.GetServersResponse(
+        shard=response.shard, problem=response.problem, record_size_max=response.record_size_max
+    )
     for each in response.shards:
         if each.shard == shard:
             view.cluster_id = each.cluster_id

@@ -4,8 +4,10 @@ import asyncio
 
 import pytest
 
+from distlog.api.shards import knows_shards
 from distlog.client.admin import all_servers, at_shard, list_available, routing_of
 from distlog.errors import InvalidRequest, PartitionNotFound, ShardUnavailable, TopicNotFound
+from distlog.server.grpc.topic_descriptions import TopicDescriptions
 from tests.simulation.shards.python_clients import any_client, client_at, spread, values_in
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
@@ -170,3 +172,39 @@ async def test_error_names_a_command_that_works_without_shard_0(shards):
     async with any_client(shards, timeout_s=3) as client:
         with pytest.raises(ShardUnavailable, match=r"shard 0 is not .* `distlog doctor`"):
             await client.list_shards()
+
+
+@run_by(sharded, 1, node_count=1)
+async def test_unary_calls_have_no_header_without_shards(shards, *, monkeypatch):
+    seen = []
+    describe = TopicDescriptions.describe
+
+    async def note_header(self, request, context):
+        seen.append(knows_shards(context.invocation_metadata()))
+        return await describe(self, request, context)
+
+    monkeypatch.setattr(TopicDescriptions, "describe", note_header)
+    async with any_client(shards) as client:
+        await client.describe_topic()
+        await shards.add()
+        await asyncio.sleep(5)
+        await client.describe_topic()
+    assert seen == [False, True]
+
+
+@three_shards
+async def test_client_places_partitions_before_it_has_seen_shards(shards):
+    async with any_client(shards, 0) as client:
+        await client.create_topic("t")
+        (await routing_of(client).leader()).connections.assumes_no_shards = True
+        await client.add_partitions("t", partition_count=4, shards="all", force=True)
+        assert (await client.describe_topic("t")).shards != (0,)
+
+
+@three_shards
+async def test_further_shard_reports_the_limit_for_records(shards):
+    async with any_client(shards) as client:
+        shard = at_shard(client, 1)
+        await client.servers()
+        await shard.servers()
+        assert shard.record_size_max == client.record_size_max
