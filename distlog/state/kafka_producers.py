@@ -247,6 +247,13 @@ class KafkaProducerTable:
         new_batch = BATCH.pack(stamp.sequence, record_count, base_offset)
         self._rows[key] = b"".join((start, batches[BATCH.size :], new_batch))
 
+    def drop_above(self, producer_id: int, epoch: int, log_id: int, name: TopicPartition) -> None:
+        """Drop a producer's window or orphan in a partition, if its epoch is above `epoch`."""
+        for each in (log_id, _orphan_id(name)):
+            key = KEY.pack(producer_id, each)
+            if key in self._rows and _epoch(self._rows[key]) > epoch:
+                del self._rows[key]
+
     def deleted(self, names: Mapping[int, TopicPartition], *, now_ms: int) -> None:
         """Turn the windows of deleted partitions into orphans.
 

@@ -118,6 +118,12 @@ def open_copy(state: State, order: OpenCopy) -> None:
         has_new_epoch=order.is_joinable,
     )
     state.transactions.open_copy(row, map(Participant._make, order.partitions))
+    # Between transactions, another writer may have used the id with an epoch that shard 0 never
+    # gave out.  Its window would fence every later instance of the producer.
+    for name in map(TopicPartition._make, order.partitions):
+        if partition := state.partition_by_name(name):
+            log_id = partition.partition_id
+            state.kafka_producers.drop_above(order.producer_id, order.epoch, log_id, name)
 
 
 def close_copy(state: State, order: CloseCopy) -> None:

@@ -89,6 +89,23 @@ async def test_batch_repeats_only_one_of_its_own_transaction(shards, *, version)
     assert await producer.read(1) == [b"a", b"other"]
 
 
+@both_versions
+@pytest.mark.parametrize("is_created_again", [False, True])
+@two_shards
+async def test_epoch_of_another_writer_fences_nobody(shards, *, version, is_created_again):
+    producer = await begun(shards, version)
+    assert not await producer.end(commit=False)
+    plain = kafka_batch([b"other"], producer=(producer.fields["producer_id"], 30_000, 0))
+    assert not await producer.kafka.code(1, "Produce", 9, **producing({"t": [1]}, plain))
+    if is_created_again:
+        await (await led(shards[0])).admin.delete_topic("t")
+        await producer.kafka.create("t", 0, 1)
+    assert not await producer.open()
+    assert not await producer.write(1, b"b")
+    assert not await producer.end(commit=True)
+    assert (await producer.read(1))[-1] == b"b"
+
+
 @two_shards
 async def test_only_shard_0_times_out(shards):
     producer = await begun(shards, 2, timeout_ms=1000)
