@@ -168,6 +168,9 @@ class ShardTransactions:
 
     async def _ask(self, shard: int, rows: Sequence[Transaction]) -> list[list[HeldBack]] | None:
         """Return the partitions of each transaction on a shard; None if it does not answer."""
+        # DescribeTransactions asks once for each id, so waits for a leader would add up.
+        if not self._shards.links.view(shard).leader_id:
+            return None
         wanted = [(row.producer_id, row.number) for row in rows]
         found: list[list[HeldBack]] = []
         try:

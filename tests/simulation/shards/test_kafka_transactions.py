@@ -265,6 +265,16 @@ async def test_operator_sees_the_awaited_shard(shards):
         assert not await client.list_transactions()
 
 
+@two_shards
+async def test_description_does_not_wait_for_a_silent_shard(shards):
+    kafka = (await begun(shards, 2)).kafka
+    shards.cut(0, 1)
+    await asyncio.sleep(SILENCE_S)
+    async with asyncio.timeout(1):
+        code = await kafka.code(0, "DescribeTransactions", 0, transactional_ids=["x"])
+    assert code == Code.COORDINATOR_LOAD_IN_PROGRESS
+
+
 # --- Late batches ---------------------------------------------------------------------------------
 
 
