@@ -81,6 +81,7 @@ class State:
         # Each change notifies `quotas_changed`.
         self.quotas = QuotaTable()
         self.quotas_changed: Listeners[[]] = Listeners()
+        self.topic_deleted: Listeners[[Topic]] = Listeners()
         # The cluster level, which determines the parts of the format that members may write.
         # Raising it notifies `level_raised`.
         self.level = FIRST_LEVEL
@@ -206,6 +207,7 @@ class State:
         self.topic_table.delete(topic, self.last_applied_index)
         self.groups.topic_deleted(topic.topic_id)
         self.shards.tiered_ids.discard(topic.topic_id)
+        self.topic_deleted.notify(topic)
 
     def _orphan_windows(self, topic: Topic) -> None:
         if self.level >= ORPHANS_LEVEL:

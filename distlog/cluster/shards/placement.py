@@ -19,6 +19,7 @@ from distlog.state.tables import State
 from distlog.state.topics import Topic
 
 RETRY_DELAY_S = 1.0
+DELETED_COUNT_MAX = 10_000
 
 
 class Placement:
@@ -33,6 +34,18 @@ class Placement:
         self._state = state
         self._is_silent = is_silent
         self._default = default
+        # Name of a deleted topic -> its shards in the order of its partitions; the oldest first.
+        self._deleted: dict[str, tuple[int, ...]] = {}
+
+    def remember(self, topic: Topic) -> None:
+        """Note where a deleted topic was, so that a new topic of that name prefers these shards.
+
+        Only they know the sequences with which Kafka's producers go on (state/kafka_producers.py).
+        """
+        self._deleted.pop(topic.name, None)
+        self._deleted[topic.name] = tuple(dict.fromkeys(each.shard for each in topic.partitions))
+        if len(self._deleted) > DELETED_COUNT_MAX:
+            del self._deleted[next(iter(self._deleted))]
 
     def of_topic(self, command: CreateTopic) -> CreateTopic:
         """Place a new topic by its config, or else by --default-shards."""
@@ -44,7 +57,9 @@ class Placement:
             shards = self._available(self._named(text))
         else:
             shards = self._by_default()
-        return replace(command, shards=self._in_turn(shards, command.partition_count))
+        former = [each for each in self._deleted.get(command.name, ()) if each in shards]
+        cycle = former + [each for each in self._ranked(shards) if each not in former]
+        return replace(command, shards=_unless_first(cycle[: command.partition_count]))
 
     def of_partitions(
         self, command: AddPartitions, text: str = "", *, force: bool = False
@@ -91,21 +106,23 @@ class Placement:
             raise ShardUnavailable(problem, RETRY_DELAY_S, shard=shard)
         return shards
 
-    def _in_turn(
-        self, shards: Sequence[int], count: int, topic: Topic | None = None
-    ) -> tuple[int, ...]:
+    def _ranked(self, shards: Sequence[int]) -> Sequence[int]:
+        """Return the shards, the one with the fewest partitions first."""
+        if len(shards) == 1:
+            return shards
+        table = self._state().topic_table
+        totals = Counter(map(shard_of, table.foreign))
+        totals[0] = len(table.partitions)
+        return sorted(shards, key=totals.__getitem__)
+
+    def _in_turn(self, shards: Sequence[int], count: int, topic: Topic) -> tuple[int, ...]:
         """Return the shard of each new partition, or a shorter cycle.
 
         Each goes to the shard with the fewest partitions of the topic, and then of all topics.
         """
         if len(shards) == 1:
             return _unless_first(shards)
-        table = self._state().topic_table
-        totals = Counter(map(shard_of, table.foreign))
-        totals[0] = len(table.partitions)
-        ranked = sorted(shards, key=totals.__getitem__)
-        if topic is None:
-            return _unless_first(ranked[:count])
+        ranked = self._ranked(shards)
         counts = Counter(each.shard for each in topic.partitions)
         chosen = []
         for _ in range(min(count, PARTITION_COUNT_MAX)):

@@ -35,6 +35,7 @@ from distlog.state.commands import (
 from distlog.state.shards.orders import is_backup_name
 from distlog.state.shards.table import NEXT_IMAGE, topic_key
 from distlog.state.tables import TERM_JUMP
+from distlog.state.topics import Topic
 from distlog.state.transaction_commands import BeginTransaction, ProducerCommand
 from distlog.state.transaction_copies import by_further_shard
 
@@ -102,7 +103,12 @@ class Shards:
         table = self._attachment.state.shards
         table.changed.append(self._update)
         table.progressed.append(self.progress.notify)
+        self._attachment.state.topic_deleted.append(self._topic_deleted)
         self._update()
+
+    def _topic_deleted(self, topic: Topic) -> None:
+        if self.is_sharded:
+            self.placement.remember(topic)
 
     def _update(self) -> None:
         was_sharded = self.is_sharded

@@ -27,6 +27,7 @@ from tests.compat.kafka_parity.scenarios import (
 )
 from tests.compat.kafka_parity.wire import encoded
 from tests.simulation.shards.kafka_client import Kafka, code_in
+from tests.support.kafka_batches import kafka_batch
 from tests.support.kafka_protocol import kio_versions, read_response, request
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
@@ -249,6 +250,24 @@ async def test_assignments_choose_shards(shards):
         for text, problem in (("5", "there is no shard 5"), ("some", "must be all, or numbers")):
             answer = await kafka.ask(1, "CreateTopics", 7, **placed("u", text), validate_only=dry)
             assert problem in answer["topics"][0]["error_message"]
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_producer_goes_on_in_a_topic_that_is_created_again(shards):
+    kafka = Kafka(shards)
+    first = await led(shards[0])
+
+    async def create_and_write(sequence):
+        assert not await kafka.code(0, "CreateTopics", 7, **placed("t", "all"))
+        values = producing({"t": [0]}, kafka_batch([b"a"], producer=(1 << 62, 0, sequence)))
+        assert not await kafka.code(first.reads.placement("t")[0], "Produce", 9, **values)
+        await first.admin.delete_topic("t")
+
+    await create_and_write(0)
+    await kafka.create("large", 1, 1, 1)
+    await create_and_write(1)
+    assert not await kafka.code(0, "CreateTopics", 7, **placed("t", "0"))
+    assert first.reads.placement("t") == (0, 0)
 
 
 @run_by(sharded, 2, node_count=1)
