@@ -270,6 +270,37 @@ async def test_producer_goes_on_in_a_topic_that_is_created_again(shards):
     assert first.reads.placement("t") == (0, 0)
 
 
+async def replicas_of(kafka):
+    """Return the replicas of each partition of t, which both of Kafka's requests must agree on."""
+    wanted = {"topics": [{"name": "t"}], "response_partition_limit": 10}
+    described = await kafka.ask(0, "DescribeTopicPartitions", 0, **wanted)
+    one, other = (
+        [each["replica_nodes"] for each in answer["topics"][0]["partitions"]]
+        for answer in (described, await metadata(kafka, 0))
+    )
+    assert one == other
+    return one
+
+
+@run_by(sharded, 1, node_count=1)
+async def test_shards_of_different_sizes_list_equally_many_replicas(shards):
+    await shards.add(names=("s1n1", "s1n2", "s1n3"))
+    kafka = Kafka(shards)
+    await kafka.create("t", 0, 1)
+    assert await replicas_of(kafka) == [[1], [leader_of(shards[1])[0]]]
+
+
+@run_by(sharded, 1)
+async def test_factor_rises_with_brokers_of_any_shard(shards):
+    await shards.add(names=("s1n1",))
+    kafka = Kafka(shards)
+    assert not await kafka.code(0, "CreateTopics", 7, topics=[new_topic("t", replication_factor=1)])
+    for replicas, code in (([1, 1001], 0), ([1, 2, 3, 1001], Code.INVALID_REPLICA_ASSIGNMENT)):
+        moves = nested({"t": [0, 1]}, replicas=replicas)
+        assert await kafka.code(0, "AlterPartitionReassignments", 0, topics=moves) == code
+        assert list(map(len, await replicas_of(kafka))) == [2, 2]
+
+
 @run_by(sharded, 2, node_count=1)
 async def test_stale_rules_reveal_nothing_of_shard_0(shards, *, monkeypatch):
     kafka = Kafka(shards)

@@ -51,7 +51,8 @@ async def describe_topic_partitions(
         first = max(start.partition_index, 0) if topic.name == start.topic_name else 0
         end = min(topic.partition_count, first + count_left)
         placement = topic.placement[first:end]
-        rows = {each: _partition(shards[each], topic.replication_factor) for each in set(placement)}
+        replica_count = shards.replica_count(topic.placement, topic.replication_factor)
+        rows = {each: _partition(shards[each], replica_count) for each in set(placement)}
         shown = [
             replace(rows[shard], partition_index=number)
             for number, shard in enumerate(placement, first)

@@ -130,9 +130,10 @@ def _partitions(
     # and copying a row is five times as fast as the codec.
     heads = {}
     tails = {}
+    replica_count = shards.replica_count(placement, replication_factor)
     for shard in set(placement):
         brokers = shards[shard]
-        replicas = brokers.replicas(replication_factor)
+        replicas = brokers.replicas(replica_count)
         first = MetadataResponsePartition(
             error_code=brokers.partition_code,
             partition_index=0,

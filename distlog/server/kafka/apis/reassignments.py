@@ -80,7 +80,7 @@ async def _reassign(
         placement = context.log.reads.placement(topic)
         stored = context.log.reads.settings(topic).configs.replication_factor
         shards = all_brokers(context)
-        listed_count = shards[placement[0]].replica_count(stored)
+        listed_count = shards.replica_count(placement, stored)
         factors = set()
         async for position, partition in paced(enumerate(partitions)):
             factor = len(partition.replicas or ())
@@ -127,9 +127,15 @@ def _refusal_of(
         return NOT_RUNNING
     shard = placement[partition.partition_index]
     brokers = shards[shard]
-    if problem := problem_of_replicas(partition.replicas, brokers.ids):
-        if len(shards) > 1:
-            problem = f"partitions never leave their shard, and on shard {shard} {problem}"
+    # To raise a factor, Terraform keeps the present brokers, and adds random ones of any shard.
+    all_ids = [each for members in shards.values() for each in members.ids]
+    if problem := problem_of_replicas(partition.replicas, all_ids):
+        return KafkaRefusal(Code.INVALID_REPLICA_ASSIGNMENT, problem)
+    if partition.replicas[0] not in brokers.ids or len(partition.replicas) > len(brokers.ids):
+        problem = (
+            f"the partition never leaves shard {shard}: name one of {sorted(brokers.ids)} first, "
+            f"and at most {len(brokers.ids)} in all"
+        )
         return KafkaRefusal(Code.INVALID_REPLICA_ASSIGNMENT, problem)
     # If the topic would list another number of replicas, a tool would wait for the change in vain.
     is_shown = brokers.replica_count(len(partition.replicas)) == len(partition.replicas)

@@ -101,6 +101,14 @@ class ShardBrokers(dict[int, Brokers]):
     def __missing__(self, shard: int) -> Brokers:
         return NO_BROKERS
 
+    def replica_count(self, placement: Iterable[int], replication_factor: int) -> int:
+        """Return how many replicas all partitions of a topic can list.
+
+        Terraform cannot read a topic whose partitions differ in that number.
+        """
+        counts = (self[each].replica_count(replication_factor) for each in set(placement))
+        return min(filter(None, counts), default=0)
+
 
 def brokers_of(
     nodes: ClusterNodes, node_id: str, listener: int = 0, ids: Mapping[str, int] | None = None
