@@ -24,9 +24,7 @@ from distlog.server.kafka.messages.consumer_group_describe import (
     TopicPartitions,
 )
 from distlog.server.kafka.steps.authorized_operations import OMITTED, group_operations
-from distlog.server.kafka.steps.leadership import (
-    confirm_coordinator,
-)
+from distlog.server.kafka.steps.leadership import confirm_coordinator
 from distlog.server.kafka.steps.permission import check_group
 from distlog.server.kafka.steps.topic_ids import uuid_of
 from distlog.server.kafka.wire.error_codes import Code, group_code_of

@@ -31,9 +31,7 @@ from distlog.server.kafka.steps.configs import (
     topic_entries,
 )
 from distlog.server.kafka.steps.group_configs import group_entries
-from distlog.server.kafka.steps.leadership import (
-    confirm_catalogue,
-)
+from distlog.server.kafka.steps.leadership import confirm_catalogue
 from distlog.server.kafka.steps.permission import (
     NO_ERROR,
     KafkaRefusal,

@@ -19,9 +19,7 @@ from distlog.server.kafka.messages.describe_topic_partitions import (
 from distlog.server.kafka.steps.authorized_operations import OMITTED, topic_operations
 from distlog.server.kafka.steps.brokers import Brokers, all_brokers
 from distlog.server.kafka.steps.known_topics import all_topics, named_topics
-from distlog.server.kafka.steps.leadership import (
-    refresh_catalogue,
-)
+from distlog.server.kafka.steps.leadership import refresh_catalogue
 
 # The most partitions in one response, whatever the client asks for.
 PARTITION_COUNT_MAX = 2000

@@ -25,9 +25,7 @@ from distlog.server.kafka.messages.list_transactions import (
     ListTransactionsResponse,
 )
 from distlog.server.kafka.messages.list_transactions import TransactionState as Listed
-from distlog.server.kafka.steps.leadership import (
-    confirm_coordinator,
-)
+from distlog.server.kafka.steps.leadership import confirm_coordinator
 from distlog.server.kafka.wire.error_codes import Code, TopicRefused, group_code_of
 from distlog.state.transaction_commands import Participant
 from distlog.state.transactions.table import Transaction, TransactionState

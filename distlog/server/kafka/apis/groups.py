@@ -34,9 +34,7 @@ from distlog.server.kafka.messages.list_groups import (
     ListGroupsResponse,
 )
 from distlog.server.kafka.steps.authorized_operations import group_operations
-from distlog.server.kafka.steps.leadership import (
-    confirm_coordinator,
-)
+from distlog.server.kafka.steps.leadership import confirm_coordinator
 from distlog.server.kafka.steps.permission import check_group
 from distlog.server.kafka.steps.share_groups import SHARE, state_of
 from distlog.server.kafka.wire.error_codes import Code, group_code_of

@@ -24,12 +24,7 @@ from distlog.server.kafka.steps.authorized_operations import (
     cluster_operations,
     topic_operations,
 )
-from distlog.server.kafka.steps.brokers import (
-    Broker,
-    ShardBrokers,
-    all_brokers,
-    cluster_id_of,
-)
+from distlog.server.kafka.steps.brokers import Broker, ShardBrokers, all_brokers, cluster_id_of
 from distlog.server.kafka.steps.known_topics import all_topics, identified_topics, named_topics
 from distlog.server.kafka.wire.codec import INT32, encode, encode_array
 from distlog.server.kafka.wire.schema import ZERO_UUID, Array
