@@ -32,7 +32,7 @@ from distlog.state.queues.table import (
 )
 from distlog.state.results import AppendResult
 from distlog.state.shards.orders import Count, PutCursors, PutQueueTopic, TopicStart
-from distlog.state.shards.table import decode_stored
+from distlog.state.shards.table import decode_stored, encode_stored
 from distlog.state.tables import State
 
 QUEUES = Need(5, "Queues and share groups")
@@ -210,15 +210,16 @@ class StartOnShards(Command):
     is_reset: bool = False
 
 
+_OnShardsBody = tuple[str, tuple[tuple[Count, TopicStart], ...], tuple[tuple[Count, Count], ...]]
+
+
 def _encode_on_shards(command: StartOnShards) -> tuple[int, bytes]:
     flags = FLAG_RESET if command.is_reset else 0
-    return flags, msgspec.msgpack.encode((command.queue, command.topics, command.cursors))
+    return flags, encode_stored((command.queue, command.topics, command.cursors), _OnShardsBody)
 
 
 def _decode_on_shards(flags: int, body: bytes) -> StartOnShards:
-    queue, topics, cursors = decode_stored(
-        body, tuple[str, tuple[tuple[Count, TopicStart], ...], tuple[tuple[Count, Count], ...]]
-    )
+    queue, topics, cursors = decode_stored(body, _OnShardsBody)
     return StartOnShards(queue, topics, cursors, bool(flags))
 
 

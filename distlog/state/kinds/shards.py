@@ -5,8 +5,6 @@ from __future__ import annotations
 import struct
 from dataclasses import dataclass
 
-import msgspec
-
 from distlog.errors import DistlogError, InvalidRequest
 from distlog.state.catalogue import apply_change, apply_image, conflict_of, image_for
 from distlog.state.entry import Command
@@ -23,7 +21,7 @@ from distlog.state.shards.orders import (
     decode_order,
     is_backup_name,
 )
-from distlog.state.shards.table import SHARDS, OrderList, chained, decode_stored
+from distlog.state.shards.table import SHARDS, OrderList, chained, decode_stored, encode_stored
 from distlog.state.tables import State
 from distlog.state.transaction_copies import close_copy, open_copy
 
@@ -50,7 +48,7 @@ class RegisterShards(Command):
 def _encode_register(command: RegisterShards) -> tuple[int, bytes]:
     flags = FLAG_ADDS if command.may_add else 0
     flags |= FLAG_RESTORED if command.are_restored else 0
-    return flags, msgspec.msgpack.encode(command.shards)
+    return flags, encode_stored(command.shards, tuple[ShardInfo, ...])
 
 
 def _decode_register(flags: int, body: bytes) -> RegisterShards:

@@ -9,6 +9,7 @@ import google_crc32c
 import msgspec
 
 from distlog.base.listeners import Listeners
+from distlog.errors import InvalidRequest
 from distlog.state.shards.orders import (
     Count,
     Image,
@@ -251,6 +252,17 @@ class _Head(Stored, frozen=True):
 def own_number(heads: Sequence[bytes]) -> int:
     """Return the number of the shard that has written a checkpoint.  Raises ValueError."""
     return decode_stored(heads[0], _Head).number if heads else 0
+
+
+def encode_stored(value: Row, row_type: type[Row]) -> bytes:
+    """Encode the body of a command.  Raises InvalidRequest if no node could decode it."""
+    try:
+        data = msgspec.msgpack.encode(value)
+        # msgspec checks types and ranges only when it decodes.
+        decode_stored(data, row_type)
+    except (OverflowError, ValueError) as error:
+        raise InvalidRequest("request", f"a value is out of range ({error})") from None
+    return data
 
 
 def decode_stored(data: bytes, row_type: type[Row]) -> Row:

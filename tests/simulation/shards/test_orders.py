@@ -10,10 +10,12 @@ from distlog.cluster.maintenance.archiver import Horizon
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.cluster.shards.issuer import SILENCE_S
 from distlog.errors import InvalidRequest, NotLeader, OutcomeUnknown, ShardUnavailable
+from distlog.state.commands import ConfigureQueue, StartOnShards
 from distlog.state.configs import NO_CONFIGS, PLACEMENT
 from distlog.state.ids import LOCAL_ID, index_of
 from distlog.state.settings import NO_SETTINGS, SettingsChange
 from distlog.state.shards import table
+from distlog.state.shards.orders import TopicStart
 from tests.simulation import tiered
 from tests.simulation.short_journals import LIMITS
 from tests.support.faulty_store import TIERED, FaultyStore
@@ -200,3 +202,12 @@ async def test_unfinished_removal_advises_the_operator(shards, *, monkeypatch):
     async with client_of(shards[0]) as client:
         with pytest.raises(OutcomeUnknown, match=r"not reached shard 1.*`distlog shard list`$"):
             await client.remove_user("jane")
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_command_that_no_node_could_decode_is_refused(shards):
+    log = await led(shards[0])
+    await log.writes.propose(ConfigureQueue("q", ()))
+    for since_ms in (-1, 1 << 64):
+        with pytest.raises(InvalidRequest, match="out of range"):
+            await log.writes.propose(StartOnShards("q", ((1, TopicStart(1, since_ms)),)))
