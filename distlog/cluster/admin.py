@@ -149,7 +149,7 @@ class ClusterAdmin:
         return command
 
     def check_partitions(
-        self, name: str, partition_count: int, shards: str = "", force: bool = True
+        self, name: str, partition_count: int, shards: str = "", force: bool = False
     ) -> None:
         """Raise the error with which `add_partitions` would be refused now.
 

@@ -207,12 +207,13 @@ class ReplicatedLog:
     def _make_coordinators(self) -> tuple[GroupCoordinator, TransactionCoordinator]:
         attachment = self._attachment
         writes = self.writes
+        leading_term = self._first_term if self.shards.number else attachment.leading_term
         groups = GroupCoordinator(
             clock=self.clock,
             propose=writes.propose,
             execute=writes.execute,
             confirmed_refusal=writes.confirmed_refusal,
-            leading_term=self._first_term if self.shards.number else attachment.leading_term,
+            leading_term=leading_term,
             catch_up=self.reads.confirm,
             stable_offsets=self.shards.owners.stable_offsets,
         )
@@ -222,7 +223,7 @@ class ReplicatedLog:
             random=lambda: attachment.replica.random,
             propose=writes.propose,
             execute=writes.execute,
-            leading_term=self._first_term if self.shards.number else attachment.leading_term,
+            leading_term=leading_term,
             lacking=self.lacking,
             delegate=lambda command: attachment.replica.delegation.ask(RunCommand(command)),
         )

@@ -28,7 +28,6 @@ from distlog.state.configuration import (
     decode_configuration_entry,
 )
 from distlog.state.entry import NO_OP, Command, Entry
-from distlog.state.ids import PARTITION_ID_SHIFT
 from distlog.state.image import CheckpointImage
 from distlog.state.kafka_producers import KafkaProducerTable, is_kafka_row
 from distlog.state.kinds.appends import apply_append, check_append, write_runs
@@ -41,7 +40,7 @@ from distlog.state.topics import Topics, synced_log
 from distlog.storage.journal.journal import JournalEntry
 from distlog.storage.segment_files import SegmentLimits
 
-__all__ = ["DEFAULT_LIMITS", "DEFAULT_TOPIC", "FIRST_INDEX", "PARTITION_ID_SHIFT", "StateMachine"]
+__all__ = ["DEFAULT_LIMITS", "DEFAULT_TOPIC", "FIRST_INDEX", "StateMachine"]
 
 # The limits of the default topic are part of the replicated format.
 DEFAULT_LIMITS = SegmentLimits(store_size_max=64 << 20, row_count_max=1 << 20)

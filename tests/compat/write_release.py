@@ -52,8 +52,9 @@ from distlog.state.commands import (
 from distlog.state.configs import REPLICATION_FACTOR, TRIMS_FINISHED
 from distlog.state.groups.stored import OUTSIDE, CommittedOffset, StoredGroup, StoredMember
 from distlog.state.groups.timing import KEEP, GroupTiming
+from distlog.state.ids import PARTITION_ID_SHIFT
 from distlog.state.kafka_producers import new_producer_id
-from distlog.state.machine import FIRST_INDEX, PARTITION_ID_SHIFT
+from distlog.state.machine import FIRST_INDEX
 from distlog.state.queues.rows import Row
 from distlog.state.results import ProducerOpened, TopicCreated
 from distlog.state.settings import SettingsChange

@@ -31,9 +31,9 @@ from distlog.state.commands import (
     TrimTopic,
     need_of,
 )
+from distlog.state.ids import PARTITION_ID_SHIFT
 from distlog.state.kinds.appends import KAFKA_BATCH_SIZE_MAX, RECORD_SIZE_MAX
 from distlog.state.kinds.topics import PARTITIONS
-from distlog.state.machine import PARTITION_ID_SHIFT
 from distlog.state.results import PartitionsAdded, TopicCreated
 from distlog.storage.log_mark import MARK_NAME
 from distlog.storage.retention import Retention

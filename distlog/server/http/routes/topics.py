@@ -170,7 +170,7 @@ class TopicRoutes:
         described = await self.describe_topic(call, request.topic)
         if request.partition_count == described.partition_count:
             return
-        self._log.admin.check_partitions(request.topic, request.partition_count)
+        self._log.admin.check_partitions(request.topic, request.partition_count, force=True)
         configs: dict[str, str | None] = dict(described.settings.configs or {})
         for name in request.reset_configs:
             configs[name] = None
