@@ -236,7 +236,7 @@ KINDS: tuple[Kind[Any], ...] = (
          order_key=transactions.order_key),
     Kind(61, ReplaceShards, 0, replacing.REPLACE,
          replacing.need_of_replace, replacing.check_replace, replacing.apply_replace,
-         is_central=True, creates_files=True,
+         is_central=True, creates_files=True, entry_size_max=cleaning.CLEANED_ENTRY_SIZE_MAX,
          as_text=replacing.replace_text, as_json=replacing.replace_fields),
     Kind(62, RemoveShard, 0, fixed(RemoveShard, "<B"),
          always(SHARDING), replacing.check_remove, replacing.apply_remove, is_central=True),

@@ -9,7 +9,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from distlog.state.groups.stored import CommittedOffset
-from distlog.state.shards.orders import CloseCopy, Count, Order, ShardInfo, Stored, decode_order
+from distlog.state.shards.orders import (
+    CloseCopy,
+    Count,
+    DropTopic,
+    Order,
+    ShardInfo,
+    Stored,
+    decode_order,
+)
 from distlog.state.shards.table import NEXT_IMAGE, OrderList
 from distlog.state.tables import State
 from distlog.state.transaction_commands import EndTransaction
@@ -31,7 +39,7 @@ class Applicant(Stored, frozen=True):
     obeyed: Count
     checksum: Count
     # Partition id -> the highest committed offset that stays valid: a new group's high watermark.
-    # Empty for a running group whose records are those that the offsets have counted.
+    # A running group leaves out the partitions whose records the offsets have counted.
     ends: dict[Count, Count]
     # The transactional id, the producer id and the number of each open transaction.
     copies: tuple[tuple[str, Count, Count], ...]
@@ -52,9 +60,14 @@ def is_in_step(state: State, group: Applicant) -> bool:
     return orders is not None and orders.checksum_at(group.obeyed) == group.checksum
 
 
-def pending_orders(state: State, shard: int) -> list[Order]:
+def _pending_orders(state: State, shard: int) -> list[Order]:
     orders = state.shards.lists.get(shard, OrderList())
     return [decode_order(encoded)[1] for encoded, _ in orders.pending]
+
+
+def pending_deletions(state: State, shard: int) -> set[int]:
+    """Return the ids of the topics that a shard's pending orders delete."""
+    return {each.topic_id for each in _pending_orders(state, shard) if isinstance(each, DropTopic)}
 
 
 def restart_list(state: State, group: Applicant) -> None:
@@ -109,7 +122,7 @@ def torn_transactions(state: State, group: Applicant) -> set[str]:
 
 
 def _pending_ends(state: State, group: Applicant) -> list[CloseCopy]:
-    orders = pending_orders(state, group.info.number)
+    orders = _pending_orders(state, group.info.number)
     return [each for each in orders if isinstance(each, CloseCopy)]
 
 
@@ -123,7 +136,8 @@ def _ends_of_copies(state: State, group: Applicant) -> list[CloseCopy]:
             row is not None
             and row.state is TransactionState.COMMITTED
             and row.number == number
-            and producer_id in (row.producer_id, row.previous_producer_id)
+            # Unless the commit began the epoch, the previous id is that of an earlier instance.
+            and producer_id == (row.previous_producer_id if row.has_new_epoch else row.producer_id)
         )
         is_commit = is_latest_commit or CloseCopy(name, producer_id, number, True) in pending
         ends.append(CloseCopy(name, producer_id, number, is_commit))
@@ -145,7 +159,7 @@ def lowered_offsets(state: State, name: str, group: Applicant) -> Iterator[Commi
         if topic is None or each.partition >= topic.partition_count:
             continue
         partition = topic.partitions[each.partition]
-        end = group.ends.get(partition.partition_id, 0)
+        end = group.ends.get(partition.partition_id, 0 if group.is_new else each.offset)
         if partition.shard == group.info.number and each.offset > end:
             yield each._replace(offset=end, leader_epoch=-1)
 

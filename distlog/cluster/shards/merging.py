@@ -14,15 +14,8 @@ from msgspec.structs import replace
 from distlog.cluster.shards.petitions import Petition
 from distlog.errors import InvalidRequest
 from distlog.state.ids import rank_of, shard_of
-from distlog.state.replacement import is_in_step, pending_orders
-from distlog.state.shards.orders import (
-    Change,
-    DropTopic,
-    Lineage,
-    PutQueueTopic,
-    PutShard,
-    PutTopic,
-)
+from distlog.state.replacement import is_in_step, pending_deletions
+from distlog.state.shards.orders import Change, Lineage, PutQueueTopic, PutShard, PutTopic
 from distlog.state.shards.table import decode_stored
 from distlog.state.tables import State
 
@@ -60,6 +53,10 @@ class WaitingGroup:
 
     def own_ids(self, topic: PutTopic) -> list[int]:
         return [each for each in topic.partition_ids if shard_of(each) == self.number]
+
+    def ids_in(self, catalogue: Catalogue) -> list[int]:
+        """Return the partitions that a catalogue places on the group's shard."""
+        return [each for topic in catalogue.topics.values() for each in self.own_ids(topic)]
 
     def stored_topics(self) -> list[PutTopic]:
         """Return the topics of which the group has a partition."""
@@ -140,11 +137,10 @@ def merge(
 def _ordered_deletions(state: State, groups: Sequence[WaitingGroup]) -> set[int]:
     """Return the topics that a group will delete when it gets its pending orders."""
     return {
-        order.topic_id
+        topic_id
         for each in groups
         if is_in_step(state, each.applicant)
-        for order in pending_orders(state, each.number)
-        if isinstance(order, DropTopic)
+        for topic_id in pending_deletions(state, each.number)
     }
 
 

@@ -163,8 +163,10 @@ def _applicant(state: State, group: WaitingGroup, own: Catalogue, result: Catalo
         applicant = replace(applicant, ends=group.petition.starts)
     if applicant.is_new:
         deleted = group.copy.queue_topics() - own.queue_topics() - result.queue_topics()
-        applicant = replace(applicant, dropped_queues=tuple(sorted(deleted)))
-    return applicant
+        return replace(applicant, dropped_queues=tuple(sorted(deleted)))
+    # A topic that an earlier group of the shard has deleted comes back empty.
+    empty = {each: 0 for each in group.ids_in(result) if each not in group.petition.starts}
+    return replace(applicant, ends=applicant.ends | empty)
 
 
 def in_new_era(group: Applicant, copies: Sequence[Catalogue]) -> Applicant:
@@ -197,7 +199,7 @@ def _group_effect(group: WaitingGroup, result: Catalogue) -> str:
     name = group_text(group.applicant.info)
     if not group.applicant.is_new:
         return f"Shard {group.number} stays {name}."
-    ids = [each for topic in result.topics.values() for each in group.own_ids(topic)]
+    ids = group.ids_in(result)
     kept_count = len([each for each in ids if group.applicant.ends.get(each)])
     return (
         f"Shard {group.number} becomes {name}, which has records in {kept_count:,} of its "

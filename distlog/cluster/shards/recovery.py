@@ -5,6 +5,8 @@
 
 Before that command nothing has changed, and after it the orders do the rest.  So `distlog shard
 replace` may be interrupted and repeated at any time.
+
+On the leader of any shard, it also finds out whether that group itself was replaced.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ PETITION_AGE_MAX_S = 5.0
 PETITION_COUNT_MAX = 2 * SHARD_COUNT_MAX
 # How long a call waits for an accepted group to apply its orders.
 ACCEPTANCE_WAIT_S = 3.0
-# How often shard 0 asks the shards that do not poll whether it was replaced.
+# How often a group without polls asks other shards whether it was replaced.
 INQUIRY_INTERVAL_S = 2.0
 
 
@@ -95,7 +97,7 @@ class ShardRecovery:
         links.serve(PETITION, self._take_petition, is_open=True)
 
     def tick(self) -> None:
-        """Call it while this node leads shard 0 of several shards."""
+        """Call it while this node leads one of several shards."""
         self._inquiry.tick(self._inquire)
 
     def stop(self) -> None:
@@ -103,10 +105,19 @@ class ShardRecovery:
         self._petitions.clear()
 
     async def _inquire(self) -> None:
-        for shard, report in self._issuer.reports().items():
-            if report.is_silent or report.size is None:
-                with suppress(DistlogError):
-                    await self._petitioner.ask_lineage(shard)
+        for shard in self._shards_to_ask():
+            with suppress(DistlogError):
+                await self._petitioner.ask_lineage(shard)
+
+    def _shards_to_ask(self) -> list[int]:
+        """Return the shards that may know that this group was retired."""
+        if not self._attachment.is_leader:
+            return []
+        table = self._attachment.state.shards
+        if table.number and self._links.problem(0):
+            return sorted(table.by_number.keys() - {0, table.number})
+        reports = self._issuer.reports().items()
+        return [shard for shard, report in reports if report.is_silent or report.size is None]
 
     # --- Petitions -------------------------------------------------------------------------------
 

@@ -114,9 +114,9 @@ class Shards:
         was_sharded = self.is_sharded
         self.is_sharded = bool(self.number or self._attachment.state.shards.by_number)
         self._writes.shards = self if self.is_sharded else None
-        self.closed_because = self._why_closed()
         own_id = self._attachment.replica.configuration.cluster_id
         is_bound = not self.is_sharded or self._attachment.state.shards.binds(self.number, own_id)
+        self.closed_because = self._why_closed(is_bound=is_bound)
         self.is_accepted = is_bound and not self.closed_because
         if self.is_sharded or was_sharded:
             self.progress.notify()
@@ -127,12 +127,12 @@ class Shards:
         own_id = self._attachment.replica.configuration.cluster_id
         return own_id in self._attachment.state.shards.lineage.retired_ids
 
-    def _why_closed(self) -> str:
+    def _why_closed(self, *, is_bound: bool) -> str:
         if self._is_retired:
             return (
                 f"these nodes were shard {self.number} until it was replaced or removed: stop them"
             )
-        if self.number == 0:
+        if self.number == 0 or is_bound:
             return ""
         info = self._attachment.state.shards.by_number.get(self.number)
         if info is None:
@@ -143,22 +143,21 @@ class Shards:
                 "--first-shard name a shard 0 from the same backup, or run "
                 f"`distlog shard replace {self.number}`"
             )
-        if info.cluster_id != self._attachment.replica.configuration.cluster_id:
-            return (
-                f"shard 0 has not accepted these nodes as shard {self.number}: run "
-                f"`distlog shard replace {self.number}`"
-            )
-        return ""
+        return (
+            f"shard 0 has not accepted these nodes as shard {self.number}: run "
+            f"`distlog shard replace {self.number}`"
+        )
 
     def tick(self) -> None:
         """Call it while this node leads one of several shards."""
         if self._is_retired:
             self.stop()
-        elif self.number:
+            return
+        if self.number:
             self._obedience.tick()
         else:
             self.issuer.tick()
-            self.recovery.tick()
+        self.recovery.tick()
 
     def stop(self) -> None:
         """End the work of a leader."""
@@ -185,10 +184,7 @@ class Shards:
     @property
     def further(self) -> list[int]:
         """The numbers of all shards but shard 0; none while this node has no state."""
-        replica = self._attachment.attached
-        return (
-            [] if replica is None else sorted(replica.state_machine.shards.by_number.keys() - {0})
-        )
+        return sorted(self.cluster_ids().keys() - {0})
 
     @property
     def problem(self) -> str:

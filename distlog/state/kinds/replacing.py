@@ -11,7 +11,13 @@ from distlog.state.catalogue import apply_image, image_for
 from distlog.state.entry import Command
 from distlog.state.kinds.kind import Codec
 from distlog.state.levels import SHARDING, Need
-from distlog.state.replacement import Applicant, abort_transactions, restart_list, rewind_readers
+from distlog.state.replacement import (
+    Applicant,
+    abort_transactions,
+    pending_deletions,
+    restart_list,
+    rewind_readers,
+)
 from distlog.state.results import Done
 from distlog.state.shards.orders import (
     Change,
@@ -24,7 +30,14 @@ from distlog.state.shards.orders import (
     PutShard,
     Stored,
 )
-from distlog.state.shards.table import LINEAGE, SHARDS, chained, decode_stored, replaced_key
+from distlog.state.shards.table import (
+    LINEAGE,
+    SHARDS,
+    chained,
+    decode_stored,
+    encode_stored,
+    replaced_key,
+)
 from distlog.state.tables import State
 
 NAMED_TOPIC_COUNT_MAX = 5
@@ -62,7 +75,7 @@ class ReplaceShards(Command):
 
 
 REPLACE = Codec[ReplaceShards](
-    lambda command: (0, msgspec.msgpack.encode(command.replacement)),
+    lambda command: (0, encode_stored(command.replacement, Replacement)),
     lambda _flags, body: ReplaceShards(decode_stored(body, Replacement)),
 )
 
@@ -87,8 +100,12 @@ def check_replace(state: State, command: ReplaceShards) -> DistlogError | None:
 def apply_replace(state: State, command: ReplaceShards) -> Done:
     replacement = command.replacement
     table = state.shards
+    dropped_ids = set(replacement.dropped_ids)
     for group in replacement.groups:
         abort_transactions(state, group)
+        if replacement.adoption is None:
+            # A topic may have been deleted since the plan, and the new list would lack that order.
+            dropped_ids |= pending_deletions(state, group.info.number)
     for group in replacement.groups:
         restart_list(state, group)
     numbers = [group.info.number for group in replacement.groups]
@@ -102,7 +119,7 @@ def apply_replace(state: State, command: ReplaceShards) -> Done:
             rewind_readers(state, group)
     table.version += 1
     for group in replacement.groups:
-        _send_catalogue(state, group, replacement.dropped_ids)
+        _send_catalogue(state, group, sorted(dropped_ids))
     # Only now, because a group takes clients as soon as its catalogue names it.
     for group in replacement.groups:
         table.announce(PutShard(group.info), SHARDS)
@@ -118,7 +135,7 @@ def _adopt(state: State, adoption: Adoption, dropped_ids: tuple[int, ...]) -> No
     state.shards.version = max(state.shards.version, adoption.version)
 
 
-def _send_catalogue(state: State, group: Applicant, dropped_ids: tuple[int, ...]) -> None:
+def _send_catalogue(state: State, group: Applicant, dropped_ids: list[int]) -> None:
     shard = group.info.number
     table = state.shards
     key = replaced_key(shard)

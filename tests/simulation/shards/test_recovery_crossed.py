@@ -8,11 +8,15 @@ import dataclasses
 import pytest
 
 from distlog.errors import InvalidRequest
+from distlog.state.commands import ConfigureQueue
 from tests.simulation import tiered
 from tests.simulation.shards.backups import back_up, restore_group
+from tests.simulation.shards.kafka_client import Kafka
+from tests.simulation.shards.kafka_producer import Producer
 from tests.simulation.shards.queue_jobs import create, drain, put, state_of, stored
 from tests.simulation.shards.recoveries import (
     NOTICE_S,
+    plan,
     read,
     recover,
     remove,
@@ -204,3 +208,86 @@ async def test_queue_drops_a_topic_after_the_last_shard_is_removed(shards):
     await asyncio.sleep(20)
     await first.queue_admin.delete("q", "jobs")
     assert first.queue_admin.topics("q") == []
+
+
+# --- Deleted topics -------------------------------------------------------------------------------
+
+
+@two_shards
+async def test_deletion_during_a_replacement_reaches_the_new_group(shards):
+    await write(shards, "t", b"old")
+    saved = snapshot(shards[1])
+    await create_several(shards)
+    await asyncio.sleep(1)
+    await recover(shards[1], saved)
+    found = await plan(shards, 1)
+    first = await led(shards[0])
+    await asyncio.gather(
+        first.admin.delete_topic("t"), first.shards.recovery.replace(1, found.plan_id)
+    )
+    await require_one_catalogue(shards)
+    await write(shards, "t", b"new")
+    assert await read(shards, "t") == [b"new"]
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+@two_shards
+async def test_topic_that_is_back_without_records_has_no_offsets(shards, *, is_removed):
+    await write(shards, "t", b"old", b"old")
+    await read(shards, "t", group="g")
+    saved = snapshot(shards[0])
+    await (await led(shards[0])).admin.delete_topic("t")
+    shards[1].kill_all()
+    if is_removed:
+        await remove(shards, 1)
+    await start_empty(shards, 1)
+    await (shards.ready() if is_removed else replace(shards, 1))
+    await recover(shards[0], saved)
+    await replace(shards, 0)
+    await write(shards, "t", b"1", b"2", b"3")
+    assert await read(shards, "t", group="g") == [b"1", b"2", b"3"]
+
+
+# --- Transactions, size, and old groups -----------------------------------------------------------
+
+
+@two_shards
+async def test_commit_in_the_new_history_commits_no_old_copy(shards):
+    producer = Producer(Kafka(shards), 1)
+    await producer.kafka.create("t", 0, 1)
+    saved = snapshot(shards[0])
+    assert not await producer.open()
+    assert not await producer.write(1, b"never committed")
+    await recover(shards[0], saved)
+    # The producer names its old id, and its next transaction gets the number of the lost one.
+    assert not await producer.open()
+    assert not await producer.write(0, b"a")
+    assert not await producer.end(commit=True)
+    await replace(shards, 0)
+    assert [await producer.read(each) for each in (0, 1)] == [[b"a"], []]
+
+
+@three_shards
+async def test_replaced_group_learns_it_from_any_shard(shards):
+    await write(shards, "t", b"a")
+    old = await led(shards[1])
+    shards.cut(0, 1)
+    await start_empty(shards, 1)
+    await asyncio.sleep(2 * NOTICE_S)
+    assert old.readiness().is_ready
+    found = await plan(shards, 1)
+    await plan(shards, 1, found.plan_id)
+    await asyncio.sleep(NOTICE_S)
+    assert "stop them" in old.readiness().problem
+
+
+@two_shards
+async def test_catalogue_may_exceed_an_ordinary_entry(shards):
+    first = await led(shards[0])
+    configs = (("padding", "x" * 60_000),)
+    for number in range(shards[0].leader().replica.entry_size_max // 60_000 + 1):
+        await first.writes.propose(ConfigureQueue(f"q{number}", configs))
+    await asyncio.sleep(NOTICE_S)
+    await recover(shards[0])
+    await replace(shards, 0)
+    await require_one_catalogue(shards)
