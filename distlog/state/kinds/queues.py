@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 from dataclasses import astuple, dataclass
+from typing import NamedTuple
 
 import msgspec
 
@@ -210,12 +211,16 @@ class StartOnShards(Command):
     is_reset: bool = False
 
 
-_OnShardsBody = tuple[str, tuple[tuple[Count, TopicStart], ...], tuple[tuple[Count, Count], ...]]
+class _OnShardsBody(NamedTuple):
+    queue: str
+    topics: tuple[tuple[Count, TopicStart], ...]
+    cursors: tuple[tuple[Count, Count], ...]
 
 
 def _encode_on_shards(command: StartOnShards) -> tuple[int, bytes]:
     flags = FLAG_RESET if command.is_reset else 0
-    return flags, encode_stored((command.queue, command.topics, command.cursors), _OnShardsBody)
+    body = _OnShardsBody(command.queue, command.topics, command.cursors)
+    return flags, encode_stored(body, _OnShardsBody)
 
 
 def _decode_on_shards(flags: int, body: bytes) -> StartOnShards:
