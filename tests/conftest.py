@@ -140,6 +140,13 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         gc.freeze()
 
 
+@pytest.fixture
+def caplog(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
+    """Keep earlier tests out of the log: asyncio reports a failed task when it is collected."""
+    gc.collect()
+    return caplog
+
+
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     """Run an `async def` test on a new event loop.  A unit test also gets a short deadline."""
     test = pyfuncitem.obj
