@@ -23,7 +23,6 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any, NamedTuple
 
-import numpy as np
 import pyarrow as pa
 from pyarrow import types
 
@@ -77,8 +76,7 @@ class Temporal(NamedTuple):
         clock += _fraction_text(fraction)
         if self.meaning == TIME_OF_DAY:
             return f"{clock} {days:+} days" if days else clock
-        # Unlike Python's dates, NumPy's dates have no limit on the year.
-        day = str(np.datetime64(days, "D"))
+        day = _day_text(days)
         if self.meaning == DATE:
             return day
         return f"{day}T{clock}{'Z' if self.meaning == INSTANT else ''}"
@@ -97,6 +95,13 @@ class Unreadable:
     """Stands for a value that is invalid for its stated type."""
 
     problem: str
+
+
+def _day_text(days: int) -> str:
+    """Return the date so many days after 1970.  Python's and NumPy's dates have a last year."""
+    cycles, day_of_cycle = divmod(days, CYCLE_DAY_COUNT)
+    day = date.fromordinal(EPOCH_DAY + day_of_cycle)
+    return f"{day.year + 400 * cycles:04}-{day.month:02}-{day.day:02}"
 
 
 def _fraction_text(nanoseconds: int) -> str:

@@ -92,6 +92,7 @@ def test_inputs_that_long_runs_found_are_handled(tmp_path: Path) -> None:
     # A scan refuses nothing.  Both of its paths must give the same rows.
     by_name["JSON value in a scan"].parse(b'{"c16": {"a": NaN}}')
     by_name["header with types"].parse(b'{"c13":"decimal128(38, 90)"}')
+    by_name["header with types"].parse(b'{"c1":"date32[day]"}')
 
 
 @pytest.mark.full_only
