@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from distlog.base.listeners import Listeners
 from distlog.base.runtime import Clock
+from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.reads.topic_reads import TopicReads
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.replica.cluster_level import time_left_s
@@ -170,10 +171,14 @@ class Shards:
 
     @property
     def cluster_id(self) -> str:
-        """The id that clients see, which is that of shard 0.  Raises NoLeader without a state."""
+        """The id that clients see, which is that of shard 0.  Raises NoLeader if unknown."""
         replica = self._attachment.replica
-        first = replica.state_machine.shards.by_number.get(0) if self.number else None
-        return replica.configuration.cluster_id if first is None else first.cluster_id
+        if self.number == 0:
+            return replica.configuration.cluster_id
+        first = replica.state_machine.shards.by_number.get(0)
+        if first is None:
+            raise no_leader(_lacks_catalogue(self.number))
+        return first.cluster_id
 
     def cluster_ids(self) -> dict[int, str]:
         """Return the id of each shard's group, by number; none before this node has a state."""

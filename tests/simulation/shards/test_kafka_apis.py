@@ -178,6 +178,20 @@ async def test_shard_without_the_catalogue_gives_no_metadata(shards):
     assert not await connection.call(encoded(SCHEMAS["Metadata"], 12, {"topics": []}))
 
 
+@run_by(sharded, 2, node_count=3)
+async def test_node_that_has_not_replayed_its_catalogue_disowns_no_client(shards):
+    kafka = Kafka(shards)
+    known = await metadata(kafka, 0)
+    machine = shards[1].leader()
+    node_id = leader_of(shards[1])[0]
+    shards[1].kill_all()
+    await machine.start()
+    assert machine.log.shards.closed_because
+    software = {"client_software_name": "test", "client_software_version": "1"}
+    expected = {"cluster_id": known["cluster_id"], "node_id": node_id}
+    assert await kafka.code(machine, "ApiVersions", 5, **software, **expected) == 0
+
+
 def setting(kind, name, key, value):
     configs = [{"name": key, "config_operation": 0, "value": value}]
     return {"resources": [{"resource_type": kind, "resource_name": name, "configs": configs}]}

@@ -107,7 +107,8 @@ def _check_destination(context: KafkaContext, body: ApiVersionsRequest) -> Code:
         own_id = own_ids(context).get(context.node_id)
         is_here = context.log.shards.cluster_id == body.cluster_id and own_id == body.node_id
     except NoLeader:
-        # This node has no state, and refuses the next requests anyway.
+        # This node cannot tell yet, and refuses the next requests anyway.  A false alarm does harm:
+        # when Java 4.4 starts over, it may lose a fetch, and never read from that broker again.
         is_here = True
     return Code.NONE if is_here else Code.REBOOTSTRAP_REQUIRED
 
