@@ -14,8 +14,9 @@ While a connection waits for anything, the node does not read its socket, and TC
 
 A producer with acks=0 closes its connection right after its last request.  So the end of a
 connection stops only the reading: the complete requests that the node has received still run, in
-their order.  Only `abort` drops these requests.  The node aborts if the client has broken the
-protocol, lost its login, or exceeded a time limit.
+their order.  `abort` drops these requests.  The node aborts if the client has broken the
+protocol, lost its login, or exceeded a time limit.  It also drops the requests behind one that it
+refuses to answer.
 """
 
 from __future__ import annotations
@@ -502,8 +503,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             if request.span is not None:
                 end_span(request.span, request)
             if request.closes_connection:
-                # Deferred, because `_begin_all` may be running.
-                self._loop.call_soon(self.end)
+                self._end_after(request)
         if not size:
             return
         self._in_flight_size -= size
@@ -514,6 +514,14 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._awaits_responses = False
         if self._rest is not None or self._is_ending or not self._is_reading:
             self._resume()
+
+    def _end_after(self, request: Request) -> None:
+        if request.parts or request.api.has_records:
+            # Deferred, because `_begin_all` may be running.
+            self._loop.call_soon(self.end)
+        else:
+            # The client waits for a response that never comes, and would take the next one for it.
+            self._close()
 
     def _release_produce(self, request: Request) -> None:
         self._produce_count -= 1

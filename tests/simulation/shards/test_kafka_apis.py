@@ -175,7 +175,9 @@ async def test_shard_without_the_catalogue_gives_no_metadata(shards):
     await shards.create().start()
     await led(shards[1])
     connection = await Kafka(shards).connect(1)
-    assert not await connection.call(encoded(SCHEMAS["Metadata"], 12, {"topics": []}))
+    unanswered = encoded(SCHEMAS["Metadata"], 12, {"topics": []})
+    # The client would take the next response for that of the first request.
+    assert not await connection.call(unanswered + encoded(SCHEMAS["ApiVersions"], 0, {}))
 
 
 @run_by(sharded, 2, node_count=3)
