@@ -7,14 +7,14 @@ The decision rests on one listing of the store.
 If that listing leaves out objects, the check fails, or fewer objects are deleted.
 
 Only complete backups count towards the number to keep.  In addition, an incomplete backup stays
-while it is among the `keep` newest of all backups.
+while it is among the `keep` newest of all backups, or has the last copy of a shard that is absent.
 """
 
 from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from distlog.backup.leases import PRUNE, Busy, Lease, LeaseRefused
@@ -108,6 +108,8 @@ def _prune_cluster(
     names = list(found)
     complete = list(filter(is_complete, names))
     newest = {*names[::-1][:keep], *complete[::-1][:keep]}
+    if keep:
+        newest |= _last_copies(found.values())
     kept = [name for name in names if name in newest]
     if keep and not names:
         # Any objects belong to an unfinished first backup, or their manifests cannot be listed.
@@ -128,6 +130,15 @@ def _prune_cluster(
             pruned.object_count += 1
             pruned.freed_size += size
     return kept
+
+
+def _last_copies(backups: Iterable[Manifest | ObjectStoreFailed]) -> set[str]:
+    """Name the last backup of each shard that the newest one lacks.  Takes the oldest first."""
+    manifests = [each for each in backups if isinstance(each, Manifest)]
+    if not manifests:
+        return set()
+    last = {shard: each.name for each in manifests for shard in each.saved}
+    return {last[each.number] for each in manifests[-1].absent if each.number in last}
 
 
 def _checked_keys(

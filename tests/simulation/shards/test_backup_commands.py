@@ -159,3 +159,12 @@ def test_released_prune_deletes_nothing(instants, backups, down):
 def test_removed_shard_is_not_absent(instants, backups):
     assert is_complete(backups.take(instants[1], down=2).name)
     assert not backups.upload.absent
+
+
+def test_prune_keeps_the_last_copy_of_an_absent_shard(instants, backups):
+    backups.take(instants[1], down=0)
+    last_copy = backups.take(instants[2], down=0)
+    newest = backups.take(instants[3], down=1)
+    pruned = json.loads(backups.run(0, "backup", "prune", "--keep", "1", "--json"))
+    assert pruned["kept"] == [last_copy.name, newest.name]
+    backups.restore(0, "--shard", "1", "--backup", last_copy.name, "--skip-damaged")
