@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from distlog.cli.common.arguments import add_server_argument, server_addresses
 from distlog.cli.common.connecting import connected_to_shard
 from distlog.cli.common.terminal import UNKNOWN, table
-from distlog.errors import DistlogError, Unreachable
+from distlog.errors import DistlogError, ShardUnavailable, Unreachable
 
 if TYPE_CHECKING:
     from distlog.client import Member, Membership, SeenNode
@@ -50,6 +50,8 @@ async def fetch_status(namespace: argparse.Namespace) -> Membership:
         routing = routing_of(client)
         if routing.shards.by_number:
             addresses = await addresses_in(routing.shard, routing, addresses)
+            if not addresses:
+                raise ShardUnavailable("no node at --server knows its nodes", 0.0, routing.shard)
         # Try an isolated node last: it may have started a cluster of its own.
         in_cluster = {each.address for each in await client.servers() if each.is_connected}
         addresses.sort(key=lambda address: address not in in_cluster)
