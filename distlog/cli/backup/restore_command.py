@@ -39,7 +39,7 @@ from distlog.cli.backup.command import (
     summary_of,
     warn_of_prunes,
 )
-from distlog.cli.common.arguments import count
+from distlog.cli.common.arguments import add_shard_argument
 from distlog.cli.common.stores import URL_HELP, patience_of_commands
 from distlog.cli.common.terminal import ProgressBar
 from distlog.cli.offline.node_settings import (
@@ -63,9 +63,7 @@ NAMED_COUNT_MAX = 5
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("url", metavar="URL", help=URL_HELP)
     add_backup_argument(parser)
-    parser.add_argument(
-        "--shard", type=count, metavar="N", help="the shard to restore, if the backup has several"
-    )
+    add_shard_argument(parser, "the shard to restore, if the backup has several")
     add_node_settings(parser, NEEDED)
     parser.add_argument(
         "--keep-old-records",
@@ -171,6 +169,11 @@ def _shard_notes(contents: Contents, target: Target) -> Iterator[str]:
         yield (
             f"MISSING: all of shard {number}. Restore it from an older backup, and then run "
             f"`{replace_command(manifest, number)}`"
+        )
+    if not target.topics:
+        yield (
+            "if only this shard was lost, restore no other: start it beside the running shards, "
+            f"and run `distlog shard replace {contents.shard}`"
         )
 
 

@@ -117,7 +117,7 @@ def test_backup_without_a_shard_is_incomplete(instants, backups, down):
     assert f"distlog shard replace {down}" in refusal
     saved = ("--shard", str(1 - down))
     assert complete.name in backups.restore(1, *saved)
-    assert "distlog shard replace 0" in backups.restore(0, *saved, "--skip-damaged")
+    assert "then run `distlog shard replace 0`" in backups.restore(0, *saved, "--skip-damaged")
 
 
 @pytest.mark.parametrize("own_id", [None, "1" * 16])
@@ -142,6 +142,13 @@ def test_restore_takes_one_shard_and_names_the_others(instants, backups):
     printed = backups.restore(0, "--shard", "1", "--topic", "far")
     assert f"--shard 0 --backup {name} --topic=far" in printed
     assert "--bootstrap --shard 1 --first-shard" in printed
+    # This directory lacks the shard's other topics.
+    assert "shard replace" not in printed
+
+
+def test_restore_spares_the_running_shards(instants, backups):
+    backups.take(instants[1])
+    assert "`distlog shard replace 1`" in backups.restore(0, "--shard", "1")
 
 
 @pytest.mark.parametrize("down", [None, 0])
