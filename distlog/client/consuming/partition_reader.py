@@ -220,6 +220,7 @@ class PartitionReader:
 
     async def _open(self) -> BatchStream:
         addresses = self._routing.read_order(self._settings.prefer)
+        self._moves = self._moves or self._routing.first_read_index(self._settings.prefer)
         address = addresses[self._moves % len(addresses)]
         self._request.offset = self.next_offset
         self._opened_at = asyncio.get_running_loop().time()

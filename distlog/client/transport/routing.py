@@ -75,6 +75,8 @@ ADDRESS_COUNT_MAX = 64
 MESSAGE_SIZE_MIN = 12 << 20
 # The timeout of a call that a node answers without asking other nodes.
 ASK_TIMEOUT_S = 1.0
+# For this long after such a timeout, reads begin at another node.
+AVOID_S = 30.0
 # The timeout of one attempt.  A commit takes milliseconds in a healthy cluster.
 ATTEMPT_TIMEOUT_S = 5.0
 # The interval at which a client in use refreshes the list of nodes.
@@ -249,6 +251,8 @@ class Routing:
         # By address: when that node last proved to be in the cluster, on the loop's clock.  Either
         # it answered, or another member reported a connection to it.
         self._verified: dict[str, float] = {}
+        # By address: when that node last let `GetServers` time out, on the loop's clock.
+        self._silent_at: dict[str, float] = {}
         self._nodes: dict[str, RemoteNode] = {}
         self._retry_pause_s = retry_pause_s
         self._random = random
@@ -728,9 +732,14 @@ class Routing:
         self, address: str, timeout_s: float = ASK_TIMEOUT_S
     ) -> log_pb2.GetServersResponse:
         node = self._connection(address)
+        now = asyncio.get_running_loop().time
+        began_at = now()
         try:
             response = await node.log.GetServers(log_pb2.GetServersRequest(), timeout=timeout_s)
         except grpc.aio.AioRpcError as error:
+            # The timeout for connecting has the same code as a refusal, which costs no time.
+            if now() - began_at > ASK_TIMEOUT_S / 2:
+                self._silent_at[address] = now()
             raise read_error(error, node.title) from None
         assert isinstance(response, log_pb2.GetServersResponse)
         return self._own_view(address, response) if self.shard else response
@@ -906,6 +915,17 @@ class Routing:
         # Nodes of other shards serve no read, but may know this shard's addresses by now.
         return usable or self.addresses or self.of_shard(0).addresses
 
+    def first_read_index(self, prefer: str) -> int:
+        """Return where in `read_order` to begin, so that a frozen node does not delay each read."""
+        if not self._silent_at:
+            return 0
+        forgotten_at = asyncio.get_running_loop().time() - AVOID_S
+        for index, address in enumerate(self.read_order(prefer)):
+            trusted_at = max(forgotten_at, self._verified.get(address, forgotten_at))
+            if self._silent_at.get(address, trusted_at) <= trusted_at:
+                return index
+        return 0
+
     def _shard_order(self) -> list[int]:
         """Return the numbers of all shards, beginning with this one unless it seems down."""
         numbers = dict.fromkeys((self.shard, *self.shards.by_number))
@@ -931,17 +951,17 @@ class Routing:
         refusal: DistlogError | None = None
         # The shards that have not had their turn in this round.
         shards: list[int] = []
-        # By shard.
-        attempt_counts: dict[int, int] = {}
+        # By shard: the next index into its read order.
+        indexes: dict[int, int] = {}
         while True:
             routing = self
             if at_any_shard and self.shards.by_number:
                 shards = shards or self._shard_order()
                 routing = self.of_shard(shards.pop(0))
-            attempt = attempt_counts.get(routing.shard, 0)
-            attempt_counts[routing.shard] = attempt + 1
+            index = indexes.get(routing.shard) or routing.first_read_index(prefer)
+            indexes[routing.shard] = index + 1
             addresses = routing.read_order(prefer)
-            address = addresses[attempt % len(addresses)]
+            address = addresses[index % len(addresses)]
             try:
                 node = await routing.verified_node(address)
                 return await call(node, min(ATTEMPT_TIMEOUT_S, deadline.remaining_s()))

@@ -284,6 +284,25 @@ async def test_silent_address_does_not_delay_others() -> None:
 
 
 @pytest.mark.slow
+async def test_reads_avoid_silent_address(monkeypatch: pytest.MonkeyPatch) -> None:
+    retries = []
+    async with FakeCluster() as cluster, silent_address() as silent:
+        addresses = [silent, *cluster.addresses]
+        async with Client(addresses, timeout_s=20, on_retry=retries.append) as client:
+            await client.produce(b"a")
+            # The first read may share the end of the write's attempt to connect.
+            for _ in range(2):
+                await client.describe_topic()
+            retries.clear()
+            await client.describe_topic()
+            assert [each.value async for each in client.consume(end=1)] == [b"a"]
+            assert silent not in str(retries)
+            monkeypatch.setattr(routing, "AVOID_S", 0)
+            await client.describe_topic()
+            assert silent in str(retries)
+
+
+@pytest.mark.slow
 async def test_silent_address_times_out() -> None:
     async with silent_address() as silent, Client(silent, timeout_s=0.1) as client:
         with pytest.raises(Unreachable):
