@@ -36,6 +36,9 @@ class Broker:
         async with self._opening:
             if self._bindings is None:
                 self._bindings = Bindings(await self._client.table(topic))
+                return
+        # After a refused login, lookups fail until the table has read again.
+        await self._bindings.refresh()
 
     @property
     def bindings(self) -> Bindings:
@@ -145,6 +148,7 @@ class Brokers:
 
     def __init__(self, settings: protocol.ClientSettings) -> None:
         self._settings = settings
+        self.has_token_file = settings.token_file is not None
         # Made by the first session, which can report an error in the settings.
         self._client: Client | None = None
         self._open: dict[protocol.Open, Broker] = {}

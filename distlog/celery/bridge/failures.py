@@ -20,8 +20,14 @@ class NotDeclared(Exception):
     """A request names an exchange or a queue that does not exist."""
 
 
-def failure_of(error: errors.DistlogError | NotDeclared) -> protocol.Failure:
+def failure_of(
+    error: errors.DistlogError | NotDeclared, *, has_token_file: bool = False
+) -> protocol.Failure:
     if isinstance(error, NotDeclared):
         return protocol.Failure(f"NOT_FOUND - no {error}", protocol.NOT_FOUND)
+    text = f"{error.reason}: {error}"
+    if has_token_file and isinstance(error, errors.NotAuthenticated):
+        # The next token may only be late.  A refusal would end all workers at once.
+        return protocol.Failure(text, protocol.CONNECTION_FORCED)
     codes = (code for kind, code in FINAL.items() if isinstance(error, kind))
-    return protocol.Failure(f"{error.reason}: {error}", next(codes, protocol.CONNECTION_FORCED))
+    return protocol.Failure(text, next(codes, protocol.CONNECTION_FORCED))

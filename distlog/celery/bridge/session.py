@@ -45,7 +45,7 @@ class Session:
         try:
             reply = await self._serve(request)
         except (DistlogError, NotDeclared) as error:
-            reply = failure_of(error)
+            reply = failure_of(error, has_token_file=self._brokers.has_token_file)
         if number != protocol.NO_REPLY:
             if not replies.is_closing():
                 replies.write(frame((number, reply)))

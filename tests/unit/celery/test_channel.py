@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 
 import pytest
-from amqp.exceptions import NotFound, PreconditionFailed
+from amqp.exceptions import NotFound, PreconditionFailed, RecoverableConnectionError
 from celery import Celery
 from kombu import Connection, Exchange, Queue
 from kombu.common import Broadcast
@@ -16,6 +16,8 @@ from kombu.exceptions import OperationalError
 from distlog import SyncClient
 from distlog.celery.launcher import start_bridge
 from distlog.celery.settings import settings_of
+from distlog.testing import node
+from tests.support.issuer import AUDIENCE, running_issuer
 
 pytestmark = pytest.mark.slow
 
@@ -210,6 +212,19 @@ def test_purge_spares_unacknowledged(connection):
     assert payloads(JOBS(connection)) == [0]
 
 
+@pytest.mark.full_only
+def test_only_finished_tasks_are_trimmed():
+    with (
+        node(retention_size=1 << 30) as server,
+        Connection(f"distlog://{server.address}") as connection,
+        SyncClient(server.address) as log,
+    ):
+        send(connection, 1)
+        found = log.describe_topic("celery.queue.jobs")
+    assert (found.retention_age_ms, found.retention_size) == (0, 0)
+    assert found.configs["distlog.trim.finished.enable"] == "true"
+
+
 def test_deleted_queue_returns(connection):
     send(connection, 1)
     JOBS(connection).delete()
@@ -259,3 +274,30 @@ def test_outage_fails_senders_but_no_consumer(distlog_broker_url, distlog):
         send(connection, "next", headers=delayed(seconds=0.5))
         connection.Producer().publish("command", exchange="all")
         assert (jobs.next().payload, commands.next().payload) == ("next", "command")
+
+
+@pytest.mark.full_only
+def test_late_token_counts_as_outage(tmp_path):
+    token = tmp_path / "token"
+    options = {"token_file": token, "insecure_passwords": True}
+    settings = {"oidc_audience": AUDIENCE, "acl_administrators": "oidc:shop"}
+    with (
+        running_issuer() as issuer,
+        node(oidc_issuer=issuer.url, insecure_passwords=True, **settings) as server,
+        Connection(f"distlog://{server.address}", transport_options=options) as connection,
+        connection.clone() as other,
+    ):
+        valid = issuer.token("shop")
+        token.write_text(valid)
+        Exchange("news")(connection).declare()
+        issuer.lifetime_s = -60
+        token.write_text(issuer.token("shop"))
+        # A worker ends after any other error.
+        with pytest.raises(OperationalError, match="has expired"):
+            other.ensure_connection(max_retries=0)
+        with pytest.raises(RecoverableConnectionError, match="has expired"):
+            connection.Producer().publish(1, exchange="news")
+        token.write_text(valid)
+        Exchange("news")(other).declare()
+        send(other, 2)
+        assert payloads(JOBS(other)) == [2]
