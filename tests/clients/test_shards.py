@@ -16,11 +16,14 @@ from collections import defaultdict
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
+from aiokafka import AIOKafkaConsumer, TopicPartition
 
 from distlog import Client
 from tests.clients.installing import HERE, java_pipeline
+from tests.support.backup_load import BackupLoad, flaws_in, records_in
 from tests.support.cut_links import LinkCutter
 from tests.support.process_cluster import until
+from tests.system.shards.backups import back_up, restore, transact
 
 PARTITION_COUNT = 6
 FEED_INTERVAL_S = 0.03
@@ -120,14 +123,12 @@ async def disturb(fault, shard, number, cutter):
         await asyncio.to_thread(node.start if kills else node.resume)
 
 
-@pytest.mark.parametrize(
-    "fault", ["kill_leader", "kill_shard", "freeze_leader", "freeze_shard", "cut"]
-)
-async def test_each_number_arrives_once_and_in_order(make_cluster, fault):
+@asynccontextmanager
+async def working(cluster):
+    """Run the four programs on three shards, and check their output at the end."""
     commands = {"java": java_pipeline()}
     for name in ("confluent", "aiokafka", "distlog"):
         commands[name] = [sys.executable, HERE / "pipelines" / f"with_{name}.py"]
-    cluster = make_cluster(("n1", "n2", "n3"), "--default-shards", "all")
     cluster.add_shard()
     last = cluster.add_shard()
     cluster.serve_kafka()
@@ -148,12 +149,76 @@ async def test_each_number_arrives_once_and_in_order(make_cluster, fault):
             pipelines[-1].feed()
         feeding = asyncio.create_task(feed(pipelines))
         stack.callback(feeding.cancel)
-        for number in (1, 0, 2):
-            await asyncio.gather(*(each.catch_up() for each in pipelines))
-            print(f"{fault} {number} after {pipelines[0].fed_count} numbers", flush=True)
-            await disturb(fault, cluster.shards[number], number, cutter)
+        yield client, pipelines, cutter
         feeding.cancel()
         for each in pipelines:
             await each.catch_up()
             await each.check(client)
         print(f"{pipelines[0].fed_count} numbers for each client")
+
+
+@pytest.mark.parametrize(
+    "fault", ["kill_leader", "kill_shard", "freeze_leader", "freeze_shard", "cut"]
+)
+async def test_each_number_arrives_once_and_in_order(make_cluster, fault):
+    cluster = make_cluster(("n1", "n2", "n3"), "--default-shards", "all")
+    async with working(cluster) as (_, pipelines, cutter):
+        for number in (1, 0, 2):
+            await asyncio.gather(*(each.catch_up() for each in pipelines))
+            print(f"{fault} {number} after {pipelines[0].fed_count} numbers", flush=True)
+            await disturb(fault, cluster.shards[number], number, cutter)
+
+
+async def check_restored(name, client, kafka_addresses, done_count):
+    """The output must hold exactly the inputs before the committed offsets."""
+    outputs = await records_in(client, f"{name}-out")
+    numbers = sorted(int(each.value) for each in outputs)
+    assert numbers[:done_count] == list(range(done_count))
+    await committed_offsets(f"{name}-out", kafka_addresses)
+    if name != "distlog":
+        offsets = await committed_offsets(f"{name}-in", kafka_addresses)
+        inputs = await records_in(client, f"{name}-in")
+        done = [each for each in inputs if each.offset < offsets[each.partition]]
+        assert numbers == sorted(int(each.value) for each in done)
+
+
+async def committed_offsets(topic, kafka_addresses):
+    """Return the offsets of the topic's group, and check that none is beyond its log."""
+    partitions = [TopicPartition(topic, each) for each in range(PARTITION_COUNT)]
+    # Unlike the Python client, Kafka's protocol gives an offset as it was committed.
+    async with AIOKafkaConsumer(bootstrap_servers=kafka_addresses, group_id=topic) as consumer:
+        ends = await consumer.end_offsets(partitions)
+        offsets = [await consumer.committed(each) or 0 for each in partitions]
+    assert any(offsets), topic
+    assert all(offsets[each.partition] <= ends[each] for each in partitions), topic
+    return offsets
+
+
+async def test_backup_between_faults_is_one_instant(make_cluster, tmp_path):
+    url = str(tmp_path / "backups")
+    old = make_cluster(("n1", "n2", "n3"), "--default-shards", "all")
+    pauses_ms = []
+    async with working(old) as (client, pipelines, cutter):
+        load = BackupLoad(client)
+        await load.create_topics()
+        ledger = transact(old["n1"].kafka_address, load.done["ledger"])
+        async with load.running(ledger):
+            for number, fault in enumerate(("kill_leader", "freeze_shard", "kill_shard")):
+                done_count = pipelines[0].fed_count
+                await asyncio.gather(load.advance(10), *(each.catch_up() for each in pipelines))
+                pauses_ms.append((await back_up(old, url))["pause_ms"])
+                await disturb(fault, old.shards[number], number, cutter)
+                # Now the programs work off what has piled up.
+                await load.advance(1)
+                acknowledged = load.acknowledged()
+                pauses_ms.append((await back_up(old, url))["pause_ms"])
+    print("pauses in ms:", pauses_ms)
+    new = make_cluster(["n1"])
+    new.add_shard()
+    new.add_shard()
+    kafka_addresses = new.serve_kafka()
+    await restore(new, url)
+    async with Client(new.addresses) as client:
+        assert await flaws_in(client, acknowledged) == set()
+        for each in pipelines:
+            await check_restored(each.name, client, kafka_addresses, done_count)

@@ -1,54 +1,17 @@
 """Back two shards up while clients work and leaders die, and restore them beside the old ones."""
 
 import asyncio
-import itertools
-import json
-import threading
 
 import pytest
-from confluent_kafka import Producer
 
 from distlog import Client
-from tests.support.backup_load import PARTITION_COUNT, BackupLoad, flaws_in
+from tests.support.backup_load import BackupLoad, flaws_in
 from tests.support.process_cluster import until
 from tests.support.released import RELEASES, variables
 from tests.system.commands import run, run_in_new_interpreter
+from tests.system.shards.backups import back_up, restore, transact
 
 pytestmark = pytest.mark.full_only
-TIMEOUT_S = 60
-
-
-async def transact(addresses, committed):
-    """Write each number to all partitions of the ledger, and abort every fourth."""
-    stopping = threading.Event()
-
-    def work():
-        settings = {"transactional.id": "billing", "log_level": 0}
-        producer = Producer({"bootstrap.servers": addresses, **settings})
-        producer.init_transactions(TIMEOUT_S)
-        for number in itertools.takewhile(lambda _: not stopping.is_set(), itertools.count()):
-            producer.begin_transaction()
-            for partition in range(PARTITION_COUNT):
-                producer.produce("ledger", b"%d" % number, partition=partition)
-            assert producer.flush(TIMEOUT_S) == 0
-            if number % 4:
-                producer.commit_transaction(TIMEOUT_S)
-                committed.append(b"%d" % number)
-            else:
-                producer.abort_transaction(TIMEOUT_S)
-
-    working = asyncio.create_task(asyncio.to_thread(work))
-    try:
-        await asyncio.shield(working)
-    finally:
-        stopping.set()
-        await working
-
-
-async def back_up(cluster, url, *flags, status=0):
-    done = await run("backup", url, "--server", cluster.shards[1].addresses, "--json", *flags)
-    assert done.status == status, done
-    return json.loads(done.output)
 
 
 def test_backup_under_load_restores(make_cluster, tmp_path):
@@ -76,19 +39,8 @@ def test_backup_under_load_restores(make_cluster, tmp_path):
                 taken.append(await back_up(old, url))
         print("pauses in ms:", [each["pause_ms"] for each in taken])
         assert (await run("backup", "prune", url, "--keep", "1")).status == 0
-        for shard, node in enumerate(new):
-            flags = ("--node-id", node.node_id, "--data-dir", str(node.data_dir))
-            restored = await run("restore", url, "--shard", str(shard), *flags)
-            assert restored.status == 0, restored
-            assert (await run("verify", str(node.data_dir))).status == 0
-        new.start()
-        await new.all_ready()
+        await restore(new, url)
         async with Client(new.addresses) as client:
-
-            async def is_settled():
-                return not await client.list_transactions()
-
-            await until(is_settled, "the aborts reach all shards")
             assert await flaws_in(client, acknowledged) == set()
         assert (await back_up(new, url))["cluster_id"] != taken[0]["cluster_id"]
 
