@@ -10,7 +10,7 @@ import time
 
 import pytest
 from amqp.exceptions import AccessRefused, PreconditionFailed
-from celery.exceptions import TaskRevokedError
+from celery.exceptions import TaskRevokedError, TimeLimitExceeded
 
 from distlog import Rule, SyncClient
 from distlog.client.tls import tls_credentials
@@ -44,6 +44,14 @@ def test_tasks_send_retries_and_chains(project, flag):
     (bridge,) = bridges_below(worker.pid)
     worker.kill()
     wait(lambda: not is_bridge(bridge), "the end of the bridge")
+
+
+@pytest.mark.full_only
+def test_child_that_follows_a_time_limit_sends(project):
+    project.worker("--concurrency=1")
+    with pytest.raises(TimeLimitExceeded):
+        project.send("hold", "for ever", time_limit=0.5).get(TIMEOUT_S)
+    assert project.send("add", 1, 2).get(TIMEOUT_S) == 3
 
 
 @pytest.mark.full_only
