@@ -260,11 +260,16 @@ class ProducerTable:
         if len(self._rows) > self._limits.producer_count_max:
             self._drop_oldest()
 
-    def fence_all(self) -> None:
-        """Fence every producer, even in epochs that were given out after a restored backup."""
+    def fence_all(self, salt: int = 0) -> None:
+        """Fence every producer, even in epochs that were given out after a restored backup.
+
+        Args:
+            salt: A random number, which lengthens the jump by less than EPOCH_JUMP.
+        """
+        jump = EPOCH_JUMP + salt % EPOCH_JUMP
         for producer_id, row in self._rows.items():
             _, last_used_ms, epoch, _ = HEAD.unpack_from(row)
-            fenced_epoch = min(epoch + EPOCH_JUMP, EPOCH_MAX)
+            fenced_epoch = min(epoch + jump, EPOCH_MAX)
             self._rows[producer_id] = HEAD.pack(producer_id, last_used_ms, fenced_epoch, 0)
         self._window_count = 0
 

@@ -41,8 +41,8 @@ class Applicant(Stored, frozen=True):
     # Partition id -> the highest committed offset that stays valid: a new group's high watermark.
     # A running group leaves out the partitions whose records the offsets have counted.
     ends: dict[Count, Count]
-    # The transactional id, the producer id and the number of each open transaction.
-    copies: tuple[tuple[str, Count, Count], ...]
+    # The transactional id, the producer id, the number and `began_ms` of each open transaction.
+    copies: tuple[tuple[str, Count, Count, int], ...]
     # The queue and the topic id of all progress that was deleted in the group's lost history.
     dropped_queues: tuple[tuple[str, Count], ...] = ()
 
@@ -95,7 +95,7 @@ def transactions_to_abort(state: State, group: Applicant) -> list[Transaction]:
     """Return the open transactions that write to the shard, or commit offsets of lost records."""
     table = state.transactions
     shard = group.info.number
-    topic_ids = set(_topics_on(state, shard).values()) if group.is_new else set()
+    topic_ids = set(_topics_on(state, shard).values()) if group.has_lost_records else set()
     readers = {name for name, _ in table.staged.readers(topic_ids)}
     return [
         row
@@ -130,12 +130,14 @@ def _ends_of_copies(state: State, group: Applicant) -> list[CloseCopy]:
     """Return an end for each copy: a commit if shard 0 still knows of it, or else an abort."""
     pending = set(_pending_ends(state, group))
     ends = []
-    for name, producer_id, number in group.copies:
+    for name, producer_id, number, began_ms in group.copies:
         row = state.transactions.find(name)
         is_latest_commit = (
             row is not None
             and row.state is TransactionState.COMMITTED
             and row.number == number
+            # A shard 0 that ran on after a rollback has used the same numbers again.
+            and row.began_ms == began_ms
             # Unless the commit began the epoch, the previous id is that of an earlier instance.
             and producer_id == (row.previous_producer_id if row.has_new_epoch else row.producer_id)
         )

@@ -261,7 +261,7 @@ CHANGES = (
     Lineage("a", ("old",)),
     DropShard(2),
 )
-APPLICANT = Applicant(CHANGES[0].info, True, 3, 4, {PLACED_ID: 2}, (("app", 7, 1),))
+APPLICANT = Applicant(CHANGES[0].info, True, 3, 4, {PLACED_ID: 2}, (("app", 7, 1, 5),))
 REPLACEMENT = Replacement((APPLICANT,), (9,), Lineage(), Lineage("a"), 6, Adoption(CHANGES, 2, 0))
 
 

@@ -8,6 +8,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from distlog.base.runtime import Clock
 from distlog.cluster.maintenance.job import Job
 from distlog.cluster.replica.attachment import Attachment
@@ -187,9 +189,9 @@ class Issuer:
     async def _bind(self, poll: Poll, *, are_restored: bool) -> None:
         self.require_alike(poll)
         own = own_info(0, self._attachment.replica, self._links)
-        command = RegisterShards(
-            (own, poll.info), may_add=not are_restored, are_restored=are_restored
-        )
+        era = max(poll.info.era, self._attachment.state.shards.lineage.first_era)
+        info = poll.info if are_restored else replace(poll.info, era=era)
+        command = RegisterShards((own, info), may_add=not are_restored, are_restored=are_restored)
         await self._writes.execute(lambda: command)
         logger.info("registered a shard shard=%d group=%s", poll.info.number, poll.info.cluster_id)
 

@@ -15,7 +15,14 @@ from distlog.cluster.shards.petitions import Petition
 from distlog.errors import InvalidRequest
 from distlog.state.ids import rank_of, shard_of
 from distlog.state.replacement import is_in_step, pending_deletions
-from distlog.state.shards.orders import Change, Lineage, PutQueueTopic, PutShard, PutTopic
+from distlog.state.shards.orders import (
+    Change,
+    Lineage,
+    PutQueueTopic,
+    PutShard,
+    PutTopic,
+    is_backup_name,
+)
 from distlog.state.shards.table import decode_stored
 from distlog.state.tables import State
 
@@ -40,12 +47,12 @@ class WaitingGroup:
     """A petition, with its catalogue decoded."""
 
     def __init__(self, petition: Petition) -> None:
-        """Raises InvalidRequest if a newer version has written the catalogue."""
+        """Raises InvalidRequest if the catalogue is too large, or from a newer version."""
         self.petition = petition
         self.applicant = petition.group
         self.number = petition.group.info.number
         try:
-            changes = decode_stored(petition.catalogue, tuple[Change, ...])
+            changes = decode_stored(petition.unpack_catalogue(), tuple[Change, ...])
         except ValueError as error:
             problem = f"cannot read the catalogue of shard {self.number} ({error}): upgrade shard 0"
             raise InvalidRequest("shard", problem) from None
@@ -74,6 +81,16 @@ class WaitingGroup:
         own = self.copy.shards.get(self.number)
         known = state.shards.by_number.get(self.number)
         return own.era - known.era if own and known else 0
+
+    def has_other_history(self, state: State) -> bool:
+        """Tell whether the records come from another group than the one that shard 0 lists."""
+        own = self.copy.shards.get(self.number)
+        known = state.shards.by_number.get(self.number)
+        if own is None or known is None:
+            return False
+        if is_backup_name(own.cluster_id) or is_backup_name(known.cluster_id):
+            return own.era != known.era
+        return own.cluster_id != known.cluster_id
 
     def has_lost_orders(self, state: State) -> bool:
         """Tell whether the group has applied orders that shard 0 no longer knows of."""

@@ -7,6 +7,7 @@ shard 0 that runs elsewhere, as in a drill, cannot take the shards over.
 from __future__ import annotations
 
 import logging
+import zlib
 from contextlib import suppress
 
 import msgspec
@@ -14,16 +15,20 @@ import msgspec
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.links import Links, Method, Origin
 from distlog.cluster.shards.polls import Poll
+from distlog.cluster.transport.limits import CALL_SIZE_MAX, MIB
 from distlog.cluster.writes import Writes
-from distlog.errors import DistlogError
+from distlog.errors import DistlogError, InvalidRequest
 from distlog.state.catalogue import image_for
 from distlog.state.commands import Retire
 from distlog.state.replacement import Applicant
-from distlog.state.shards.orders import Count, Lineage
+from distlog.state.shards.orders import Change, Count, Lineage
 
 logger = logging.getLogger("distlog.consensus.shards")
 
 CALL_TIMEOUT_S = 5.0
+# A catalogue must fit the entry of `ReplaceShards`, and compressed, a call.  Both have other parts.
+CATALOGUE_SIZE_MAX = 44 * MIB
+PACKED_SIZE_MAX = CALL_SIZE_MAX - 4 * MIB
 
 
 class Petition(msgspec.Struct, frozen=True):
@@ -32,7 +37,7 @@ class Petition(msgspec.Struct, frozen=True):
     group: Applicant
     poll: Poll
     lineage: Lineage
-    # The encoded changes of an image of its catalogue, which are decoded only for a plan.
+    # Its catalogue, from `_pack`, which is decoded only for a plan.
     catalogue: bytes
     version: Count
     # The newest partition that it has ever heard of.
@@ -40,6 +45,20 @@ class Petition(msgspec.Struct, frozen=True):
     level: Count
     # Partition id -> start offset.
     starts: dict[Count, Count]
+
+    def unpack_catalogue(self) -> bytes:
+        """Return the encoded changes of the catalogue.  Raises InvalidRequest and ValueError."""
+        if not self.catalogue:
+            problem = (
+                f"the catalogue of shard {self.group.info.number} is too large for this command "
+                f"(over {CATALOGUE_SIZE_MAX // MIB} MiB, or {PACKED_SIZE_MAX // MIB} MiB "
+                "compressed): restore all shards from one backup"
+            )
+            raise InvalidRequest("shard", problem)
+        try:
+            return zlib.decompressobj().decompress(self.catalogue, CATALOGUE_SIZE_MAX)
+        except zlib.error as error:
+            raise ValueError(str(error)) from None
 
 
 ASK_LINEAGE = Method("Lineage", type(None), Lineage)
@@ -53,8 +72,8 @@ class Petitioner:
         self._attachment = attachment
         self._writes = writes
         self._links = links
-        # The encoded catalogue, and the number of the last order in it.
-        self._catalogue = msgspec.msgpack.encode(())
+        # The packed catalogue, and the number of the last order in it.
+        self._catalogue = _pack(())
         self._catalogue_number = 0
         links.serve(ASK_LINEAGE, self._answer_lineage, is_open=True)
 
@@ -85,7 +104,7 @@ class Petitioner:
         state = self._attachment.state
         table = state.shards
         if table.by_number and table.obeyed != self._catalogue_number:
-            self._catalogue = msgspec.msgpack.encode(image_for(state, 0).changes)
+            self._catalogue = _pack(image_for(state, 0).changes)
             self._catalogue_number = table.obeyed
         is_new = not table.binds(poll.info.number, poll.info.cluster_id)
         partitions = state.partitions() if is_new else ()
@@ -96,7 +115,9 @@ class Petitioner:
             obeyed=table.obeyed,
             checksum=table.checksum,
             ends={each.partition_id: each.log.next_offset for each in partitions},
-            copies=tuple((row.transactional_id, row.producer_id, row.number) for row in rows),
+            copies=tuple(
+                (row.transactional_id, row.producer_id, row.number, row.began_ms) for row in rows
+            ),
         )
         return Petition(
             group=group,
@@ -108,3 +129,12 @@ class Petitioner:
             level=state.level,
             starts={each.partition_id: each.start_offset for each in state.partitions()},
         )
+
+
+def _pack(changes: tuple[Change, ...]) -> bytes:
+    """Encode and compress the changes of an image.  Return no bytes if they are too large."""
+    encoded = msgspec.msgpack.encode(changes)
+    if len(encoded) > CATALOGUE_SIZE_MAX:
+        return b""
+    packed = zlib.compress(encoded, zlib.Z_BEST_SPEED)
+    return packed if len(packed) <= PACKED_SIZE_MAX else b""

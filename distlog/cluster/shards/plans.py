@@ -119,7 +119,8 @@ def _merged_lineage(
     known = [cluster_id for each in lineages for cluster_id in each.retired_ids]
     known += [shard.cluster_id for each in copies for shard in each.shards.values()]
     accepted = {info.cluster_id, *(each.applicant.info.cluster_id for each in groups)}
-    return Lineage(founder_ids.pop()).retiring([each for each in known if each not in accepted])
+    retired = [each for each in known if each not in accepted]
+    return Lineage(founder_ids.pop()).retiring(retired, max(each.first_era for each in lineages))
 
 
 def _plan(
@@ -158,8 +159,8 @@ def _plan(
 def _applicant(state: State, group: WaitingGroup, own: Catalogue, result: Catalogue) -> Applicant:
     """Complete a group's description of itself by a comparison of the catalogues."""
     applicant = group.applicant
-    if group.eras_ahead(state) > 0:
-        # Shard 0 has forgotten a replacement, so any of its offsets may count lost records.
+    if group.has_other_history(state):
+        # Any committed offset may count other records than the group has.
         applicant = replace(applicant, ends=group.petition.starts)
     if applicant.is_new:
         deleted = group.copy.queue_topics() - own.queue_topics() - result.queue_topics()

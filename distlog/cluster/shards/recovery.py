@@ -35,7 +35,13 @@ from distlog.cluster.shards.plans import (
 )
 from distlog.cluster.shards.polls import own_info
 from distlog.cluster.writes import Writes
-from distlog.errors import DistlogError, InvalidRequest, Overloaded, ShardUnavailable
+from distlog.errors import (
+    DistlogError,
+    InvalidRequest,
+    OutcomeUnknown,
+    Overloaded,
+    ShardUnavailable,
+)
 from distlog.state.commands import RemoveShard, ReplaceShards
 from distlog.state.ids import SHARD_COUNT_MAX
 from distlog.state.shards.orders import is_backup_name
@@ -169,8 +175,22 @@ class ShardRecovery:
         return not table.binds(0, self._attachment.replica.configuration.cluster_id)
 
     @property
+    def _awaited_backup(self) -> str:
+        """The backup that shard 0 was restored from, while no other shard calls; otherwise ""."""
+        own = self._attachment.state.shards.by_number.get(0)
+        if own is None or not is_backup_name(own.cluster_id) or self._current_petitions():
+            return ""
+        return own.cluster_id
+
+    @property
     def frozen_because(self) -> str:
         """Why shard 0 must not change the catalogue, with the remedy; otherwise ""."""
+        if backup := self._awaited_backup:
+            return (
+                f"shard 0 was restored from the backup {backup}, and no other shard has called "
+                "it: start the other shards from that backup. Only if they have kept their data, "
+                "check their --first-shard, and run `distlog shard replace 0`"
+            )
         if self.is_unaccepted:
             return (
                 "shard 0 has begun a new history, and other shards may have newer topics and "
@@ -225,7 +245,8 @@ class ShardRecovery:
 
     def _own_condition(self) -> tuple[str, str]:
         if problem := self.frozen_because:
-            return "unaccepted" if self.is_unaccepted else "stuck", problem
+            needs_command = self.is_unaccepted and not self._awaited_backup
+            return "unaccepted" if needs_command else "stuck", problem
         return "ok", ""
 
     def _condition(self, number: int, report: ShardReport) -> tuple[str, str]:
@@ -265,7 +286,10 @@ class ShardRecovery:
         """
         if number and self._attachment.is_leader and self._links.view(number).leader_id:
             # The view may still show a leader that has just died.
-            await self._petitioner.ask_lineage(number)
+            try:
+                await self._petitioner.ask_lineage(number)
+            except OutcomeUnknown as error:
+                raise ShardUnavailable(error.cause, RETRY_DELAY_S, shard=number) from None
         self._attachment.require_leadership()
         own_id = self._attachment.replica.configuration.cluster_id
         plan = self._plan_further(number) if number else self._plan_first()

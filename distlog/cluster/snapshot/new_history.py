@@ -54,7 +54,8 @@ def begin_history(
         commands: Further changes to apply.
     """
     # The cluster id is random, so two restores of one backup get different indexes.
-    machine.last_applied_index += INDEX_JUMP + crc32c(configuration.cluster_id.encode())
+    salt = crc32c(configuration.cluster_id.encode())
+    machine.last_applied_index += INDEX_JUMP + salt
     raft_index = machine.last_applied_index
     term = machine.last_applied_term + TERM_JUMP
     is_coordinator = machine.shards.number == 0
@@ -66,7 +67,9 @@ def begin_history(
     machine.apply(raft_index + 1, term, Entry(machine.now_ms, (*aborts, *commands)))
     if is_coordinator:
         machine.transactions.fence_all()
-    machine.producers.fence_all()
+    # Another shard may know an epoch from an earlier jump.  If this shard gave out that epoch
+    # again, the other shard would acknowledge new blocks as repeats, and not write them.
+    machine.producers.fence_all(salt if machine.shards.by_number else 0)
     for name in machine.groups.names():
         machine.groups.remove_members(name, machine.now_ms)
     # The journal begins with two no-ops, because the old cluster's last entries might name its

@@ -191,7 +191,7 @@ def apply_remove(state: State, command: RemoveShard) -> Done:
     table = state.shards
     if table.lists.pop(command.number, None) is not None:
         removed = table.by_number.pop(command.number)
-        table.lineage = table.lineage.retiring([removed.cluster_id])
+        table.lineage = table.lineage.retiring([removed.cluster_id], first_era=removed.era + 1)
         table.announce(DropShard(command.number), LINEAGE)
         table.announce(table.lineage, LINEAGE)
         if not table.lists:

@@ -145,10 +145,14 @@ class Lineage(Stored, frozen=True, tag=40):
     founder_id: str = ""
     # The cluster ids of the groups that were replaced or removed, the oldest first.
     retired_ids: tuple[str, ...] = ()
+    # The era of a new shard.  It is above those of all removed shards, so the eras of one number
+    # always tell which of two groups came later.
+    first_era: Count = 0
 
-    def retiring(self, cluster_ids: Iterable[str]) -> Lineage:
+    def retiring(self, cluster_ids: Iterable[str], first_era: int = 0) -> Lineage:
         retired_ids = tuple(dict.fromkeys((*self.retired_ids, *cluster_ids)))
-        return Lineage(self.founder_id, retired_ids[-RETIRED_COUNT_MAX:])
+        first_era = max(self.first_era, first_era)
+        return Lineage(self.founder_id, retired_ids[-RETIRED_COUNT_MAX:], first_era)
 
     def may_continue(self, other: Lineage) -> bool:
         """Tell whether both belong to one cluster, or one of them has never known a shard."""

@@ -7,6 +7,8 @@ import dataclasses
 
 import pytest
 
+from distlog.cluster.shards import petitions
+from distlog.cluster.transport.limits import CALL_SIZE_MAX
 from distlog.errors import InvalidRequest
 from distlog.state.commands import ConfigureQueue
 from tests.simulation import tiered
@@ -25,6 +27,7 @@ from tests.simulation.shards.recoveries import (
     roll_back,
     snapshot,
     start_empty,
+    states,
     write,
 )
 from tests.support.faulty_store import FaultyStore
@@ -281,11 +284,46 @@ async def test_replaced_group_learns_it_from_any_shard(shards):
     assert "stop them" in old.readiness().problem
 
 
+@three_shards
+async def test_removed_group_learns_it_from_any_shard(shards):
+    old = await led(shards[1])
+    shards.cut(0, 1)
+    await asyncio.sleep(NOTICE_S)
+    assert old.readiness().is_ready
+    await remove(shards, 1)
+    await asyncio.sleep(NOTICE_S)
+    assert "stop them" in old.readiness().problem
+
+
 @two_shards
-async def test_catalogue_may_exceed_an_ordinary_entry(shards):
+async def test_restored_first_shard_asks_for_the_other_shards(shards):
+    repository = await back_up(shards)
+    for group in shards:
+        group.kill_all()
+    await restore_group(shards, repository, 0, "r0").start()
+    with pytest.raises(InvalidRequest, match="start the other shards from that backup"):
+        await write(shards, "t", on=0)
+    # For "unaccepted", `distlog doctor` would advise a replacement.
+    assert await states(shards) == ["stuck", "silent"]
+    await restore_group(shards, repository, 1, "r1").start()
+    await shards.ready()
+    await require_one_catalogue(shards)
+
+
+@pytest.mark.parametrize("limit", ["CATALOGUE_SIZE_MAX", "PACKED_SIZE_MAX"])
+@two_shards
+async def test_oversized_catalogue_is_named(shards, *, limit, monkeypatch):
+    monkeypatch.setattr(petitions, limit, 10)
+    await recover(shards[0])
+    with pytest.raises(InvalidRequest, match="catalogue of shard 1 is too large"):
+        await replace(shards, 0)
+
+
+@two_shards
+async def test_catalogue_may_exceed_an_entry_and_a_call(shards):
     first = await led(shards[0])
     configs = (("padding", "x" * 60_000),)
-    for number in range(shards[0].leader().replica.entry_size_max // 60_000 + 1):
+    for number in range(CALL_SIZE_MAX // 60_000 + 1):
         await first.writes.propose(ConfigureQueue(f"q{number}", configs))
     await asyncio.sleep(NOTICE_S)
     await recover(shards[0])

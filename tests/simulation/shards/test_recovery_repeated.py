@@ -1,0 +1,172 @@
+"""Recoveries after which two histories could use one epoch, number or offset for two things."""
+
+from __future__ import annotations
+
+import pytest
+
+from distlog.state.groups.stored import OUTSIDE, CommittedOffset
+from distlog.state.transaction_commands import StageOffsets, TransactionalProducer
+from tests.simulation.shards.kafka_client import Kafka
+from tests.simulation.shards.kafka_producer import Producer
+from tests.simulation.shards.queue_jobs import create
+from tests.simulation.shards.recoveries import (
+    read,
+    recover,
+    remove,
+    replace,
+    require_one_catalogue,
+    roll_back,
+    snapshot,
+    start_empty,
+    write,
+)
+from tests.support.running import run_by
+from tests.support.simulated_client import client_of
+from tests.support.simulated_shards import sharded
+from tests.support.stories import led
+
+two_shards = run_by(sharded, 2, node_count=1)
+
+
+async def replace_by_empty(shards):
+    shards[1].kill_all()
+    await start_empty(shards, 1)
+    await replace(shards, 1)
+
+
+async def add_again(shards):
+    """Delete the topic t, remove shard 1, and give its number to an empty group."""
+    await (await led(shards[0])).admin.delete_topic("t")
+    await remove(shards, 1)
+    shards[1].kill_all()
+    await start_empty(shards, 1)
+    await shards.ready()
+
+
+async def recover_again(shards, saved):
+    """Replace shard 0 by a snapshot from before its last recovery, whose era it must pass."""
+    await recover(shards[0], saved)
+    await recover(shards[0])
+    await replace(shards, 0)
+
+
+async def bring_back(shards, saved):
+    """Lose shard 1, and recover a snapshot of its first group."""
+    shards[1].kill_all()
+    shards.by_number[1] = shards.groups[1]
+    await recover(shards[1], saved)
+
+
+@pytest.mark.parametrize("numbers", [(1, 1), (0, 1)])
+@two_shards
+async def test_reopened_producer_loses_no_record(shards, *, numbers):
+    async def run_program(value):
+        async with client_of(shards[0]) as client:
+            producer = await client.producer("t", producer_id=producer_id)
+            await (await producer.produce(value, partition=0))
+
+    await create(shards, (0, 1), "t")
+    producer_id = (await (await led(shards[1])).writes.open_producer()).producer_id
+    await run_program(b"a")
+    saved = [snapshot(each) for each in shards]
+    for number, value in zip(numbers, (b"b", b"c"), strict=True):
+        await recover(shards[number], saved[number])
+        await replace(shards, number)
+        await run_program(value)
+    assert await read(shards, "t") == [b"a", b"b", b"c"]
+
+
+@pytest.mark.parametrize("version", [1, 2])
+@two_shards
+async def test_commit_after_a_rollback_commits_no_old_copy(shards, *, version):
+    producer = Producer(Kafka(shards), version)
+    await producer.kafka.create("t", 0, 1)
+    assert not await producer.open()
+    saved = snapshot(shards[0])
+    assert not await producer.write(1, b"never committed")
+    await roll_back(shards[0], saved)
+    # This transaction gets the producer id and the number of the lost one.
+    successor = Producer(producer.kafka, version)
+    assert not await successor.open()
+    assert not await successor.write(0, b"a")
+    assert not await successor.end(commit=True)
+    await recover(shards[0])
+    await replace(shards, 0)
+    assert [await producer.read(each) for each in (0, 1)] == [[b"a"], []]
+
+
+@two_shards
+async def test_staged_offset_from_before_a_replacement_skips_nothing(shards):
+    await write(shards, "t", b"lost", b"lost")
+    await read(shards, "t", group="g")
+    saved = snapshot(shards[0])
+    await replace_by_empty(shards)
+    await write(shards, "t", b"1", b"2", b"3")
+    first = await recover(shards[0], saved)
+    producer = Producer(Kafka(shards), 2)
+    assert not await producer.open()
+    instance = TransactionalProducer(*producer.fields.values())
+    position = CommittedOffset(first.reads.topic_id("t"), 0, 2)
+    await first.writes.propose(StageOffsets(instance, "g", "", OUTSIDE, (position,), may_join=True))
+    await replace(shards, 0)
+    await producer.end(commit=True)
+    assert await read(shards, "t", group="g") == [b"1", b"2", b"3"]
+
+
+@two_shards
+async def test_backup_that_is_found_later_is_read_whole(shards):
+    await write(shards, "t", b"1", b"2", b"3")
+    saved = snapshot(shards[1])
+    await replace_by_empty(shards)
+    await write(shards, "t", b"lost", b"lost")
+    await read(shards, "t", group="g")
+    await bring_back(shards, saved)
+    await replace(shards, 1)
+    assert await read(shards, "t", group="g") == [b"1", b"2", b"3"]
+
+
+@two_shards
+async def test_offsets_of_another_successor_skip_nothing(shards):
+    await write(shards, "t")
+    early = snapshot(shards[0])
+    await replace_by_empty(shards)
+    await write(shards, "t", b"lost", b"lost")
+    await read(shards, "t", group="g")
+    late = snapshot(shards[0])
+    shards[1].kill_all()
+    await recover(shards[0], early)
+    await start_empty(shards, 1)
+    await replace(shards, 0)
+    await write(shards, "t", b"1", b"2", b"3")
+    await recover_again(shards, late)
+    assert await read(shards, "t", group="g") == [b"1", b"2", b"3"]
+
+
+@two_shards
+async def test_offsets_from_before_a_removal_skip_nothing(shards):
+    await write(shards, "t", b"old", b"old")
+    await read(shards, "t", group="g")
+    saved = snapshot(shards[0])
+    await add_again(shards)
+    await recover(shards[0], saved)
+    await replace(shards, 0)
+    await write(shards, "t", b"1", b"2", b"3")
+    await recover_again(shards, saved)
+    assert await read(shards, "t", group="g") == [b"1", b"2", b"3"]
+
+
+@pytest.mark.parametrize("is_first_lost", [False, True])
+@two_shards
+async def test_copy_of_a_removed_shard_is_not_the_newest(shards, *, is_first_lost):
+    for name in "uvw":
+        await write(shards, name, on=0)
+    await write(shards, "t", b"old")
+    saved = snapshot(shards[1])
+    await add_again(shards)
+    await write(shards, "t", b"new", on=0)
+    if is_first_lost:
+        await recover(shards[0])
+    await bring_back(shards, saved)
+    await replace(shards, 0 if is_first_lost else 1)
+    assert await read(shards, "t") == [b"new"]
+    await require_one_catalogue(shards)
