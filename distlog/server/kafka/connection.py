@@ -148,6 +148,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         # requests in `_rest`, and at `_ends_at_s` at the latest.
         self._is_ending = False
         self._ends_at_s = float("inf")
+        # The connection ends as soon as the login that is under way is over.
+        self._awaits_login = False
         # No more requests begin.
         self._is_closed = False
         self._opened_at_s = self._loop.time()
@@ -504,6 +506,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 end_span(request.span, request)
             if request.closes_connection:
                 self._end_after(request)
+            elif self._awaits_login:
+                self._loop.call_soon(self._end_after_login)
         if not size:
             return
         self._in_flight_size -= size
@@ -581,7 +585,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if caller and caller.may_be_kafkajs and caller.transaction:
             self._loop.call_later(LAST_END_WAIT_S, self.end)
         else:
-            self.end()
+            self._end_after_login()
 
     def end_if_outdated(self) -> None:
         """Close the connection if it may be KafkaJS's, and is older than this node's term.
@@ -591,6 +595,14 @@ class KafkaConnection(asyncio.BufferedProtocol):
         caller = self._caller
         transactions = self._context.log.transactions
         if caller and caller.may_be_kafkajs and transactions.is_outdated(caller.connection_number):
+            self._end_after_login()
+
+    def _end_after_login(self) -> None:
+        """Call `end`, but not during a login, which KafkaJS would take for a final refusal."""
+        login = None if self._caller is None else self._caller.login
+        has_begun = bool(self._requests) and self._requests[0].api.is_for_login
+        self._awaits_login = has_begun or (login is not None and not login.is_refused)
+        if not self._awaits_login:
             self.end()
 
     def end_wait_if_logged_out(self) -> None:

@@ -321,3 +321,14 @@ async def test_removal_or_new_password_disconnects_user(server: Guarded) -> None
     await server.node.log.users.remove("bob")
     assert await clients[1].is_closed()
     assert server.logins.counts[ACCEPTED] == 3
+
+
+@pytest.mark.parametrize("cause", ["stop", "end_if_outdated"])
+@run_by(run, None, takes_open_passwords=True)
+async def test_stop_and_election_let_a_login_finish(server, *, cause, monkeypatch):
+    client, _ = await shaken(server, "PLAIN")
+    monkeypatch.setattr(server.node.log.transactions, "is_outdated", lambda _: True)
+    (connection,) = server.server.listener._connections.open
+    getattr(connection, cause)()
+    assert (await said(client, GOOD)).error_code == Code.NONE
+    assert await client.is_closed()
