@@ -39,6 +39,7 @@ from distlog.server.kafka.messages.sasl_handshake import (
     SaslHandshakeRequest,
     SaslHandshakeResponse,
 )
+from distlog.server.kafka.steps.brokers import cluster_id_of
 from distlog.server.kafka.wire.codec import INT32
 from distlog.server.kafka.wire.error_codes import Code
 
@@ -54,7 +55,7 @@ READING_TIME_S = 0.5
 
 async def handshake(
     context: KafkaContext, request: Request, body: SaslHandshakeRequest
-) -> SaslHandshakeResponse:
+) -> SaslHandshakeResponse | Parts:
     """Begin a login with the mechanism of the request, or list the supported mechanisms."""
     caller = request.caller
     logins = context.gate.logins
@@ -73,6 +74,10 @@ async def handshake(
         problems = {PLAIN: TOO_OPEN, OAUTHBEARER: TOO_OPEN if context.gate.tokens else NO_ISSUER}
         problem = problems.get(body.mechanism, f"the mechanisms are {known}")
         context.refused(caller, "login", problem)
+    elif not cluster_id_of(context):
+        # KafkaJS tries again if the connection closes now, but not if it closes later in the login.
+        context.refused(caller, "login", "this node has not loaded the cluster's users yet")
+        return _hang_up(request)
     else:
         expires_at_s = request.began_at_s + context.limits.login_timeout_s
         caller.login = Login(body.mechanism, expires_at_s, is_bare=request.version == 0)

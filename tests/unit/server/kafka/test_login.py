@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
+from unittest.mock import PropertyMock, patch
 
 import pytest
 from aiokafka import AIOKafkaProducer
@@ -16,6 +17,7 @@ from confluent_kafka import KafkaException
 from confluent_kafka.admin import AdminClient
 from kafka import KafkaConsumer
 
+from distlog.cluster.shards.shards import Shards
 from distlog.errors import NoLeader
 from distlog.security.logins import ACCEPTED, REFUSED, UNANSWERED
 from distlog.security.policy import Permission
@@ -332,3 +334,11 @@ async def test_stop_and_election_let_a_login_finish(server, *, cause, monkeypatc
     getattr(connection, cause)()
     assert (await said(client, GOOD)).error_code == Code.NONE
     assert await client.is_closed()
+
+
+@run_by(run, None)
+async def test_node_that_still_opens_its_files_begins_no_login(server):
+    client = await server.server.connect()
+    with patch.object(Shards, "cluster_id", PropertyMock(side_effect=NoLeader("no state", 1.0))):
+        client.send(Key.SASL_HANDSHAKE, 1, {"mechanism": "SCRAM-SHA-512"})
+        assert await client.reader.read() == b""
