@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
-from unittest.mock import PropertyMock, patch
 
 import pytest
 from aiokafka import AIOKafkaProducer
@@ -337,8 +336,11 @@ async def test_stop_and_election_let_a_login_finish(server, *, cause, monkeypatc
 
 
 @run_by(run, None)
-async def test_node_that_still_opens_its_files_begins_no_login(server):
+async def test_node_that_still_opens_its_files_begins_no_login(server, *, monkeypatch):
+    def unknown(_shards):
+        raise NoLeader("the node has no state", 1.0)
+
+    monkeypatch.setattr(Shards, "cluster_id", property(unknown))
     client = await server.server.connect()
-    with patch.object(Shards, "cluster_id", PropertyMock(side_effect=NoLeader("no state", 1.0))):
-        client.send(Key.SASL_HANDSHAKE, 1, {"mechanism": "SCRAM-SHA-512"})
-        assert await client.reader.read() == b""
+    client.send(Key.SASL_HANDSHAKE, 1, {"mechanism": "SCRAM-SHA-512"})
+    assert await client.reader.read() == b""
