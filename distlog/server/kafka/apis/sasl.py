@@ -74,9 +74,10 @@ async def handshake(
         problems = {PLAIN: TOO_OPEN, OAUTHBEARER: TOO_OPEN if context.gate.tokens else NO_ISSUER}
         problem = problems.get(body.mechanism, f"the mechanisms are {known}")
         context.refused(caller, "login", problem)
-    elif not cluster_id_of(context):
+    elif logins is not None and (problem := _why_users_are_unknown(context)):
         # KafkaJS tries again if the connection closes now, but not if it closes later in the login.
-        context.refused(caller, "login", "this node has not loaded the cluster's users yet")
+        logins.counts[UNANSWERED] += 1
+        context.refused(caller, "login", problem)
         return _hang_up(request)
     else:
         expires_at_s = request.began_at_s + context.limits.login_timeout_s
@@ -84,6 +85,13 @@ async def handshake(
     if code:
         _end(caller)
     return SaslHandshakeResponse(error_code=request.note(code), mechanisms=known)
+
+
+def _why_users_are_unknown(context: KafkaContext) -> str:
+    """Return why this node cannot judge a login now, or "" if it can."""
+    if not cluster_id_of(context):
+        return "this node has not loaded the cluster's users yet"
+    return context.gate.authorizer.staleness
 
 
 async def authenticate(

@@ -260,11 +260,20 @@ async def test_stale_node_refuses_logins_and_closes_connections(server: Guarded)
     before, _ = await shaken(server, "PLAIN")
     assert (await said(before, message)).error_code == Code.NONE
     policy.set_stale(True)
-    client, _ = await shaken(server, "PLAIN")
-    client.send(Key.SASL_AUTHENTICATE, 2, {"auth_bytes": message})
-    assert await client.is_closed()
+    client = await server.server.connect()
+    client.send(Key.SASL_HANDSHAKE, 1, {"mechanism": "PLAIN"})
+    assert await client.reader.read() == b""
     assert (server.logins.counts[ACCEPTED], server.logins.counts[UNANSWERED]) == (1, 1)
     assert await before.is_closed()
+
+
+@run_by(run, None, takes_open_passwords=True)
+async def test_login_fails_if_its_node_becomes_stale(server: Guarded) -> None:
+    client, _ = await shaken(server, "PLAIN")
+    server.node.log.policy.set_stale(True)
+    client.send(Key.SASL_AUTHENTICATE, 2, {"auth_bytes": GOOD})
+    assert await client.reader.read() == b""
+    assert server.logins.counts[ACCEPTED] == 0
 
 
 @run_by(run, None, takes_open_passwords=True)
