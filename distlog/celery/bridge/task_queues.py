@@ -54,6 +54,10 @@ class TaskQueue:
             # The topic of the tasks comes last, so that it proves the existence of both.
             await self._create(self._dead_letters, {"errors.deadletterqueue.group.enable": "true"})
             await self._create(self._topic, {})
+            # Nodes keep records only for the readers that they know.  Until the first worker came,
+            # any consumer group of the topic could otherwise have the waiting tasks trimmed.
+            with contextlib.suppress(NotAuthorized):
+                await (await self.join()).close()
 
     async def _create(self, topic: str, configs: dict[str, str]) -> None:
         given = dict(self._settings.topic_configs)

@@ -225,6 +225,13 @@ def test_only_finished_tasks_are_trimmed():
     assert found.configs["distlog.trim.finished.enable"] == "true"
 
 
+def test_queue_holds_tasks_before_first_worker(connection, log, topic):
+    send(connection, 1)
+    # A trim spares only the records of a queue that the nodes know.
+    queue = log.describe_queue(topic)
+    assert (queue.topics, queue.waiting_count, queue.worker_count) == ((topic,), 1, 0)
+
+
 def test_deleted_queue_returns(connection):
     send(connection, 1)
     JOBS(connection).delete()
