@@ -48,16 +48,19 @@ class TaskQueue:
 
     async def ensure(self) -> None:
         """Create the topics if they are missing."""
-        try:
-            await shards_of_topic(self._client, self._topic)
-        except TopicNotFound:
-            # The topic of the tasks comes last, so that it proves the existence of both.
-            await self._create(self._dead_letters, {"errors.deadletterqueue.group.enable": "true"})
+        if await self._is_missing(self._topic):
             await self._create(self._topic, {})
             # Nodes keep records only for the readers that they know.  Until the first worker came,
             # any consumer group of the topic could otherwise have the waiting tasks trimmed.
             with contextlib.suppress(NotAuthorized):
                 await (await self.join()).close()
+
+    async def _is_missing(self, topic: str) -> bool:
+        try:
+            await shards_of_topic(self._client, topic)
+        except TopicNotFound:
+            return True
+        return False
 
     async def _create(self, topic: str, configs: dict[str, str]) -> None:
         given = dict(self._settings.topic_configs)
@@ -88,6 +91,10 @@ class TaskQueue:
 
     async def join(self, *, reads_ahead: bool = False) -> QueueWorker:
         """Return a new worker, which keeps its jobs for as long as it reaches the cluster."""
+        # Operators delete this topic to discard the letters.  The client would create it again, but
+        # with the nodes' default retention.
+        if await self._is_missing(self._dead_letters):
+            await self._create(self._dead_letters, {"errors.deadletterqueue.group.enable": "true"})
         worker = self._client.queue(
             self._topic,
             group=self._topic,

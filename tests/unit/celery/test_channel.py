@@ -215,13 +215,29 @@ def test_purge_spares_unacknowledged(connection):
 @pytest.mark.full_only
 def test_only_finished_tasks_are_trimmed():
     with (
-        node(retention_size=1 << 30) as server,
+        node(default_retention_size=1 << 30) as server,
         Connection(f"distlog://{server.address}") as connection,
         SyncClient(server.address) as log,
     ):
         send(connection, 1)
         found = log.describe_topic("celery.queue.jobs")
     assert (found.retention_age_ms, found.retention_size) == (0, 0)
+    assert found.configs["distlog.trim.finished.enable"] == "true"
+
+
+@pytest.mark.full_only
+def test_deleted_dead_letters_return_without_retention():
+    with (
+        node(default_retention_size=1 << 30) as server,
+        Connection(f"distlog://{server.address}") as connection,
+        connection.clone() as worker,
+        SyncClient(server.address) as log,
+    ):
+        send(connection, 1)
+        log.delete_topic("celery.dead.jobs")
+        Inbox(worker).next().reject()
+        found = log.describe_topic("celery.dead.jobs")
+    assert found.retention_size == 0
     assert found.configs["distlog.trim.finished.enable"] == "true"
 
 
