@@ -11,6 +11,7 @@ import json
 import shutil
 import time
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from random import Random
 from typing import Any
 from urllib.request import urlopen
@@ -18,7 +19,7 @@ from urllib.request import urlopen
 import pytest
 
 from distlog.client.client import Client
-from distlog.errors import NoLeader, StorageFull
+from distlog.errors import NoLeader, OutcomeUnknown, StorageFull
 from tests.support.process_cluster import NODE_IDS, ProcessCluster, until
 from tests.support.sample import full_only
 from tests.system.commands import run
@@ -70,6 +71,25 @@ async def until_full(cluster: ProcessCluster, wanted: Collection[str]) -> None:
 
     await until(said, f"full: {sorted(wanted)}", describe=cluster.describe)
     assert await full_nodes(cluster) == set(wanted)
+
+
+async def keep_filling(cluster: ProcessCluster, found: dict[str, FileSystem]) -> None:
+    """Fill the disks again until all nodes are full.
+
+    A checkpoint may free some space after a fill.  Once the followers are full, the leader takes no
+    more records, so only a command that frees space makes it write.
+    """
+    async with client_of(cluster) as client:
+
+        async def are_full() -> bool:
+            for disk in found.values():
+                disk.fill()
+            with suppress(StorageFull, NoLeader, OutcomeUnknown):
+                await client.trim_topic(start_offset=0)
+            statuses = await cluster.statuses(NODE_IDS)
+            return all(status and status.storage_full for status in statuses.values())
+
+        await until(are_full, "all nodes are full", describe=cluster.describe)
 
 
 def scrape(address: str) -> dict[str, float]:
@@ -204,6 +224,7 @@ async def test_full_cluster_reads_and_later_resumes_writes(
         for disk in found.values():
             disk.fill()
         await load.allow(STEP)
+        await keep_filling(cluster, found)
         await until_full(cluster, NODE_IDS)
         await refused(cluster)
         acknowledged = load.acknowledged_count
