@@ -40,7 +40,10 @@ from tests.support.issuer import GROUP, SECRET, Issuer, running_issuer
 from tests.support.process_cluster import NODE_IDS, ProcessCluster, until
 from tests.support.tokens import signed
 
-LIFETIME_S = 8
+# librdkafka logs in again after 90 % of a token's time.  It fetches the next token after 80 %, but
+# on a timer that fires once a second.  With a time of 10 s or less, it may thus log in with the old
+# token again, and then renew only milliseconds before the end.
+LIFETIME_S = 20
 STEP_COUNT = 10
 STEP_S = 0.05
 TIMEOUT_S = 90.0
