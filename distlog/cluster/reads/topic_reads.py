@@ -2,7 +2,8 @@
 
 Any node serves the records that it has at once, because logs hold only committed records.
 A node reports a record as missing only after a read index has confirmed that it is missing.
-So a read is linearizable unless the caller asks for LOCAL.
+So a read is linearizable unless the caller asks for LOCAL, except that a lagging node still serves
+records that were trimmed or deleted.
 
 Readers see no records of open or aborted transactions, unless they ask for `uncommitted`.
 Without `uncommitted`, a log ends at its stable offset.

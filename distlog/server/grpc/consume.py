@@ -9,7 +9,8 @@ A stream is a *tail* of one log:
     log -> read up to READ_SIZE -> render messages -> write at the client's pace -> wait for more
 
 A log holds only committed records, so a tail sends them without asking the leader.
-Only the start of a tail needs the leader, to confirm that an offset does not exist.
+Only the start of a tail asks the leader: to learn that the topic was deleted, and to confirm that
+an offset does not exist.  Without a leader, a tail still begins at a record that the node has.
 
 Kafka clients write Kafka batches.
 Clients that read single records, or do not know Kafka batches, get the unpacked records.
@@ -41,7 +42,14 @@ from distlog.cluster.reads.remote_reads import Downloading
 from distlog.cluster.reads.status import Consistency
 from distlog.cluster.replica.attachment import not_found
 from distlog.cluster.replicated_log import ReplicatedLog
-from distlog.errors import InvalidRequest, OffsetInGap, OffsetOutOfRange, TopicNotFound
+from distlog.errors import (
+    DistlogError,
+    InvalidRequest,
+    NoLeader,
+    OffsetInGap,
+    OffsetOutOfRange,
+    TopicNotFound,
+)
 from distlog.records.block import (
     ATTRIBUTE_KAFKA,
     ATTRIBUTE_STRUCTURED,
@@ -54,7 +62,7 @@ from distlog.records.block import (
 from distlog.records.kafka import KafkaRecord, is_large
 from distlog.records.kafka.reading import ReadRecords, has_gaps, records_from
 from distlog.records.partitions import TopicPartition
-from distlog.server.common.deadlines import read_deadline
+from distlog.server.common.deadlines import FIRST_CATCH_UP_S, RETRY_DELAY_S, read_deadline
 from distlog.server.common.limits import ServerLimits
 from distlog.server.common.quotas import ReadTurn, charged
 from distlog.server.grpc.calls import OpenStreams
@@ -205,16 +213,39 @@ async def check_start(
     leader answers.  A LOCAL tail is not checked: it may begin beyond the records of this node, and
     then waits for them.
     """
-    if consistency is Consistency.LINEARIZABLE:
-        try:
-            extent = log.reads.extent(name)
-        except TopicNotFound:
-            extent = None
-        if extent is None or offset > extent.high_watermark:
-            await log.reads.confirm()
-            extent = log.reads.extent(name)
-            if offset > extent.high_watermark:
-                raise OffsetOutOfRange(offset, extent.start_offset, extent.high_watermark)
+    if consistency is not Consistency.LINEARIZABLE:
+        return
+    # The records here may belong to a topic that was deleted, and perhaps created again.
+    is_confirmed = _has_offset(log, name, offset) and await _try_to_confirm(log)
+    if not is_confirmed and not _has_offset(log, name, offset):
+        await log.reads.confirm()
+    extent = log.reads.extent(name)
+    if offset > extent.high_watermark:
+        raise OffsetOutOfRange(offset, extent.start_offset, extent.high_watermark)
+
+
+def _has_offset(log: ReplicatedLog, name: TopicPartition, offset: int) -> bool:
+    """Tell whether this node has the partition, and all its records before `offset`."""
+    try:
+        return offset <= log.reads.extent(name).high_watermark
+    except TopicNotFound:
+        return False
+
+
+async def _try_to_confirm(log: ReplicatedLog) -> bool:
+    """Catch up with the leader, and tell whether that has succeeded within a short time.
+
+    That time includes the wait for a leader, which a node does not know just after its start.
+    """
+    with contextlib.suppress(DistlogError, TimeoutError):
+        async with asyncio.timeout(FIRST_CATCH_UP_S):
+            while True:
+                try:
+                    await log.reads.confirm()
+                    return True
+                except NoLeader:
+                    await asyncio.sleep(RETRY_DELAY_S)
+    return False
 
 
 # --- Tails ---------------------------------------------------------------------------------------
