@@ -52,3 +52,13 @@ async def test_consumer_needs_no_leader(cluster):
         if machine is not follower:
             machine.crash()
     assert await first_value(follower) == b"old"
+
+
+@run_by(simulated)
+async def test_only_the_first_of_many_consumers_waits_for_a_leader(cluster):
+    follower = await with_old_record(cluster)
+    cut_off(cluster, follower)
+    async with client_at(follower) as client, asyncio.timeout(5):
+        for _ in range(20):
+            async with client.consume("t") as records:
+                assert (await anext(records)).value == b"old"

@@ -88,6 +88,9 @@ KEPT_COUNT_MAX = 8
 KEPT_SIZE_MAX = 4 << 20
 # Consume searches this many batches for the end of a gap.
 GAP_BATCH_COUNT_MAX = 100
+# After one tail has failed to catch up, later ones do not try for this long.  A scan opens its
+# partitions one after the other, and would otherwise wait at each.
+CATCH_UP_PAUSE_S = 10.0
 FRAMES_FIELD = log_pb2.ConsumeBatchResponse.FRAMES_FIELD_NUMBER
 THROTTLED = log_pb2.ConsumeBatchResponse(is_throttled=True).SerializeToString()
 
@@ -109,6 +112,7 @@ class ConsumeCalls:
         self._log = log
         self._limits = limits
         self._streams = streams
+        self._starts = StartCheck(log)
         self._kafka = KafkaRecords(worker)
         self.read_budget = ReadBudget(limits)
 
@@ -159,7 +163,7 @@ class ConsumeCalls:
         consistency = consistency_of(request)
         async with self._streams.open_tail():
             async with read_deadline(self._limits.read_timeout_s):
-                await check_start(self._log, name, offset, consistency)
+                await self._starts.check(name, offset, consistency)
             # Send the metadata before the first record, which may take long to come.  Otherwise the
             # first write would send the metadata.  If that write were interrupted, gRPC would not
             # know whether the metadata was sent, and so how to end the call.
@@ -176,7 +180,7 @@ class ConsumeCalls:
             async with read_deadline(self._limits.read_timeout_s):
                 if request.HasField("min_offset"):
                     await self._log.reads.wait_for(name, request.min_offset)
-                await check_start(self._log, name, request.offset, consistency)
+                await self._starts.check(name, request.offset, consistency)
                 if not self._has_id(name, request.topic_id):
                     await self._log.reads.confirm()
             # As in `consume_stream`.
@@ -204,48 +208,56 @@ def consistency_of(
         ) from None
 
 
-async def check_start(
-    log: ReplicatedLog, name: TopicPartition, offset: int, consistency: Consistency
-) -> None:
-    """Return if a tail may begin at `offset`: it exists, or it is the end of the log.
+class StartCheck:
+    """Decides whether tails may begin."""
 
-    Raises OffsetOutOfRange and TopicNotFound once the leader has confirmed them, and NoLeader if no
-    leader answers.  A LOCAL tail is not checked: it may begin beyond the records of this node, and
-    then waits for them.
-    """
-    if consistency is not Consistency.LINEARIZABLE:
-        return
-    # The records here may belong to a topic that was deleted, and perhaps created again.
-    is_confirmed = _has_offset(log, name, offset) and await _try_to_confirm(log)
-    if not is_confirmed and not _has_offset(log, name, offset):
-        await log.reads.confirm()
-    extent = log.reads.extent(name)
-    if offset > extent.high_watermark:
-        raise OffsetOutOfRange(offset, extent.start_offset, extent.high_watermark)
+    def __init__(self, log: ReplicatedLog) -> None:
+        self._log = log
+        # Until this time on the loop's clock, tails begin without trying to catch up.
+        self._skips_until_s = float("-inf")
 
+    async def check(self, name: TopicPartition, offset: int, consistency: Consistency) -> None:
+        """Return if a tail may begin at `offset`: it exists, or it is the end of the log.
 
-def _has_offset(log: ReplicatedLog, name: TopicPartition, offset: int) -> bool:
-    """Tell whether this node has the partition, and all its records before `offset`."""
-    try:
-        return offset <= log.reads.extent(name).high_watermark
-    except TopicNotFound:
+        Raises OffsetOutOfRange and TopicNotFound once the leader has confirmed them, and NoLeader
+        if no leader answers.  A LOCAL tail is not checked: it may begin beyond the records of this
+        node, and then waits for them.
+        """
+        if consistency is not Consistency.LINEARIZABLE:
+            return
+        # The records here may belong to a topic that was deleted, and perhaps created again.
+        is_confirmed = self._has_offset(name, offset) and await self._try_to_confirm()
+        if not is_confirmed and not self._has_offset(name, offset):
+            await self._log.reads.confirm()
+        extent = self._log.reads.extent(name)
+        if offset > extent.high_watermark:
+            raise OffsetOutOfRange(offset, extent.start_offset, extent.high_watermark)
+
+    def _has_offset(self, name: TopicPartition, offset: int) -> bool:
+        """Tell whether this node has the partition, and all its records before `offset`."""
+        try:
+            return offset <= self._log.reads.extent(name).high_watermark
+        except TopicNotFound:
+            return False
+
+    async def _try_to_confirm(self) -> bool:
+        """Catch up with the leader, and tell whether that has succeeded within a short time.
+
+        That time includes the wait for a leader, which a node does not know just after its start.
+        """
+        loop = asyncio.get_running_loop()
+        if loop.time() < self._skips_until_s:
+            return False
+        with contextlib.suppress(DistlogError, TimeoutError):
+            async with asyncio.timeout(FIRST_CATCH_UP_S):
+                while True:
+                    try:
+                        await self._log.reads.confirm()
+                        return True
+                    except NoLeader:
+                        await asyncio.sleep(RETRY_DELAY_S)
+        self._skips_until_s = loop.time() + CATCH_UP_PAUSE_S
         return False
-
-
-async def _try_to_confirm(log: ReplicatedLog) -> bool:
-    """Catch up with the leader, and tell whether that has succeeded within a short time.
-
-    That time includes the wait for a leader, which a node does not know just after its start.
-    """
-    with contextlib.suppress(DistlogError, TimeoutError):
-        async with asyncio.timeout(FIRST_CATCH_UP_S):
-            while True:
-                try:
-                    await log.reads.confirm()
-                    return True
-                except NoLeader:
-                    await asyncio.sleep(RETRY_DELAY_S)
-    return False
 
 
 # --- Tails ---------------------------------------------------------------------------------------
