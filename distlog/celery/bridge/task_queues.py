@@ -8,11 +8,12 @@ import hashlib
 import logging
 import math
 import re
+from collections.abc import AsyncIterator
 from functools import partial
 
 from distlog.celery.bridge.revocations import STAMP_HEADER
 from distlog.celery.protocol import Counts, Open, Publish
-from distlog.client import Client, QueueWorker
+from distlog.client import Client, QueueDescription, QueueWorker
 from distlog.client.admin import shards_of_topic
 from distlog.errors import (
     GroupNotEmpty,
@@ -33,8 +34,9 @@ LINGER_S = 0.02
 PURGE_STEP_COUNT = 2000
 # How long to wait for a job that the leader has counted.  A new leader holds jobs back for 3 s.
 TAKE_TIMEOUT_S = 4.0
-# How long a declaration waits for the counts of further shards.
-COUNT_TIMEOUT_S = 2.0
+# How long a step of a declaration or a join waits for further shards.
+SHARD_TIMEOUT_S = 2.0
+DEAD_LETTER_CONFIGS = {"errors.deadletterqueue.group.enable": "true"}
 
 
 class TaskQueue:
@@ -47,13 +49,37 @@ class TaskQueue:
         self._dead_letters = f"{settings.prefix}.dead.{topic_part(name)}"
 
     async def ensure(self) -> None:
-        """Create the topics if they are missing."""
+        """Create the topics and the queue if they are missing."""
         if await self._is_missing(self._topic):
+            await self._create(self._dead_letters, DEAD_LETTER_CONFIGS)
             await self._create(self._topic, {})
-            # Nodes keep records only for the readers that they know.  Until the first worker came,
-            # any consumer group of the topic could otherwise have the waiting tasks trimmed.
-            with contextlib.suppress(NotAuthorized):
-                await (await self.join()).close()
+        # Nodes keep records only for the readers that they know.  Until the first worker came, any
+        # consumer group of the topic could otherwise have the waiting tasks trimmed.
+        with contextlib.suppress(NotAuthorized):
+            async with self._unless_a_shard_is_down():
+                if await self._describe() is None:
+                    worker = await self.join()
+                    await worker.close()
+
+    @contextlib.asynccontextmanager
+    async def _unless_a_shard_is_down(self) -> AsyncIterator[None]:
+        """Leave the body with a warning if a further shard of the queue does not answer."""
+        has_shards = any(await shards_of_topic(self._client, self._topic))
+        try:
+            async with asyncio.timeout(SHARD_TIMEOUT_S if has_shards else None):
+                yield
+        except (TimeoutError, ShardUnavailable):
+            logger.warning(
+                "a shard does not answer: see `distlog shard list` queue=%s", self._topic
+            )
+
+    async def _describe(self) -> QueueDescription | None:
+        """Describe the queue; None if the nodes do not know that it reads the topic."""
+        try:
+            queue = await self._client.describe_queue(self._topic)
+        except GroupNotFound:
+            return None
+        return queue if queue.partitions else None
 
     async def _is_missing(self, topic: str) -> bool:
         try:
@@ -94,7 +120,8 @@ class TaskQueue:
         # Operators delete this topic to discard the letters.  The client would create it again, but
         # with the nodes' default retention.
         if await self._is_missing(self._dead_letters):
-            await self._create(self._dead_letters, {"errors.deadletterqueue.group.enable": "true"})
+            async with self._unless_a_shard_is_down():
+                await self._create(self._dead_letters, DEAD_LETTER_CONFIGS)
         worker = self._client.queue(
             self._topic,
             group=self._topic,
@@ -110,31 +137,19 @@ class TaskQueue:
         return await worker.__aenter__()
 
     async def counts(self) -> Counts:
-        with contextlib.suppress(GroupNotFound):
-            queue = await self._client.describe_queue(self._topic)
-            if queue.partitions:
-                return Counts(queue.waiting_count, queue.worker_count)
-        # No worker has come yet.
+        if queue := await self._describe():
+            return Counts(queue.waiting_count, queue.worker_count)
         return Counts((await self._client.describe_topic(self._topic)).record_count, 0)
 
     async def counts_or_zeros(self) -> Counts:
         """Return zeros if a further shard of the queue does not answer."""
-        if not any(await shards_of_topic(self._client, self._topic)):
+        async with self._unless_a_shard_is_down():
             return await self.counts()
-        try:
-            async with asyncio.timeout(COUNT_TIMEOUT_S):
-                return await self.counts()
-        except (TimeoutError, ShardUnavailable):
-            logger.warning(
-                "a shard does not answer: see `distlog shard list` queue=%s", self._topic
-            )
-            return Counts(0, 0)
+        return Counts(0, 0)
 
     async def unfinished_count(self) -> int:
-        with contextlib.suppress(GroupNotFound):
-            queue = await self._client.describe_queue(self._topic)
-            if queue.partitions:
-                return queue.waiting_count + queue.delayed_count + queue.locked_count
+        if queue := await self._describe():
+            return queue.waiting_count + queue.delayed_count + queue.locked_count
         return (await self.counts()).message_count
 
     async def purge(self) -> int:

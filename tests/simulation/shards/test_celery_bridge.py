@@ -1,5 +1,6 @@
 """Celery's bridge, with a queue on several shards."""
 
+import asyncio
 from contextlib import asynccontextmanager, suppress
 
 import pytest
@@ -56,3 +57,29 @@ async def test_programs_start_while_a_shard_is_down(shards, *, had_worker):
         await shards[1].restart_all()
         await declare(broker, is_passive=True)
         assert (await declare(broker)).message_count == len(sent)
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_interrupted_declaration_is_completed(shards):
+    async with new_program(shards) as broker, any_client(shards, 0) as client:
+        await broker.connect()
+        await client.create_topic("app.queue.q", partition_count=2, shards="all")
+        await declare(broker)
+        # A trim spares only the records of a queue that the nodes know.
+        assert (await client.describe_queue("app.queue.q")).topics == ("app.queue.q",)
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_worker_restores_dead_letters_while_a_shard_is_down(shards):
+    async with new_program(shards) as broker, any_client(shards, 0) as client:
+        await declare(broker)
+        for task_id in "abcd":
+            await broker.publish(Publish("", "q", b"task", task_id, None, [], False))
+        await client.delete_topic("app.dead.q")
+        shards[1].kill_all()
+        queue = await broker.queue("q")
+        async with asyncio.timeout(10), await queue.join() as worker:
+            assert await worker.take(1, timeout_s=5)
+        await shards[1].restart_all()
+        found = await client.describe_topic("app.dead.q")
+        assert found.configs["distlog.trim.finished.enable"] == "true"
