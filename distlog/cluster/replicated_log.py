@@ -362,6 +362,11 @@ class ReplicatedLog:
     # --- Role and status -----------------------------------------------------------------------
 
     @property
+    def attached(self) -> Replica | None:
+        """The replica whose state may be read; None before the first one, and between two."""
+        return self._attachment.attached
+
+    @property
     def is_leader(self) -> bool:
         """Tell whether this node takes writes."""
         return self._attachment.is_leader

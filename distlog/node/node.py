@@ -93,6 +93,8 @@ class Node:
             settings.journal_dir,
         )
         spare_count = min(SPARE_COUNT, interfaces.disk.open_max() // 8)
+        # While a snapshot is installed, this is the stopped replica, because the peers need its
+        # members.  Reports use `ReplicatedLog.attached`.
         self.replica: Replica | None = None
         self._spares = SpareDescriptors(
             interfaces.disk, self._directory.format_path, spare_count, self._close_idle_files

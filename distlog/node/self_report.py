@@ -83,7 +83,7 @@ class Vitals:
             vitals.oidc_settings = str(tokens.settings)
             vitals.oidc_key_count = tokens.keys.count
             vitals.oidc_problem = tokens.keys.problem
-        replica = self.node.replica
+        replica = log.attached
         if replica is not None:
             state = replica.state_machine
             commits = log.proposals.durations

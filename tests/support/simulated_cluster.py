@@ -125,6 +125,9 @@ class SimulatedCluster:
         for name in self.names:
             await self.machines[name].start()
 
+    def __getitem__(self, name: str) -> Machine:
+        return self.machines[name]
+
     @property
     def shard(self) -> int:
         return self.replicated_log.shard

@@ -218,9 +218,10 @@ class NodeCollector(Collector):
             _kafka(samples, self._sources.kafka)
         _peers(samples, self._sources.node)
         _disk(samples, self._sources.node)
-        replica = self._sources.node.replica
+        _reads(samples, self._sources.node)
+        replica = self._sources.node.replicated_log.attached
         if replica is not None:
-            _records(samples, self._sources.node, replica.state_machine)
+            _records(samples, replica.state_machine)
             self._topics.put(samples, list(replica.state_machine.topics()))
             if shards.number:
                 for name, lag in Counter(self._shard_lags.scrape()).most_common(LAG_COUNT_MAX):
@@ -367,14 +368,17 @@ def _ended(
             samples.put(histogram, ended.durations, method)
 
 
-def _records(samples: MetricSamples, node: Node, state_machine: StateMachine) -> None:
-    samples.put("appended_records_total", state_machine.appended_record_count)
-    samples.put("appended_bytes_total", state_machine.appended_size)
-    samples.put("appended_batches_total", state_machine.appended_batch_count)
+def _reads(samples: MetricSamples, node: Node) -> None:
     served = node.replicated_log.reads.served
     samples.put("reads_total", served.read_count)
     samples.put("read_records_total", served.record_count)
     samples.put("read_bytes_total", served.size)
+
+
+def _records(samples: MetricSamples, state_machine: StateMachine) -> None:
+    samples.put("appended_records_total", state_machine.appended_record_count)
+    samples.put("appended_bytes_total", state_machine.appended_size)
+    samples.put("appended_batches_total", state_machine.appended_batch_count)
     samples.put("producers", len(state_machine.producers))
     samples.put("producers_max", state_machine.producers.count_max)
     samples.put("kafka_producer_windows", len(state_machine.kafka_producers))
@@ -532,7 +536,8 @@ def _compaction(samples: MetricSamples, node: Node) -> None:
 def _archive(samples: MetricSamples, node: Node) -> None:
     archiver = node.replicated_log.archiver
     remote = node.replicated_log.reads.remote
-    partitions = node.replica.state_machine.partitions() if node.replica else ()
+    replica = node.replicated_log.attached
+    partitions = replica.state_machine.partitions() if replica else ()
     archives = [each.archive for each in partitions if each.archive]
     samples.put("archive_segments", sum(len(each.segments) for each in archives))
     samples.put("archive_bytes", sum(each.size for each in archives))

@@ -122,7 +122,7 @@ class Monitor:
 
     def extras(self) -> dict[str, Any]:
         """Return further content of /status for JSON."""
-        replica = self._node.replica
+        replica = self._node.replicated_log.attached
         topics = replica.state_machine.topics() if replica is not None else ()
         # The topics are in the order of their creation.
         shown = sorted(islice(topics, TOPIC_COUNT_MAX), key=lambda topic: topic.name)

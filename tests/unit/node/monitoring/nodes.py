@@ -22,6 +22,7 @@ from distlog.server.grpc.calls import Calls, CallStats, OpenStreams
 from distlog.server.grpc.health import ALIVE, LEADER, READY, SERVING, Health
 from distlog.server.http.monitoring import Page
 from tests.support.replica_nodes import NodeCluster, on_virtual_time
+from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.virtual_loop import VirtualClock
 
 LOG = log_pb2.DESCRIPTOR.services_by_name["Log"]
@@ -44,7 +45,7 @@ class Served:
 class Monitored:
     """One node of a cluster."""
 
-    def __init__(self, cluster: NodeCluster, name: str) -> None:
+    def __init__(self, cluster: NodeCluster | SimulatedCluster, name: str) -> None:
         self.name = name
         self.place = cluster[name]
         self.log = LogMemory()
