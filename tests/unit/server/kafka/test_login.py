@@ -274,6 +274,7 @@ async def test_login_fails_if_its_node_becomes_stale(server: Guarded) -> None:
     client.send(Key.SASL_AUTHENTICATE, 2, {"auth_bytes": GOOD})
     assert await client.reader.read() == b""
     assert server.logins.counts[ACCEPTED] == 0
+    assert server.logins.counts[UNANSWERED] == 1
 
 
 @run_by(run, None, takes_open_passwords=True)
