@@ -6,7 +6,7 @@ import pytest
 
 from tests.simulation.shards.python_clients import client_at
 from tests.support.running import run_by
-from tests.support.stories import followers, led, simulated
+from tests.support.stories import cut_off, followers, led, simulated
 
 
 async def first_value(machine):
@@ -22,10 +22,6 @@ async def with_old_record(cluster):
         await client.produce("t", b"old")
     await asyncio.sleep(1)
     return followers(cluster)[0]
-
-
-def cut_off(cluster, machine):
-    cluster.network.partition([machine.name], set(cluster.machines) - {machine.name})
 
 
 @pytest.mark.parametrize("restarts", [False, True])

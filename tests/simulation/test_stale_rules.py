@@ -14,7 +14,7 @@ from distlog.security.policy import Action, Permission
 from distlog.server.common.authorization import follow_policy
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
-from tests.support.stories import followers, led, log_of, simulated
+from tests.support.stories import cut_off, followers, led, log_of, simulated
 from tests.support.users import user_with
 
 ROOT = Permission("root", "*", "*")
@@ -34,10 +34,6 @@ async def authorizer_of(machine: Machine, *, is_strict: bool = False) -> AsyncIt
         yield authorizer
     finally:
         following.cancel()
-
-
-def cut_off(cluster: SimulatedCluster, machine: Machine) -> None:
-    cluster.network.partition([machine.name], set(cluster.machines) - {machine.name})
 
 
 @pytest.mark.parametrize("protection", ["rules", "users", "certificates", "none"])

@@ -57,6 +57,10 @@ def followers(cluster: SimulatedCluster) -> list[Machine]:
     return [machine for machine in cluster.machines.values() if machine is not leader]
 
 
+def cut_off(cluster: SimulatedCluster, machine: Machine) -> None:
+    cluster.network.partition([machine.name], set(cluster.machines) - {machine.name})
+
+
 def block(*records: bytes) -> Block:
     return Block.from_records(records)
 
