@@ -99,7 +99,7 @@ async def named_topics(
     topics = []
     async for name in paced(names):
         topic = KnownTopic(name)
-        if refusal := refusal_of(name, access):
+        if refusal := refusal_of(name, access, metadata_code_of):
             topic.code = refusal.code
         else:
             _refresh(context, topic)
@@ -160,7 +160,7 @@ async def _find_or_create(
 async def _create(context: KafkaContext, request: Request, topic: KnownTopic) -> None:
     assert topic.name is not None, "a topic is created by its name"
     access = request.access(Operation.CREATE_TOPIC)
-    if access is not None and (refusal := refusal_of(topic.name, access)):
+    if access is not None and (refusal := refusal_of(topic.name, access, metadata_code_of)):
         topic.code = refusal.code
         return
     outcome = DONE

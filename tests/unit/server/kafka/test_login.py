@@ -26,6 +26,7 @@ from tests.support.kafka_protocol import SIZE, Key
 from tests.support.kafka_server import TIMEOUT_S, Client, until
 from tests.support.running import run_by
 from tests.unit.server.kafka.guarded import PASSWORD, Guarded, run, said
+from tests.unit.server.kafka.requests import metadata
 
 pytestmark = pytest.mark.slow
 
@@ -265,6 +266,16 @@ async def test_stale_node_refuses_logins_and_closes_connections(server: Guarded)
     assert await client.reader.read() == b""
     assert (server.logins.counts[ACCEPTED], server.logins.counts[UNANSWERED]) == (1, 1)
     assert await before.is_closed()
+
+
+@run_by(run, None, takes_open_passwords=True)
+async def test_stale_node_names_no_leader_for_a_topic(server):
+    """After any other error, librdkafka drops the topic's partitions, and kcat ends."""
+    client, _ = await shaken(server, "PLAIN")
+    assert (await said(client, GOOD)).error_code == Code.NONE
+    server.node.log.policy.set_stale(True)
+    topics = await metadata(client, "orders")
+    assert topics["orders"].error_code == Code.LEADER_NOT_AVAILABLE
 
 
 @run_by(run, None, takes_open_passwords=True)
