@@ -497,8 +497,10 @@ class Node:
             log.flush()
         # Wait until the replica has written its journal.
         await self._journal_worker.submit(_nothing)
+        # Wait for running reads, because the new state may lack their files.
+        await self._read_worker.submit(_nothing)
         is_done, recovered = await self._checkpoint_worker.submit(self._swap_state, replica, copied)
-        # Wait for running reads of the old state.
+        # The scrub may have opened files of the old state meanwhile.
         self._read_worker.submit(replica.state_machine.close_idle_files)
         # The journal may have later configurations, which apply again with their entries.
         base = self._formation.configuration

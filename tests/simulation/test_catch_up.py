@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from distlog.cluster.reads.status import Consistency
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.cluster.snapshot.transfer import Progress, TransferredSnapshot
 from distlog.errors import DiskFailed, NoLeader
@@ -307,6 +308,41 @@ async def test_events_of_replaced_state_are_ignored(cluster: SimulatedCluster) -
     away.node.replicated_log.detach = watched_detach  # type: ignore[method-assign]
     await caught_up(cluster, log, away)
     assert left == [None]
+
+
+@pytest.mark.parametrize("is_search", [False, True])
+@run_by(simulated)
+async def test_slow_read_of_replaced_state_is_refused(cluster, *, is_search):
+    """The snapshot lacks the files that the read needs."""
+    log = await led(cluster)
+    await log.admin.create_topic("deleted", LIMITS)
+    await append_many(log, "deleted", 10)
+    await settled(cluster)
+    away = followers(cluster)[0]
+    await away.stop()
+    await log.admin.delete_topic("deleted")
+    await log.admin.create_topic("events", LIMITS)
+    await append_many(log, "events", 160)
+    await away.start()
+    reads = away.log.reads
+    deleted = partition_named("deleted")
+    install = away.node._install_snapshot
+    running = []
+
+    async def install_during_read(copied):
+        away.node._read_worker._free_at = cluster.loop.time() + 5
+        if is_search:
+            read = reads.latest_record(deleted)
+        else:
+            read = reads.read(deleted, 0, size_max=1, consistency=Consistency.LOCAL)
+        running.append(asyncio.create_task(read))
+        await asyncio.sleep(0)
+        return await install(copied)
+
+    away.node._install_snapshot = install_during_read
+    await caught_up(cluster, log, away)
+    with pytest.raises(NoLeader, match="copied checkpoint"):
+        await running[0]
 
 
 @run_by(simulated, copy_rate_max=100 << 10)

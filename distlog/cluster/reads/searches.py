@@ -11,7 +11,7 @@ from contextlib import suppress
 from operator import methodcaller
 from typing import TypeVar
 
-from distlog.base.runtime import Worker
+from distlog.cluster.reads.read_worker import ReadWorker
 from distlog.cluster.reads.remote_reads import Downloading, RemoteReads
 from distlog.cluster.reads.status import Consistency, OffsetAtTime
 from distlog.errors import TopicNotFound
@@ -30,14 +30,14 @@ STEP_SIZE = 1 << 20
 class Searches:
     """The searches of one node, for all protocols.
 
-    The searches raise TopicNotFound, CorruptBatch and ObjectStoreFailed.
+    The searches raise TopicNotFound, CorruptBatch, ObjectStoreFailed and NoLeader.
 
     The caller must set a timeout: a search may cover days of records with old timestamps.
     """
 
     def __init__(
         self,
-        worker: Worker,
+        worker: ReadWorker,
         remote: RemoteReads,
         find: Callable[[TopicPartition], Partition],
         read: Callable[[TopicPartition, int, int], Awaitable[list[StoredBatch]]],

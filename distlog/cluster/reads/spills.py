@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 
-from distlog.base.runtime import Worker
+from distlog.cluster.reads.read_worker import ReadWorker
 from distlog.cluster.reads.remote_reads import RemoteReads
 from distlog.state.topics import Partition
 from distlog.state.transactions.aborted import Aborted, AbortedRanges, spilled_ranges
@@ -18,7 +18,7 @@ ONE_BATCH = 1
 class Spills:
     """Reads spilled ranges, and keeps the most recently used spills."""
 
-    def __init__(self, worker: Worker, remote: RemoteReads) -> None:
+    def __init__(self, worker: ReadWorker, remote: RemoteReads) -> None:
         self._remote = remote
         self._worker = worker
         # The decoded spills, by partition id and offset.
@@ -30,7 +30,7 @@ class Spills:
         Returns False if a trim or a compaction has removed a spill meanwhile.  The batches that the
         spill describes are then gone too.
 
-        Raises CorruptBatch, and the errors of `RemoteReads.read`.
+        Raises CorruptBatch, NoLeader, and the errors of `RemoteReads.read`.
         """
         while aborted.unread:
             offset = aborted.unread.pop()

@@ -16,6 +16,7 @@ from collections.abc import Iterator, Mapping
 from functools import partial
 
 from distlog.base.runtime import Worker
+from distlog.cluster.reads.read_worker import ReadWorker
 from distlog.cluster.reads.remote_reads import Downloading, RemoteReads
 from distlog.cluster.reads.searches import Searches
 from distlog.cluster.reads.served_reads import ServedReads
@@ -62,15 +63,15 @@ class TopicReads:
         self, attachment: Attachment, worker: Worker, remote: RemoteReads, waiting_max: int
     ) -> None:
         self._attachment = attachment
-        self._worker = worker
+        self._worker = ReadWorker(attachment, worker)
         self.remote = remote
         self.tails = Tails(waiting_max)
         # Read counters since the node started.
         self.served = ServedReads()
-        self._spills = Spills(worker, remote)
+        self._spills = Spills(self._worker, remote)
         read = partial(self._read, uncommitted=False, past_open=True)
         searches = Searches(
-            worker, remote, attachment.partition, read, self._has_aborts, self.confirm
+            self._worker, remote, attachment.partition, read, self._has_aborts, self.confirm
         )
         self.offset_for_time = searches.offset_for_time
         self.latest_record = searches.latest_record

@@ -1,0 +1,28 @@
+"""Runs the blocking steps of reads, for as long as the node keeps the state that they read."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from distlog.base.runtime import Worker
+from distlog.cluster.raft.read_index import no_leader
+from distlog.cluster.replica.attachment import Attachment
+
+Result = TypeVar("Result")
+
+
+class ReadWorker:
+    """A node waits for the submitted steps before it installs a snapshot.  No step may follow."""
+
+    def __init__(self, attachment: Attachment, worker: Worker) -> None:
+        self._attachment = attachment
+        self._worker = worker
+
+    async def submit(self, step: Callable[..., Result], *arguments: Any) -> Result:
+        """Return the result of a step.  Raises NoLeader if the node gives up its state."""
+        replica = self._attachment.replica
+        result = await self._worker.submit(step, *arguments)
+        if self._attachment.attached is not replica:
+            raise no_leader("this node went over to a copied checkpoint during the read")
+        return result
