@@ -13,7 +13,10 @@ Result = TypeVar("Result")
 
 
 class ReadWorker:
-    """A node waits for the submitted steps before it installs a snapshot.  No step may follow."""
+    """Ends a read after its current step if the node installs a snapshot.
+
+    The node waits only for the steps that are submitted.  A later step would read closed logs.
+    """
 
     def __init__(self, attachment: Attachment, worker: Worker) -> None:
         self._attachment = attachment
