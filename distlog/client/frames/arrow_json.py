@@ -33,6 +33,12 @@ DEEP_SIZE_MIN = 1500
 DEPTH_MARGIN = 50
 # The years that a time in nanoseconds can hold.  Older versions of Arrow wrap other times around.
 NANOSECOND_YEARS = ("1678", "2262")
+# Arrow scales a decimal by a table of 76 powers of ten, and does not check the index.  So an
+# exponent far below zero gives a wrong value, or crashes the process.  In a text, Arrow also takes
+# exponents with two signs or in hexadecimal, and an escape can hide any character of a number.
+DOUBTFUL_EXPONENT = r"-0*([3-9]\d|[1-9]\d\d+)|\+-\d+|\+?0x\w+"
+DOUBTFUL_NUMBER = rf'[":,\[\s][-+]?[\d.]+e({DOUBTFUL_EXPONENT})[",\]}}\s]'
+ESCAPED_NUMERAL = r"\\u00(2[bde]|3\d|[46][1-6]|[57]8)"
 
 
 class ArrowParser:
@@ -55,6 +61,7 @@ class ArrowParser:
             not rules_of(name).is_chosen and any(map(types.is_floating, scalars_of(each)))
             for name, each in fields.items()
         )
+        self._has_decimals = any(map(types.is_decimal, scalars_of(self._type)))
         self._doubtful_names = lru_cache(HEADER_COUNT_MAX)(self._find_doubtful_names)
 
     def structs(self, values: pa.Array, headers: pa.Array) -> pa.Array | None:
@@ -72,6 +79,8 @@ class ArrowParser:
             return None
         lines = pc.binary_join(pa.ListArray.from_arrays([0, len(texts)], texts), "\n")
         if self._has_exact_floats and may_have_long_fraction(lines[0].as_buffer()):
+            return None
+        if self._has_decimals and _may_have_doubtful_number(lines):
             return None
         size_max = pc.max(pc.binary_length(texts)).as_py()
         uses_threads = len(values) > THREADED_COUNT_MIN
@@ -144,6 +153,9 @@ def _can_parse(given: pa.DataType) -> bool:
         return all(_can_parse(each.type) for each in given)
     if types.is_list(given):
         return _can_parse(given.value_type)
+    if types.is_decimal256(given):
+        # No wider type has room to scale it.
+        return False
     return not (given in (JSON_TEXT, pa.binary()) or types.is_time(given) or types.is_map(given))
 
 
@@ -157,6 +169,9 @@ def _parsed_as(rules: Rules, given: pa.DataType) -> pa.DataType:
         return pa.string()
     if types.is_duration(given):
         return pa.int64()
+    if types.is_decimal(given):
+        # Arrow may miss an overflow when it scales a number.  256 bits hold 38 digits at any scale.
+        return pa.decimal256(given.precision, given.scale)
     return pa.float64() if types.is_floating(given) else given
 
 
@@ -189,6 +204,11 @@ def _are_in_braces(texts: pa.Array) -> bool:
         return False
     octets = np.frombuffer(data, np.uint8)
     return bool((octets[starts] == ord("{")).all() and (octets[ends - 1] == ord("}")).all())
+
+
+def _may_have_doubtful_number(lines: pa.Array) -> bool:
+    pattern = f"(?i){DOUBTFUL_NUMBER}|{ESCAPED_NUMERAL}"
+    return bool(pc.match_substring_regex(lines.view(pa.binary()), pattern)[0].as_py())
 
 
 def _has_deep_value(values: pa.Array) -> bool:

@@ -397,6 +397,24 @@ def test_wide_decimal_is_text(log):
     assert column(log, topic, format="json", schema={"x": "decimal(62, 2)"}) == [Decimal(text)]
 
 
+@pytest.mark.parametrize(
+    ("kind", "number"),
+    [
+        ("decimal(38, 37)", b"33554432"),
+        ("decimal(76, 65)", b"63184794235780541745580880738308544142.47"),
+        ("decimal(3, 2)", b"8.89e-69"),
+        ("decimal(10, 2)", b"1e-2000000000"),
+        ("decimal(10, 2)", b'"1\\u0065-2000000000"'),
+        ("decimal(10, 2)", b'"1e0x2"'),
+    ],
+)
+def test_decimal_that_arrow_misreads_is_an_error(log, kind, number):
+    topic = topic_with(log, [b'{"x":1.5}', b'{"x":%s}' % number])
+    table = log.scan(topic, format="json", schema={"x": kind}).to_arrow()
+    assert table["x"].to_pylist() == [Decimal("1.5"), None]
+    assert table["_error"].is_valid().to_pylist() == [False, True]
+
+
 def test_union_of_events_has_fields_and_a_branch(log):
     paid, refunded = (avro_record(name, amount="long") for name in ("Paid", "Refunded"))
     events = [paid, refunded, avro_record("Closed"), "string"]
