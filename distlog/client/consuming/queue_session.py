@@ -820,10 +820,14 @@ class QueueSession:
     def _tick(self, passed_s: float) -> None:
         """Advance the session's clock, and apply the time limits of jobs and of the stream."""
         self._now_s += passed_s
-        self._last_quick_count = self._quick_count
-        self._quick_count = 0
-        returns_prefetched = self.is_stopped
         held = self._held_jobs()
+        # The wait for a slow leader says nothing about the program's pace.  If that time counted,
+        # the worker would get only one job for each round trip.
+        awaits_leader = bool(held) and all(job.confirmation is not None for job in held)
+        if not (awaits_leader and self.waiters):
+            self._last_quick_count = self._quick_count
+            self._quick_count = 0
+        returns_prefetched = self.is_stopped
         for job in held:
             if job.seen is None or job.seen.is_taken != job.is_taken:
                 job.seen = SeenState(job.is_taken, self._now_s)

@@ -3,6 +3,7 @@
 import asyncio
 from collections import Counter
 from contextlib import suppress
+from itertools import permutations
 
 import pytest
 
@@ -41,6 +42,33 @@ async def test_shards_share_one_place_fairly(shards):
             job.accept()
     assert counts[2] >= 3
     assert max(counts.values()) <= 5
+
+
+@pytest.mark.parametrize("places", [(0,), (0, 1)])
+@run_by(sharded, 2)
+async def test_prefetch_outlasts_slow_round_trips(shards, *, places):
+    await create(shards, places)
+    for each in places:
+        await put(shards[each], *[b""] * 500)
+        for source, destination in permutations(shards[each].machines, 2):
+            shards[each].network.set_delay(source, destination, 0.15, 0.2)
+    async with client_of(shards[0]) as client, client.queue("jobs", group="q") as jobs:
+        # One job for each round trip would take 150 s.
+        async with asyncio.timeout(20):
+            for _ in range(500):
+                (await anext(jobs)).accept()
+
+
+@run_by(sharded, 1, node_count=1)
+async def test_idle_worker_stops_prefetching(shards):
+    await create(shards, (0,))
+    await put(shards[0], *[b"quick"] * 100)
+    async with client_of(shards[0]) as client, client.queue("jobs", group="q") as jobs:
+        while taken := await jobs.take(1, timeout_s=1):
+            taken[0].accept()
+        await put(shards[0], *[b"slow"] * 10)
+        assert (await anext(jobs)).value == b"slow"
+        assert (await client.describe_queue("q")).locked_count == 1
 
 
 @run_by(sharded, 3, node_count=1)
