@@ -20,6 +20,7 @@ from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import (
     DistlogError,
     InvalidRequest,
+    NoLeader,
     ObjectStoreFailed,
     OffsetOutOfRange,
     UpgradeNeeded,
@@ -289,6 +290,41 @@ def test_node_that_is_behind_copies_only_the_local_part() -> None:
         await asyncio.sleep(1)
         assert len(log_of(away)._attachment.partition(EVENTS).log.describe()) == 1
         assert list(await times(log_of(away))) == list(range(100))
+
+    simulated(story, FaultyStore())
+
+
+def test_slow_search_of_replaced_state_is_refused() -> None:
+    """The archive's only match is trimmed, so the search goes on in a segment that is gone."""
+
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster)
+        await put(log, 900, *range(8), 850)
+        await asyncio.sleep(SETTLE_S)
+        await log.admin.trim_topic(EVENTS, 1)
+        await asyncio.sleep(1)
+        away = followers(cluster)[0]
+        await away.stop()
+        await put(log, *range(100))
+        await asyncio.sleep(SETTLE_S)
+        await away.start()
+        reads = away.log.reads
+        install = away.node._install_snapshot
+        running = []
+
+        async def install_during_search(copied):
+            await reads.remote.workers.submit(int)
+            for worker in reads.remote.workers._loads:
+                worker._free_at = cluster.loop.time() + 5
+            running.append(asyncio.create_task(reads.offset_for_time(EVENTS, 850)))
+            await asyncio.sleep(0)
+            return await install(copied)
+
+        away.node._install_snapshot = install_during_search
+        await cluster.wait_until(lambda: copies_of(away) == 1, "a copy")
+        with pytest.raises(NoLeader, match="during the search"):
+            await running[0]
+        assert (await reads.offset_for_time(EVENTS, 850)).offset == 9
 
     simulated(story, FaultyStore())
 

@@ -11,6 +11,7 @@ from contextlib import suppress
 from operator import methodcaller
 from typing import TypeVar
 
+from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.reads.read_worker import ReadWorker
 from distlog.cluster.reads.remote_reads import Downloading, RemoteReads
 from distlog.cluster.reads.status import Consistency, OffsetAtTime
@@ -223,6 +224,9 @@ class Searches:
                 return self._remote.use(partition, archived, read, size)
             except Downloading as downloading:
                 await downloading.wait()
+            # The search goes on in local files, which a copied checkpoint may have removed.
+            if self._find(partition.name) is not partition:
+                raise no_leader("this node replaced the partition during the search")
 
 
 def _remote_segments(partition: Partition) -> list[ArchivedSegment]:
