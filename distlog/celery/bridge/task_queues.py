@@ -49,17 +49,26 @@ class TaskQueue:
         self._dead_letters = f"{settings.prefix}.dead.{topic_part(name)}"
 
     async def ensure(self) -> None:
-        """Create the topics and the queue if they are missing."""
+        """Create the topics and the queue if they are missing.  Raises NotAuthorized."""
         if await self._is_missing(self._topic):
             await self._create(self._dead_letters, DEAD_LETTER_CONFIGS)
+            # A program that may not register the queue must leave no topic for others to fill.
+            # Nodes check the rights before they look for the topic.
+            with contextlib.suppress(TopicNotFound):
+                await self._register()
             await self._create(self._topic, {})
-        # Nodes keep records only for the readers that they know.  Until the first worker came, any
-        # consumer group of the topic could otherwise have the waiting tasks trimmed.
-        with contextlib.suppress(NotAuthorized):
-            async with self._unless_a_shard_is_down():
-                if await self._describe() is None:
-                    worker = await self.join()
-                    await worker.close()
+        async with self._unless_a_shard_is_down():
+            if await self._describe() is None:
+                await self._register()
+
+    async def _register(self) -> None:
+        """Tell the nodes that the queue reads its topic.
+
+        Nodes keep records only for the readers that they know.  Until the first worker came, any
+        consumer group of the topic could otherwise have the waiting tasks trimmed.
+        """
+        worker = await self.join()
+        await worker.close()
 
     @contextlib.asynccontextmanager
     async def _unless_a_shard_is_down(self) -> AsyncIterator[None]:

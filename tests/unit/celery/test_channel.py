@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 
 import pytest
-from amqp.exceptions import NotFound, PreconditionFailed, RecoverableConnectionError
+from amqp.exceptions import AccessRefused, NotFound, PreconditionFailed, RecoverableConnectionError
 from celery import Celery
 from kombu import Connection, Exchange, Queue
 from kombu.common import Broadcast
@@ -324,3 +324,37 @@ def test_late_token_counts_as_outage(tmp_path):
         Exchange("news")(other).declare()
         send(other, 2)
         assert payloads(JOBS(other)) == [2]
+
+
+@pytest.mark.full_only
+def test_sender_cannot_fill_a_queue_that_nodes_do_not_know(tmp_path):
+    """Any consumer group could have such tasks trimmed."""
+    policy = tmp_path / "policy.csv"
+    policy.write_text(
+        "p, oidc:owner, *, *\n"
+        "p, oidc:sender, celery.*, *\n"
+        "p, oidc:sender, group:celery.*, describe\n"
+    )
+    settings = {"oidc_audience": AUDIENCE, "acl_policy": policy, "insecure_passwords": True}
+
+    def connect(name):
+        token = tmp_path / name
+        token.write_text(issuer.token(name))
+        options = {"token_file": token, "insecure_passwords": True}
+        return Connection(f"distlog://{server.address}", transport_options=options)
+
+    with (
+        running_issuer() as issuer,
+        node(oidc_issuer=issuer.url, **settings) as server,
+        connect("owner") as owner,
+        connect("sender") as sender,
+    ):
+        with pytest.raises(AccessRefused, match="consume"):
+            send(sender, 1)
+        JOBS(owner).declare()
+        send(sender, 2)
+        assert payloads(JOBS(owner)) == [2]
+        JOBS(owner).delete()
+        for _ in range(2):
+            with pytest.raises(AccessRefused, match="consume"):
+                send(sender, 3)
