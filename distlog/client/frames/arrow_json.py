@@ -39,6 +39,8 @@ NANOSECOND_YEARS = ("1678", "2262")
 DOUBTFUL_EXPONENT = r"-0*([3-9]\d|[1-9]\d\d+)|\+-\d+|\+?0x\w+"
 DOUBTFUL_NUMBER = rf'[":,\[\s][-+]?[\d.]+e({DOUBTFUL_EXPONENT})[",\]}}\s]'
 ESCAPED_NUMERAL = r"\\u00(2[bde]|3\d|[46][1-6]|[57]8)"
+# Leaves out dates and base64, in which some writers escape the plus sign.
+ESCAPED_NUMBER = rf'"([-+.\da-fx]*{ESCAPED_NUMERAL})+[-+.\da-fx]*"'
 
 
 class ArrowParser:
@@ -207,7 +209,7 @@ def _are_in_braces(texts: pa.Array) -> bool:
 
 
 def _may_have_doubtful_number(lines: pa.Array) -> bool:
-    pattern = f"(?i){DOUBTFUL_NUMBER}|{ESCAPED_NUMERAL}"
+    pattern = f"(?i){DOUBTFUL_NUMBER}|{ESCAPED_NUMBER}"
     return bool(pc.match_substring_regex(lines.view(pa.binary()), pattern)[0].as_py())
 
 

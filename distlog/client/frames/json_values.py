@@ -6,7 +6,7 @@ import base64
 import json
 import re
 from collections.abc import Callable
-from decimal import Decimal
+from decimal import MIN_EMIN, Decimal
 from functools import lru_cache, partial
 from typing import Any
 
@@ -46,7 +46,10 @@ def _fraction(text: str) -> Decimal:
     try:
         return Decimal(text)
     except ArithmeticError:
-        # The exponent has too many digits.
+        # The exponent has too many digits.  A tiny number must not become an exact zero.
+        digits, _, exponent = text.lower().partition("e")
+        if exponent.startswith("-"):
+            return Decimal(f"{digits}e{MIN_EMIN}")
         return Decimal(float(text))
 
 
