@@ -40,6 +40,8 @@ COMPACTION_CONFIGS = {
 REMOTE_STORAGE = "remote.storage.enable"
 TAKES_DEAD_LETTERS = "errors.deadletterqueue.group.enable"
 TRIMS_FINISHED = "distlog.trim.finished.enable"
+# The queue that counts as a reader for those trims even while it does not exist.
+REQUIRED_QUEUE = "distlog.trim.finished.queue"
 # How many replicas Kafka's clients see.  Clients can neither list nor set this config, because
 # their tools would remove a config that they did not ask for.
 REPLICATION_FACTOR = "distlog.replication.factor"

@@ -3,6 +3,7 @@
 A *reader* of a topic is a queue with a position in any of its partitions, or a group with a
 committed offset, a staged offset or a subscribed member.  A reader needs all records of a partition
 for which it has stored no usable progress.  A topic without readers keeps everything.
+A topic may name one queue that is always its reader, even while that queue does not exist.
 
 Only shard 0 knows the groups.  So a further shard asks for `needed_by_groups` before it trims.
 
@@ -15,6 +16,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 
+from distlog.state.configs import REQUIRED_QUEUE
 from distlog.state.queues.table import StoredQueue
 from distlog.state.tables import State
 from distlog.state.topics import ForeignPartition, Partition, Topic
@@ -108,6 +110,9 @@ def _readers(state: State, topic_ids: set[int]) -> Iterator[tuple[int, FirstNeed
         read_topic_ids = {topic_id_of[each] for each in read_partition_ids}
         for topic_id in read_topic_ids | topic_ids.intersection(queue.starts):
             yield topic_id, partial(_needed_by_queue, queue)
+    for topic in topics:
+        if name := topic.settings.configs.get(REQUIRED_QUEUE):
+            yield topic.topic_id, partial(_needed_by_queue, state.queues.by_name.get(name))
     for group, topic_id in _groups(state, topics):
         yield topic_id, partial(_needed_by_group, state, group)
 
@@ -119,8 +124,8 @@ def _groups(state: State, topics: Sequence[Topic]) -> set[tuple[str, int]]:
     return groups
 
 
-def _needed_by_queue(queue: StoredQueue, partition: Partition) -> int:
-    position = queue.positions.get(partition.partition_id)
+def _needed_by_queue(queue: StoredQueue | None, partition: Partition) -> int:
+    position = None if queue is None else queue.positions.get(partition.partition_id)
     return 0 if position is None else position.first_unfinished
 
 

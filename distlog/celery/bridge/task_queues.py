@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator
 from functools import partial
 
 from distlog.celery.bridge.revocations import STAMP_HEADER
+from distlog.celery.bridge.topics import adopt_topic
 from distlog.celery.protocol import Counts, Open, Publish
 from distlog.client import Client, QueueDescription, QueueWorker
 from distlog.client.admin import shards_of_topic
@@ -36,7 +37,7 @@ PURGE_STEP_COUNT = 2000
 TAKE_TIMEOUT_S = 4.0
 # How long a step of a declaration or a join waits for further shards.
 SHARD_TIMEOUT_S = 2.0
-DEAD_LETTER_CONFIGS = {"errors.deadletterqueue.group.enable": "true"}
+TRIM_CONFIGS = {"distlog.trim.finished.enable": "true"}
 
 
 class TaskQueue:
@@ -47,28 +48,28 @@ class TaskQueue:
         self._settings = settings
         self._topic = f"{settings.prefix}.queue.{topic_part(name)}"
         self._dead_letters = f"{settings.prefix}.dead.{topic_part(name)}"
+        # The configs that each topic needs.  A topic without them is not of the bridge's making.
+        self._needed_configs = {
+            self._dead_letters: {"errors.deadletterqueue.group.enable": "true"},
+            # While the nodes do not know the queue, any consumer group of the topic could otherwise
+            # have the waiting tasks trimmed.
+            self._topic: {"distlog.trim.finished.queue": self._topic},
+        }
 
     async def ensure(self) -> None:
-        """Create the topics and the queue if they are missing.  Raises NotAuthorized."""
+        """Create the topics and the queue if they are missing."""
         if await self._is_missing(self._topic):
-            await self._create(self._dead_letters, DEAD_LETTER_CONFIGS)
-            # A program that may not register the queue must leave no topic for others to fill.
-            # Nodes check the rights before they look for the topic.
-            with contextlib.suppress(TopicNotFound):
-                await self._register()
-            await self._create(self._topic, {})
+            await self._create(self._dead_letters)
+            await self._create(self._topic)
         async with self._unless_a_shard_is_down():
-            if await self._describe() is None:
-                await self._register()
-
-    async def _register(self) -> None:
-        """Tell the nodes that the queue reads its topic.
-
-        Nodes keep records only for the readers that they know.  Until the first worker came, any
-        consumer group of the topic could otherwise have the waiting tasks trimmed.
-        """
-        worker = await self.join()
-        await worker.close()
+            await self._adopt_if_foreign(self._topic)
+            with contextlib.suppress(TopicNotFound):
+                await self._adopt_if_foreign(self._dead_letters)
+            # Join once, so that counts and alerts also cover a queue that never had a worker.
+            with contextlib.suppress(NotAuthorized):
+                if await self._describe() is None:
+                    worker = await self.join()
+                    await worker.close()
 
     @contextlib.asynccontextmanager
     async def _unless_a_shard_is_down(self) -> AsyncIterator[None]:
@@ -97,17 +98,24 @@ class TaskQueue:
             return True
         return False
 
-    async def _create(self, topic: str, configs: dict[str, str]) -> None:
-        given = dict(self._settings.topic_configs)
+    async def _create(self, topic: str) -> None:
         await self._client.create_topic(
             topic,
             partition_count=self._settings.partition_count,
             # The nodes' default retention would delete waiting tasks.
             retention_age_ms=0,
             retention_size=0,
-            configs={"distlog.trim.finished.enable": "true", **given, **configs},
+            configs=self._configs_of(topic),
             exist_ok=True,
         )
+
+    async def _adopt_if_foreign(self, topic: str) -> None:
+        found = await self._client.describe_topic(topic)
+        if not self._needed_configs[topic].items() <= found.configs.items():
+            await adopt_topic(self._client, topic, self._configs_of(topic))
+
+    def _configs_of(self, topic: str) -> dict[str, str]:
+        return TRIM_CONFIGS | dict(self._settings.topic_configs) | self._needed_configs[topic]
 
     async def publish(self, request: Publish) -> None:
         produce = partial(
@@ -130,7 +138,7 @@ class TaskQueue:
         # with the nodes' default retention.
         if await self._is_missing(self._dead_letters):
             async with self._unless_a_shard_is_down():
-                await self._create(self._dead_letters, DEAD_LETTER_CONFIGS)
+                await self._create(self._dead_letters)
         worker = self._client.queue(
             self._topic,
             group=self._topic,

@@ -34,6 +34,7 @@ from distlog.state.configs import (
     PLACEMENT,
     REMOTE_STORAGE,
     REPLICATION_FACTOR,
+    REQUIRED_QUEUE,
     TAKES_DEAD_LETTERS,
     TIMESTAMP_AFTER,
     TIMESTAMP_BEFORE,
@@ -282,7 +283,7 @@ DOCUMENTED = (
         "its own.",
     ),
     Config(TAKES_DEAD_LETTERS, BOOLEAN, "false", "Queues may write their dead letters here."),
-    # The next two settings have no default, so they are listed only where they are set.
+    # The next three settings have no default, so they are listed only where they are set.
     # Tools can then copy the other topics to Kafka, which does not know these settings.
     Config(
         PLACEMENT,
@@ -295,6 +296,12 @@ DOCUMENTED = (
         BOOLEAN,
         None,
         "Records are deleted once all queues and consumer groups of the topic have finished them.",
+    ),
+    Config(
+        REQUIRED_QUEUE,
+        _matching(ConfigKind.STRING, ".+", "is the name of a queue"),
+        None,
+        "No record counts as finished until this queue has finished it.",
     ),
     Config(REMOTE_STORAGE, BOOLEAN, "false", "Sealed segments are copied to the object store."),
     Config(

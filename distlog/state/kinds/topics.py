@@ -21,6 +21,7 @@ from distlog.state.configs import (
     NO_CONFIGS,
     PLACEMENT,
     REPLICATION_FACTOR,
+    REQUIRED_QUEUE,
     SEGMENT_AGE,
     TIMESTAMP_TYPE,
     TRIMS_FINISHED,
@@ -218,7 +219,7 @@ def need_of_create(command: CreateTopic) -> Need:
 
 
 def _need_of_configs(configs: ConfigChanges) -> Need:
-    if (TRIMS_FINISHED, "true") in configs:
+    if (TRIMS_FINISHED, "true") in configs or dict(configs).get(REQUIRED_QUEUE):
         return FINISHED_TRIMS
     if any(name == REPLICATION_FACTOR for name, _ in configs):
         return REPLICATION_FACTORS

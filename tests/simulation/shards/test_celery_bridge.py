@@ -8,7 +8,9 @@ import pytest
 from distlog.celery.bridge.broker import Broker
 from distlog.celery.protocol import DeclareQueue, Open, Publish
 from distlog.errors import ShardUnavailable
+from tests.simulation.queues.jobs import EAGER
 from tests.simulation.shards.python_clients import any_client
+from tests.simulation.shards.queue_jobs import drain
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
 
@@ -65,7 +67,6 @@ async def test_interrupted_declaration_is_completed(shards):
         await broker.connect()
         await client.create_topic("app.queue.q", partition_count=2, shards="all")
         await declare(broker)
-        # A trim spares only the records of a queue that the nodes know.
         assert (await client.describe_queue("app.queue.q")).topics == ("app.queue.q",)
 
 
@@ -83,3 +84,30 @@ async def test_worker_restores_dead_letters_while_a_shard_is_down(shards):
         await shards[1].restart_all()
         found = await client.describe_topic("app.dead.q")
         assert found.configs["distlog.trim.finished.enable"] == "true"
+
+
+@run_by(sharded, 2, node_count=1, replicated_log=EAGER)
+async def test_other_readers_trim_no_tasks_of_a_deleted_queue(shards):
+    topic = "app.queue.q"
+    async with new_program(shards) as broker, any_client(shards, 0) as client:
+        await declare(broker)
+        await client.delete_queue(topic)
+        for task_id in "abcd":
+            await broker.publish(Publish("", "q", b"task", task_id, None, [], False))
+        for group, kept_count in (("audit", 4), (topic, 0)):
+            assert len(await drain(client, topic, group)) == 4
+            await asyncio.sleep(5)
+            assert (await client.describe_topic(topic)).record_count == kept_count
+
+
+@pytest.mark.parametrize("topic", ["app.queue.q", "app.dead.q", "app.bindings"])
+@run_by(sharded, 2, node_count=1)
+async def test_foreign_topic_loses_its_retention_once(shards, *, topic):
+    async with new_program(shards) as broker, any_client(shards, 0) as client:
+        await client.create_topic(topic, retention_age_ms=1000, retention_size=1 << 20)
+        await declare(broker)
+        found = await client.describe_topic(topic)
+        assert (found.retention_age_ms, found.retention_size) == (0, 0)
+        await client.configure_topic(topic, retention_age_ms=60_000)
+        await declare(broker)
+        assert (await client.describe_topic(topic)).retention_age_ms == 60_000

@@ -1,13 +1,15 @@
 """kombu's calls at a real node, through a real bridge."""
 
 import signal
+import subprocess
+import sys
 import threading
 import uuid
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 
 import pytest
-from amqp.exceptions import AccessRefused, NotFound, PreconditionFailed, RecoverableConnectionError
+from amqp.exceptions import NotFound, PreconditionFailed, RecoverableConnectionError
 from celery import Celery
 from kombu import Connection, Exchange, Queue
 from kombu.common import Broadcast
@@ -241,9 +243,8 @@ def test_deleted_dead_letters_return_without_retention():
     assert found.configs["distlog.trim.finished.enable"] == "true"
 
 
-def test_queue_holds_tasks_before_first_worker(connection, log, topic):
+def test_queue_counts_tasks_before_first_worker(connection, log, topic):
     send(connection, 1)
-    # A trim spares only the records of a queue that the nodes know.
     queue = log.describe_queue(topic)
     assert (queue.topics, queue.waiting_count, queue.worker_count) == ((topic,), 1, 0)
 
@@ -327,34 +328,29 @@ def test_late_token_counts_as_outage(tmp_path):
 
 
 @pytest.mark.full_only
-def test_sender_cannot_fill_a_queue_that_nodes_do_not_know(tmp_path):
-    """Any consumer group could have such tasks trimmed."""
+def test_sender_that_cannot_adopt_a_topic_names_the_command(tmp_path):
     policy = tmp_path / "policy.csv"
-    policy.write_text(
-        "p, oidc:owner, *, *\n"
-        "p, oidc:sender, celery.*, *\n"
-        "p, oidc:sender, group:celery.*, describe\n"
-    )
+    rules = [f"p, oidc:shop, celery.*, {each}" for each in ("produce", "consume", "create")]
+    rules += ["p, oidc:shop, group:celery.*, consume", "p, oidc:admin, *, *"]
+    policy.write_text("\n".join(rules))
     settings = {"oidc_audience": AUDIENCE, "acl_policy": policy, "insecure_passwords": True}
+    options = {"token_file": tmp_path / "shop", "insecure_passwords": True}
 
-    def connect(name):
-        token = tmp_path / name
-        token.write_text(issuer.token(name))
-        options = {"token_file": token, "insecure_passwords": True}
-        return Connection(f"distlog://{server.address}", transport_options=options)
+    def administer(command):
+        login = ["--token-file", tmp_path / "admin", "--insecure-passwords"]
+        arguments = [*command.split(), "--server", server.address, *login]
+        subprocess.run([sys.executable, "-m", *arguments], check=True, timeout=TIMEOUT_S)
 
     with (
         running_issuer() as issuer,
         node(oidc_issuer=issuer.url, **settings) as server,
-        connect("owner") as owner,
-        connect("sender") as sender,
+        Connection(f"distlog://{server.address}", transport_options=options) as connection,
     ):
-        with pytest.raises(AccessRefused, match="consume"):
-            send(sender, 1)
-        JOBS(owner).declare()
-        send(sender, 2)
-        assert payloads(JOBS(owner)) == [2]
-        JOBS(owner).delete()
-        for _ in range(2):
-            with pytest.raises(AccessRefused, match="consume"):
-                send(sender, 3)
+        for name in ("shop", "admin"):
+            (tmp_path / name).write_text(issuer.token(name))
+        administer("distlog topic create celery.queue.jobs")
+        with pytest.raises(PreconditionFailed, match="lacks Celery's settings") as refused:
+            send(connection, 1)
+        administer(str(refused.value).split("`")[1])
+        send(connection, 2)
+        assert payloads(JOBS(connection)) == [2]

@@ -27,7 +27,7 @@ from distlog.state.commands import (
     TrimTopic,
     WriteDeadLetter,
 )
-from distlog.state.configs import CLEANUP_POLICY, TRIMS_FINISHED, TopicConfigs
+from distlog.state.configs import CLEANUP_POLICY, REQUIRED_QUEUE, TRIMS_FINISHED, TopicConfigs
 from distlog.state.groups.consumer_protocol import encode_subscription
 from distlog.state.groups.stored import OUTSIDE, CommittedOffset, StoredGroup
 from distlog.state.queues.table import Row, Status
@@ -96,6 +96,14 @@ def version(replica, partition_id):
 def test_topic_without_readers_keeps_everything(replica):
     elsewhere = CommitOffsets("g", "", OUTSIDE, (CommittedOffset(DEFAULT, 0, 10),))
     assert starts_after(replica, ConfigureQueue("q"), elsewhere) == [0, 0]
+
+
+def test_required_queue_holds_records_while_it_is_missing(replica):
+    change = SetTopicSettings(FIRST, SettingsChange(configs=((REQUIRED_QUEUE, "q"),)))
+    assert starts_after(replica, change, commit("g", 6, 5)) == [0, 0]
+    assert starts_after(replica, ConfigureQueue("q")) == [0, 0]
+    assert starts_after(replica, *queue("q", 3, 9)) == [3, 5]
+    assert starts_after(replica, DeleteQueue("q")) == [3, 5]
 
 
 def test_slowest_reader_of_each_partition_decides(replica):

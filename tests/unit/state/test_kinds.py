@@ -72,7 +72,7 @@ from distlog.state.commands import (
     encode_entry,
     need_of,
 )
-from distlog.state.configs import NO_CONFIGS, REPLICATION_FACTOR, TRIMS_FINISHED
+from distlog.state.configs import NO_CONFIGS, REPLICATION_FACTOR, REQUIRED_QUEUE, TRIMS_FINISHED
 from distlog.state.groups.epochs import PROTOCOLS
 from distlog.state.groups.stored import CommittedOffset, StoredGroup
 from distlog.state.groups.timing import KEEP, GroupTiming
@@ -223,6 +223,7 @@ SAMPLES: list[tuple[int, int, Command]] = [
     (57, 6, TrimFinishedUpTo(((1, 2),))),
     (15, 6, SetTopicSettings(1, SettingsChange(configs=((REPLICATION_FACTOR, "2"),)))),
     (15, 6, SetTopicSettings(1, SettingsChange(configs=((TRIMS_FINISHED, "true"),)))),
+    (15, 6, SetTopicSettings(1, SettingsChange(configs=((REQUIRED_QUEUE, "q"),)))),
 ]
 
 
