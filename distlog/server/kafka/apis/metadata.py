@@ -27,6 +27,7 @@ from distlog.server.kafka.steps.authorized_operations import (
 from distlog.server.kafka.steps.brokers import Broker, ShardBrokers, all_brokers, cluster_id_of
 from distlog.server.kafka.steps.known_topics import all_topics, identified_topics, named_topics
 from distlog.server.kafka.wire.codec import INT32, encode, encode_array
+from distlog.server.kafka.wire.error_codes import Code
 from distlog.server.kafka.wire.schema import ZERO_UUID, Array
 
 # In every version, the number of a partition follows its error code.
@@ -38,21 +39,18 @@ async def metadata(
     context: KafkaContext, request: Request, body: MetadataRequest
 ) -> MetadataResponse | Parts:
     if context.log.shards.closed_because:
-        # This node would name the wrong cluster and brokers.  The client asks another node.
-        request.closes_connection = True
-        return ()
+        # This node would name the wrong cluster and brokers.
+        return _hang_up(request)
     await _meet_peers(context)
+    may_lack_topics = _may_lack_topics(context, request)
     # Version 0 has no null: an empty list means all topics.
     if body.topics is None or (request.version == 0 and not body.topics):
-        if request.caller.is_node_stale:
-            # Any list would be wrong.  After a closed connection, clients ask another node.
-            request.closes_connection = True
-            return ()
-        if request.caller.is_node_behind:
-            # The response cannot say "try again", and clients would take an empty list for the
-            # truth.
-            with suppress(DistlogError):
+        if may_lack_topics:
+            try:
                 await catch_up(context.log, context.limits.read_timeout_s)
+            except DistlogError:
+                # The response cannot say "try again", and clients take any list for the truth.
+                return _hang_up(request)
         topics = await all_topics(context, request)
     elif request.version >= TOPIC_ID_VERSION and (
         uuids := dict.fromkeys(each.topic_id for each in body.topics if each.topic_id != ZERO_UUID)
@@ -63,6 +61,12 @@ async def metadata(
         names = dict.fromkeys(each.name or "" for each in body.topics)
         may_create = context.creates_topics and body.allow_auto_topic_creation
         topics = await named_topics(context, request, names, may_create=may_create)
+    # aiokafka forgets the partitions of a topic that has an error, and its group then idles until
+    # the next refresh, five minutes later.  librdkafka keeps them, and kcat would end if it lost
+    # its only connection.
+    is_unsure = may_lack_topics and any(each.code == Code.LEADER_NOT_AVAILABLE for each in topics)
+    if is_unsure and not request.caller.is_librdkafka:
+        return _hang_up(request)
     described = topics if body.include_topic_authorized_operations else ()
     names_shown = [each.name for each in described if each.name and not each.code]
     operations = await topic_operations(context, request, names_shown)
@@ -101,6 +105,22 @@ async def metadata(
             for each in topics
         ],
     )
+
+
+def _hang_up(request: Request) -> Parts:
+    """Close the connection without a response.  Clients keep what they know, and ask elsewhere."""
+    request.closes_connection = True
+    return ()
+
+
+def _may_lack_topics(context: KafkaContext, request: Request) -> bool:
+    """Tell whether this node may be unable to show topics that clients have used for a while.
+
+    A restarted node has only the topics of its checkpoint, until a leader has confirmed a read.
+    Hearing a leader is not enough, because a new one begins with an old commit index.
+    """
+    log = context.log
+    return log.attached is None or not log.policy.has_caught_up or request.caller.is_node_stale
 
 
 async def _meet_peers(context: KafkaContext) -> None:
