@@ -39,34 +39,35 @@ async def metadata(
     context: KafkaContext, request: Request, body: MetadataRequest
 ) -> MetadataResponse | Parts:
     if context.log.shards.closed_because:
-        # This node would name the wrong cluster and brokers.
-        return _hang_up(request)
+        # This node would name the wrong cluster and brokers.  The client asks another node.
+        request.closes_connection = True
+        return ()
     await _meet_peers(context)
     may_lack_topics = _may_lack_topics(context, request)
     # Version 0 has no null: an empty list means all topics.
     if body.topics is None or (request.version == 0 and not body.topics):
+        if request.caller.is_node_stale:
+            # Any list would be wrong.  After a closed connection, clients ask another node.
+            request.closes_connection = True
+            return ()
         if may_lack_topics:
-            try:
+            # Most clients take any list for the truth.
+            with suppress(DistlogError):
                 await catch_up(context.log, context.limits.read_timeout_s)
-            except DistlogError:
-                # The response cannot say "try again", and clients take any list for the truth.
-                return _hang_up(request)
+        is_incomplete = _may_lack_topics(context, request)
         topics = await all_topics(context, request)
     elif request.version >= TOPIC_ID_VERSION and (
         uuids := dict.fromkeys(each.topic_id for each in body.topics if each.topic_id != ZERO_UUID)
     ):
         # As in Kafka, one UUID makes the node ignore all names.
         topics = await identified_topics(context, request, uuids)
+        is_incomplete = False
     else:
         names = dict.fromkeys(each.name or "" for each in body.topics)
         may_create = context.creates_topics and body.allow_auto_topic_creation
         topics = await named_topics(context, request, names, may_create=may_create)
-    # aiokafka forgets the partitions of a topic that has an error, and its group then idles until
-    # the next refresh, five minutes later.  librdkafka keeps them, and kcat would end if it lost
-    # its only connection.
-    is_unsure = may_lack_topics and any(each.code == Code.LEADER_NOT_AVAILABLE for each in topics)
-    if is_unsure and not request.caller.is_librdkafka:
-        return _hang_up(request)
+        codes = {each.code for each in topics}
+        is_incomplete = may_lack_topics and Code.LEADER_NOT_AVAILABLE in codes
     described = topics if body.include_topic_authorized_operations else ()
     names_shown = [each.name for each in described if each.name and not each.code]
     operations = await topic_operations(context, request, names_shown)
@@ -81,6 +82,11 @@ async def metadata(
     listed: list[Broker] = []
     for shard in brokers.values():
         listed += shard.reachable + (shard.lost if body.topics else ())
+    if is_incomplete and not request.caller.software:
+        # aiokafka forgets a topic that is missing or has an error, and its group then idles for
+        # five minutes.  It ignores a response without brokers.  Clients that name their software
+        # keep their brokers: librdkafka would drop them, and kafka-python would raise.
+        listed = []
     operations_on_cluster = OMITTED
     if body.include_cluster_authorized_operations:
         operations_on_cluster = cluster_operations(context, request)
@@ -105,12 +111,6 @@ async def metadata(
             for each in topics
         ],
     )
-
-
-def _hang_up(request: Request) -> Parts:
-    """Close the connection without a response.  Clients keep what they know, and ask elsewhere."""
-    request.closes_connection = True
-    return ()
 
 
 def _may_lack_topics(context: KafkaContext, request: Request) -> bool:

@@ -273,20 +273,22 @@ async def test_stale_node_names_no_leader_for_a_topic(server):
     """After any other error, librdkafka drops the topic's partitions, and kcat ends."""
     client, _ = await shaken(server, "PLAIN")
     assert (await said(client, GOOD)).error_code == Code.NONE
-    software = {"client_software_name": "librdkafka", "client_software_version": "2"}
-    await client.call(Key.API_VERSIONS, 3, software)
     server.node.log.policy.set_stale(True)
     topics = await metadata(client, "orders")
     assert topics["orders"].error_code == Code.LEADER_NOT_AVAILABLE
 
 
+@pytest.mark.parametrize("software", ["", "kafka-python"])
 @run_by(run, None, takes_open_passwords=True)
-async def test_stale_node_gives_other_clients_no_topic_error(server):
+async def test_stale_node_lists_brokers_only_for_named_software(server, *, software):
     client, _ = await shaken(server, "PLAIN")
     assert (await said(client, GOOD)).error_code == Code.NONE
+    if software:
+        versions = {"client_software_name": software, "client_software_version": "3"}
+        await client.call(Key.API_VERSIONS, 3, versions)
     server.node.log.policy.set_stale(True)
-    with pytest.raises(EOFError):
-        await metadata(client, "orders")
+    response = await client.call(Key.METADATA, 1, {"topics": [{"name": "orders"}]})
+    assert bool(response.brokers) == bool(software)
 
 
 @run_by(run, None, takes_open_passwords=True)

@@ -60,7 +60,6 @@ async def test_invalid_topic_name_creates_nothing(server: Serving) -> None:
 async def test_failed_creation_returns_error(
     server: Serving, *, failure: Exception, code: Code
 ) -> None:
-    await server.node.log.policy.catch_up()
     client = await server.connect()
     server.node.calls["admin.create_topic"].refuse(failure)
     found = await metadata(client, "orders", "default")
@@ -72,7 +71,6 @@ async def test_failed_creation_returns_error(
 
 @run_by(serve)
 async def test_creations_per_request_are_limited(server: Serving) -> None:
-    await server.node.log.policy.catch_up()
     client = await server.connect()
     names = [f"t{number}" for number in range(CREATED_COUNT_MAX + 1)]
     found = await metadata(client, *names)
@@ -83,7 +81,6 @@ async def test_creations_per_request_are_limited(server: Serving) -> None:
 
 @run_by(serve)
 async def test_no_leader_makes_clients_retry(server: Serving) -> None:
-    await server.node.log.policy.catch_up()
     client = await server.connect()
     server.node.change_role(is_leader=False, has_leader=False)
     found = await metadata(client, "default", "missing")
