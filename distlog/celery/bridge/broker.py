@@ -25,6 +25,7 @@ class Broker:
         self.revocations = Revocations(client, settings.prefix)
         self.private = PrivateQueues(client, settings.prefix)
         self._bindings: Bindings | None = None
+        self._task_queues: dict[str, TaskQueue] = {}
         # The task queues that this program has declared.
         self._declared: set[str] = set()
         self._opening = asyncio.Lock()
@@ -53,7 +54,9 @@ class Broker:
         return self._task_queue(name)
 
     def _task_queue(self, name: str) -> TaskQueue:
-        return TaskQueue(self._client, self.settings, name)
+        if name not in self._task_queues:
+            self._task_queues[name] = TaskQueue(self._client, self.settings, name)
+        return self._task_queues[name]
 
     async def declare_queue(self, request: protocol.DeclareQueue, owner: object) -> protocol.Counts:
         name = request.queue
@@ -87,6 +90,7 @@ class Broker:
             del self.private.by_name[queue.name]
         else:
             await queue.delete()
+            self._task_queues.pop(request.queue, None)
             await self.bindings.delete_queue(request.queue)
 
     async def bind(self, request: protocol.Bind) -> None:

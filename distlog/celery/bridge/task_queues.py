@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator
 from functools import partial
 
 from distlog.celery.bridge.revocations import STAMP_HEADER
-from distlog.celery.bridge.topics import adopt_topic
+from distlog.celery.bridge.topics import adopt_topic, has_retention
 from distlog.celery.protocol import Counts, Open, Publish
 from distlog.client import Client, QueueDescription, QueueWorker
 from distlog.client.admin import shards_of_topic
@@ -37,7 +37,10 @@ PURGE_STEP_COUNT = 2000
 TAKE_TIMEOUT_S = 4.0
 # How long a step of a declaration or a join waits for further shards.
 SHARD_TIMEOUT_S = 2.0
-TRIM_CONFIGS = {"distlog.trim.finished.enable": "true"}
+# How often a sender checks the topics again.  A shard may have been down at the last check, or
+# another program may have created a deleted topic again.
+CHECK_INTERVAL_S = 60.0
+TRIMS_FINISHED = "distlog.trim.finished.enable"
 
 
 class TaskQueue:
@@ -48,16 +51,17 @@ class TaskQueue:
         self._settings = settings
         self._topic = f"{settings.prefix}.queue.{topic_part(name)}"
         self._dead_letters = f"{settings.prefix}.dead.{topic_part(name)}"
-        # The configs that each topic needs.  A topic without them is not of the bridge's making.
+        # The configs that each topic needs, whatever the app asks for.
         self._needed_configs = {
             self._dead_letters: {"errors.deadletterqueue.group.enable": "true"},
             # While the nodes do not know the queue, any consumer group of the topic could otherwise
             # have the waiting tasks trimmed.
             self._topic: {"distlog.trim.finished.queue": self._topic},
         }
+        self._next_check_s = -math.inf
 
     async def ensure(self) -> None:
-        """Create the topics and the queue if they are missing."""
+        """Create the topics and the queue if they are missing, and correct their settings."""
         if await self._is_missing(self._topic):
             await self._create(self._dead_letters)
             await self._create(self._topic)
@@ -70,6 +74,7 @@ class TaskQueue:
                 if await self._describe() is None:
                     worker = await self.join()
                     await worker.close()
+        self._next_check_s = asyncio.get_running_loop().time() + CHECK_INTERVAL_S
 
     @contextlib.asynccontextmanager
     async def _unless_a_shard_is_down(self) -> AsyncIterator[None]:
@@ -111,13 +116,22 @@ class TaskQueue:
 
     async def _adopt_if_foreign(self, topic: str) -> None:
         found = await self._client.describe_topic(topic)
-        if not self._needed_configs[topic].items() <= found.configs.items():
+        has_configs = self._needed_configs[topic].items() <= found.configs.items()
+        if topic == self._topic:
+            keeps_records = has_retention(found)
+        else:
+            # Operators may limit the dead letters, once the bridge has set up their topic.
+            keeps_records = has_retention(found) or TRIMS_FINISHED in found.configs
+        if not (has_configs and keeps_records):
             await adopt_topic(self._client, topic, self._configs_of(topic))
 
     def _configs_of(self, topic: str) -> dict[str, str]:
-        return TRIM_CONFIGS | dict(self._settings.topic_configs) | self._needed_configs[topic]
+        given = dict(self._settings.topic_configs)
+        return {TRIMS_FINISHED: "true", **given, **self._needed_configs[topic]}
 
     async def publish(self, request: Publish) -> None:
+        if asyncio.get_running_loop().time() >= self._next_check_s:
+            await self.ensure()
         produce = partial(
             self._client.produce,
             self._topic,

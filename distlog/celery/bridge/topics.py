@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from distlog.client import Client
+from distlog.client import Client, TopicRange
 from distlog.errors import InvalidRequest, NotAuthorized, TopicNotFound
 
 FOREVER = timedelta(0)
+MILLISECOND = timedelta(milliseconds=1)
 # Nodes free only whole segments.
 SEGMENT_SIZE = 8 << 20
 
@@ -29,25 +30,36 @@ async def ensure_topic(client: Client, topic: str, policy: str, age: timedelta) 
             exist_ok=True,
         )
     else:
-        if "compact" in policy and not found.is_compacted:
-            await adopt_topic(client, topic, {"cleanup.policy": policy}, age)
+        # The topics that are not compacted hold only passing messages.
+        if "compact" in policy and not has_retention(found, policy, age):
+            await adopt_topic(client, topic, {}, policy, age)
+
+
+def has_retention(topic: TopicRange, policy: str = "delete", age: timedelta = FOREVER) -> bool:
+    """Tell whether a topic has this cleanup policy and this age limit, and no size limit."""
+    actual = topic.cleanup_policy, topic.retention_age_ms, topic.retention_size
+    return actual == (policy, age // MILLISECOND, 0)
 
 
 async def adopt_topic(
-    client: Client, topic: str, configs: dict[str, str], age: timedelta = FOREVER
+    client: Client,
+    topic: str,
+    configs: dict[str, str],
+    policy: str = "delete",
+    age: timedelta = FOREVER,
 ) -> None:
-    """Give Celery's settings to a topic that another program has created.
+    """Give Celery's settings to a topic that another program has created or changed.
 
     A Kafka consumer creates a missing topic, and the nodes' default retention then deletes records.
 
     Raises InvalidRequest if the client may not change the topic.
     """
-    age_ms = age // timedelta(milliseconds=1)
+    age_ms = age // MILLISECOND
     wanted = {
-        "cleanup.policy": "delete",
+        **configs,
+        "cleanup.policy": policy,
         "retention.ms": str(age_ms or -1),
         "retention.bytes": "-1",
-        **configs,
     }
     try:
         await client.configure_topic(topic, configs=wanted)

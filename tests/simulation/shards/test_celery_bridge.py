@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 
 from distlog.celery.bridge.broker import Broker
+from distlog.celery.bridge.task_queues import CHECK_INTERVAL_S
 from distlog.celery.protocol import DeclareQueue, Open, Publish
 from distlog.errors import ShardUnavailable
 from tests.simulation.queues.jobs import EAGER
@@ -100,14 +101,41 @@ async def test_other_readers_trim_no_tasks_of_a_deleted_queue(shards):
             assert (await client.describe_topic(topic)).record_count == kept_count
 
 
-@pytest.mark.parametrize("topic", ["app.queue.q", "app.dead.q", "app.bindings"])
+@pytest.mark.parametrize(
+    ("topic", "configs"),
+    [
+        ("app.queue.q", {}),
+        ("app.queue.q", {"distlog.trim.finished.queue": "app.queue.q"}),
+        ("app.dead.q", {"errors.deadletterqueue.group.enable": "true"}),
+        ("app.bindings", {"cleanup.policy": "compact,delete"}),
+    ],
+)
 @run_by(sharded, 2, node_count=1)
-async def test_foreign_topic_loses_its_retention_once(shards, *, topic):
+async def test_foreign_topic_loses_its_retention(shards, *, topic, configs):
     async with new_program(shards) as broker, any_client(shards, 0) as client:
-        await client.create_topic(topic, retention_age_ms=1000, retention_size=1 << 20)
+        await client.create_topic(topic, retention_age_ms=1, retention_size=1, configs=configs)
         await declare(broker)
         found = await client.describe_topic(topic)
         assert (found.retention_age_ms, found.retention_size) == (0, 0)
-        await client.configure_topic(topic, retention_age_ms=60_000)
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_operator_may_limit_dead_letters(shards):
+    async with new_program(shards) as broker, any_client(shards, 0) as client:
         await declare(broker)
-        assert (await client.describe_topic(topic)).retention_age_ms == 60_000
+        await client.configure_topic("app.dead.q", retention_age_ms=60_000)
+        await declare(broker)
+        assert (await client.describe_topic("app.dead.q")).retention_age_ms == 60_000
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_sender_repeats_a_check_that_a_shard_has_missed(shards):
+    topic = "app.queue.q"
+    async with new_program(shards) as broker, any_client(shards, 0) as client:
+        await client.create_topic(topic, partition_count=2, shards="all", retention_age_ms=1)
+        shards[1].kill_all()
+        await declare(broker)
+        await shards[1].restart_all()
+        await asyncio.sleep(CHECK_INTERVAL_S)
+        await broker.publish(Publish("", "q", b"task", "a", None, [], False))
+        assert (await client.describe_topic(topic)).retention_age_ms == 0
