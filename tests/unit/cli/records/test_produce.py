@@ -20,6 +20,7 @@ from distlog.errors import RecordTooLarge, TopicNotFound, Unreachable
 from tests.support.client_faults import Fault
 from tests.support.commands import distlog, finish, parsed, start
 from tests.support.fake_cluster import RECORD_SIZE_MAX, FakeCluster
+from tests.support.process_cluster import until
 from tests.support.running import run
 
 
@@ -163,13 +164,31 @@ async def test_input_error_follows_earlier_lines(tmp_path: Path) -> None:
         assert str(refusal) in str(summary.error), "the limit is that of the cluster"
 
 
-async def test_giving_up_reports_uncertain_lines(tmp_path: Path) -> None:
+async def test_giving_up_reports_uncertain_lines(tmp_path: Path, monkeypatch) -> None:
+    loop = asyncio.get_running_loop()
+    now = loop.time
+    feed = produce.feed
+
+    async def pass_timeout(producer):
+        """Move the clock, because a short timeout would also limit the first two lines."""
+
+        async def is_stuck():
+            return producer.acknowledged_count == 2 and len(cluster.log) > 2
+
+        await until(is_stuck, "the third line gets no answer")
+        monkeypatch.setattr(loop, "time", lambda: now() + 11)
+
+    async def watched_feed(producer, *arguments):
+        tasks.create_task(pass_timeout(producer))
+        return await feed(producer, *arguments)
+
+    monkeypatch.setattr(produce, "feed", watched_feed)
     faulty = FakeCluster(faults=[Fault.NONE, Fault.NONE, Fault.MUTE])
-    async with faulty as cluster:
+    async with faulty as cluster, asyncio.TaskGroup() as tasks:
         # Each line is long enough to fill a block.
         lines = [bytes([letter]) * (64 << 10) for letter in b"abcd"]
         path = file_of(tmp_path, b"\n".join(lines))
-        summary = await produced(cluster, path, "--timeout", "0.2")
+        summary = await produced(cluster, path, "--timeout", "10")
         assert cluster.log[:2] == lines[:2]
         assert summary.first_line_not_acknowledged == 3
         assert summary.error is not None
