@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from random import Random
 
 from distlog.errors import DiskFailed
 from tests.crash.log_life import (
+    PATH,
     Life,
     check_at_checkpoint,
     check_goes_on,
@@ -14,7 +16,7 @@ from tests.crash.log_life import (
 )
 from tests.crash.storage.crashes import cut_everywhere, fail_every_sync
 from tests.support.crash_tally import CrashTally
-from tests.support.damage import READING, is_change, power_cuts
+from tests.support.damage import READING, files_of, is_change, power_cuts
 from tests.support.simulated_disk import SimulatedDisk
 
 
@@ -85,14 +87,23 @@ def crash_again(life: Life, disk: SimulatedDisk, random: Random, *, full: bool) 
         nonlocal cases
         if not is_change(twin, operation, path):
             return
-        for survivor in power_cuts(twin, random, count=1, full=full) if full else few_cuts():
+        for survivor in new_cuts() if full else few_cuts():
             check(life, survivor)
             cases += 1
+
+    def new_cuts() -> Iterator[SimulatedDisk]:
+        """Skip the cuts that leave the same bytes as an earlier one.  Most do."""
+        for survivor in power_cuts(twin, random, count=1, full=True):
+            files = tuple(files_of(survivor, PATH).items())
+            if files not in seen:
+                seen.add(files)
+                yield survivor
 
     def few_cuts() -> tuple[SimulatedDisk, SimulatedDisk]:
         return twin.crash_keeping([]), twin.crash(random)
 
     for check in (check_recovered, check_at_checkpoint):
+        seen = set()
         twin = disk.kill()
         twin.hook = again
         check(life, twin)
