@@ -33,6 +33,8 @@ from distlog.server.kafka.wire.schema import ZERO_UUID, Array
 # In every version, the number of a partition follows its error code.
 PARTITION_INDEX_POSITION = 2
 TOPIC_ID_VERSION = 12
+# kafka-go's writers ask in this version, and aiokafka in an older one.  Neither names its software.
+KAFKA_GO_VERSION = 8
 
 
 async def metadata(
@@ -82,10 +84,11 @@ async def metadata(
     listed: list[Broker] = []
     for shard in brokers.values():
         listed += shard.reachable + (shard.lost if body.topics else ())
-    if is_incomplete and not request.caller.software:
+    may_be_aiokafka = not request.caller.software and request.version < KAFKA_GO_VERSION
+    if is_incomplete and may_be_aiokafka:
         # aiokafka forgets a topic that is missing or has an error, and its group then idles for
-        # five minutes.  It ignores a response without brokers.  Clients that name their software
-        # keep their brokers: librdkafka would drop them, and kafka-python would raise.
+        # five minutes.  It ignores a response without brokers.  Other clients need the list:
+        # librdkafka and kafka-go would drop their brokers, and kafka-python would raise.
         listed = []
     operations_on_cluster = OMITTED
     if body.include_cluster_authorized_operations:

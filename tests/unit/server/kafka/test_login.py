@@ -278,17 +278,24 @@ async def test_stale_node_names_no_leader_for_a_topic(server):
     assert topics["orders"].error_code == Code.LEADER_NOT_AVAILABLE
 
 
-@pytest.mark.parametrize("software", ["", "kafka-python"])
+@pytest.mark.parametrize(
+    ("software", "version", "count"), [("", 5, 0), ("kafka-python", 5, 1), ("", 8, 1)]
+)
 @run_by(run, None, takes_open_passwords=True)
-async def test_stale_node_lists_brokers_only_for_named_software(server, *, software):
+async def test_stale_node_hides_brokers_only_from_aiokafka(server, *, software, version, count):
     client, _ = await shaken(server, "PLAIN")
     assert (await said(client, GOOD)).error_code == Code.NONE
     if software:
         versions = {"client_software_name": software, "client_software_version": "3"}
         await client.call(Key.API_VERSIONS, 3, versions)
     server.node.log.policy.set_stale(True)
-    response = await client.call(Key.METADATA, 1, {"topics": [{"name": "orders"}]})
-    assert bool(response.brokers) == bool(software)
+    values = {
+        "topics": [{"name": "orders"}],
+        "include_cluster_authorized_operations": False,
+        "include_topic_authorized_operations": False,
+    }
+    response = await client.call(Key.METADATA, version, values)
+    assert len(response.brokers) == count
 
 
 @run_by(run, None, takes_open_passwords=True)
