@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 
 from distlog.celery import protocol
 from distlog.celery.bridge.bindings import Bindings
@@ -12,7 +13,13 @@ from distlog.celery.bridge.revocations import Revocations
 from distlog.celery.bridge.task_queues import TaskQueue
 from distlog.celery.bridge.topics import FOREVER, ensure_topic
 from distlog.client import Client
-from distlog.errors import InvalidRequest
+from distlog.errors import DistlogError, InvalidRequest
+
+logger = logging.getLogger("distlog.client.celery")
+
+# The pause between two checks of the queues' settings.  A shard may have been down at a queue's
+# declaration, or another program may have created a deleted topic again.
+CHECK_INTERVAL_S = 60.0
 
 
 class Broker:
@@ -29,6 +36,7 @@ class Broker:
         # The task queues that this program has declared.
         self._declared: set[str] = set()
         self._opening = asyncio.Lock()
+        self._checking: asyncio.Task[None] | None = None
 
     async def connect(self) -> None:
         """Check that the cluster answers, and read the bindings."""
@@ -37,9 +45,19 @@ class Broker:
         async with self._opening:
             if self._bindings is None:
                 self._bindings = Bindings(await self._client.table(topic))
+                self._checking = asyncio.create_task(self._check_queues())
                 return
         # After a refused login, lookups fail until the table has read again.
         await self._bindings.refresh()
+
+    async def _check_queues(self) -> None:
+        while True:
+            await asyncio.sleep(CHECK_INTERVAL_S)
+            for name, queue in list(self._task_queues.items()):
+                try:
+                    await queue.correct_settings()
+                except DistlogError as error:
+                    logger.warning("a check failed queue=%r problem=%r", name, str(error))
 
     @property
     def bindings(self) -> Bindings:
@@ -141,6 +159,8 @@ class Broker:
             await self.private.publish(kind, request)
 
     async def close(self) -> None:
+        if self._checking is not None:
+            self._checking.cancel()
         if self._bindings is not None:
             self._bindings.close()
         self.revocations.close()

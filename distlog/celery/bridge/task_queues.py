@@ -19,6 +19,7 @@ from distlog.client.admin import shards_of_topic
 from distlog.errors import (
     GroupNotEmpty,
     GroupNotFound,
+    InvalidRequest,
     NotAuthorized,
     ShardUnavailable,
     TopicNotFound,
@@ -37,14 +38,11 @@ PURGE_STEP_COUNT = 2000
 TAKE_TIMEOUT_S = 4.0
 # How long a step of a declaration or a join waits for further shards.
 SHARD_TIMEOUT_S = 2.0
-# How often a sender checks the topics again.  A shard may have been down at the last check, or
-# another program may have created a deleted topic again.
-CHECK_INTERVAL_S = 60.0
 TRIMS_FINISHED = "distlog.trim.finished.enable"
 
 
 class TaskQueue:
-    """One queue.  All its state is in the cluster."""
+    """One queue.  Its tasks and their progress are in the cluster."""
 
     def __init__(self, client: Client, settings: Open, name: str) -> None:
         self._client = client
@@ -58,7 +56,8 @@ class TaskQueue:
             # have the waiting tasks trimmed.
             self._topic: {"distlog.trim.finished.queue": self._topic},
         }
-        self._next_check_s = -math.inf
+        # The last check found settings that can lose tasks, and could not correct them.
+        self._is_unsafe = False
 
     async def ensure(self) -> None:
         """Create the topics and the queue if they are missing, and correct their settings."""
@@ -66,15 +65,23 @@ class TaskQueue:
             await self._create(self._dead_letters)
             await self._create(self._topic)
         async with self._unless_a_shard_is_down():
-            await self._adopt_if_foreign(self._topic)
-            with contextlib.suppress(TopicNotFound):
-                await self._adopt_if_foreign(self._dead_letters)
+            await self.correct_settings()
             # Join once, so that counts and alerts also cover a queue that never had a worker.
             with contextlib.suppress(NotAuthorized):
                 if await self._describe() is None:
                     worker = await self.join()
                     await worker.close()
-        self._next_check_s = asyncio.get_running_loop().time() + CHECK_INTERVAL_S
+
+    async def correct_settings(self) -> None:
+        """Make the existing topics keep their records.  Raises InvalidRequest if it cannot."""
+        try:
+            for topic in (self._topic, self._dead_letters):
+                with contextlib.suppress(TopicNotFound):
+                    await self._adopt_if_foreign(topic)
+        except InvalidRequest:
+            self._is_unsafe = True
+            raise
+        self._is_unsafe = False
 
     @contextlib.asynccontextmanager
     async def _unless_a_shard_is_down(self) -> AsyncIterator[None]:
@@ -117,21 +124,22 @@ class TaskQueue:
     async def _adopt_if_foreign(self, topic: str) -> None:
         found = await self._client.describe_topic(topic)
         has_configs = self._needed_configs[topic].items() <= found.configs.items()
-        if topic == self._topic:
-            keeps_records = has_retention(found)
-        else:
-            # Operators may limit the dead letters, once the bridge has set up their topic.
-            keeps_records = has_retention(found) or TRIMS_FINISHED in found.configs
-        if not (has_configs and keeps_records):
+        if has_configs and has_retention(found):
+            return
+        was_set_up = has_configs and TRIMS_FINISHED in found.configs
+        if not was_set_up:
             await adopt_topic(self._client, topic, self._configs_of(topic))
+        elif topic == self._topic:
+            # Operators may change its other settings, and the retention of the dead letters.
+            await adopt_topic(self._client, topic, {})
 
     def _configs_of(self, topic: str) -> dict[str, str]:
         given = dict(self._settings.topic_configs)
         return {TRIMS_FINISHED: "true", **given, **self._needed_configs[topic]}
 
     async def publish(self, request: Publish) -> None:
-        if asyncio.get_running_loop().time() >= self._next_check_s:
-            await self.ensure()
+        if self._is_unsafe:
+            await self.correct_settings()
         produce = partial(
             self._client.produce,
             self._topic,

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 from datetime import timedelta
 
 from distlog.client import Client, TopicRange
 from distlog.errors import InvalidRequest, NotAuthorized, TopicNotFound
+
+logger = logging.getLogger("distlog.client.celery")
 
 FOREVER = timedelta(0)
 MILLISECOND = timedelta(milliseconds=1)
@@ -70,3 +73,4 @@ async def adopt_topic(
             f"`distlog topic configure {topic} {flags}`"
         )
         raise InvalidRequest("topic", problem) from None
+    logger.warning("replaced settings that could lose records topic=%s new=%s", topic, wanted)

@@ -5,8 +5,7 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 
-from distlog.celery.bridge.broker import Broker
-from distlog.celery.bridge.task_queues import CHECK_INTERVAL_S
+from distlog.celery.bridge.broker import CHECK_INTERVAL_S, Broker
 from distlog.celery.protocol import DeclareQueue, Open, Publish
 from distlog.errors import ShardUnavailable
 from tests.simulation.queues.jobs import EAGER
@@ -129,13 +128,41 @@ async def test_operator_may_limit_dead_letters(shards):
 
 
 @run_by(sharded, 2, node_count=1)
-async def test_sender_repeats_a_check_that_a_shard_has_missed(shards):
+async def test_idle_program_repeats_a_check_that_a_shard_has_missed(shards):
     topic = "app.queue.q"
     async with new_program(shards) as broker, any_client(shards, 0) as client:
         await client.create_topic(topic, partition_count=2, shards="all", retention_age_ms=1)
         shards[1].kill_all()
         await declare(broker)
         await shards[1].restart_all()
-        await asyncio.sleep(CHECK_INTERVAL_S)
-        await broker.publish(Publish("", "q", b"task", "a", None, [], False))
+        await asyncio.sleep(CHECK_INTERVAL_S + 1)
         assert (await client.describe_topic(topic)).retention_age_ms == 0
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_correction_keeps_the_operators_other_settings(shards):
+    topic = "app.queue.q"
+    configs = {"distlog.trim.finished.enable": "false"}
+    async with new_program(shards) as broker, any_client(shards, 0) as client:
+        await declare(broker)
+        await client.configure_topic(topic, retention_age_ms=60_000, configs=configs)
+        await declare(broker)
+        found = await client.describe_topic(topic)
+        assert found.retention_age_ms == 0
+        assert configs.items() <= found.configs.items()
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_checks_delay_no_task_while_shard_0_is_down(shards):
+    task = Publish("", "q", b"task", "a", None, [], False)
+    async with new_program(shards) as broker, any_client(shards, 0) as client:
+        await client.create_topic("app.queue.q", shards=1)
+        await declare(broker)
+        await broker.publish(task)
+        shards[0].kill_all()
+        for _ in range(3):
+            await asyncio.sleep(CHECK_INTERVAL_S / 2)
+            async with asyncio.timeout(1):
+                await broker.publish(task)
+        await shards[0].restart_all()
+        assert (await client.describe_topic("app.queue.q")).record_count == 4

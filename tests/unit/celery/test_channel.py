@@ -354,3 +354,13 @@ def test_sender_that_cannot_adopt_a_topic_names_the_command(tmp_path):
         administer(str(refused.value).split("`")[1])
         send(connection, 2)
         assert payloads(JOBS(connection)) == [2]
+
+        administer("distlog topic configure celery.queue.jobs --set retention.ms=60000")
+        with pytest.raises(PreconditionFailed):
+            JOBS(connection).declare()
+        publish = connection.Producer().publish
+        with pytest.raises(PreconditionFailed, match="lacks Celery's settings") as refused:
+            publish(3, routing_key="jobs")
+        administer(str(refused.value).split("`")[1])
+        publish(4, routing_key="jobs")
+        assert payloads(JOBS(connection)) == [4]
