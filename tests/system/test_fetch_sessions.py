@@ -14,7 +14,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from kafka import KafkaConsumer, TopicPartition
 
 from tests.support.kafka_clients import TIMEOUT_MS, TIMEOUT_S, confluent_write
-from tests.support.process_cluster import ProcessCluster
+from tests.support.process_cluster import ProcessCluster, until
 from tests.system.conftest import MakeCluster
 from tests.system.kafka_tools import JAVA, needs_java
 
@@ -87,7 +87,14 @@ def test_one_session_delivers_every_record_once(
             assert not positions or "distlog_kafka_fetch_sessions 1.0" in metrics(cluster)
             confluent_write(address, "jobs", [bytes(50)] * count, "none", **evenly)
             positions += [next(records) for _ in range(count)]
-        # The consumer ends, and closes its session.
+        # The consumer ends.  Java's also closes its session.
         assert list(records) == []
     check_no_gaps(positions)
+    # A node repeats a recent page, which would hide errors of the last rounds.
+    recent = metrics(cluster)
+
+    async def has_new_page() -> bool:
+        return metrics(cluster) != recent
+
+    asyncio.run(until(has_new_page, "the node computes its metrics again"))
     assert not [line for line in metrics(cluster) if "FETCH_SESSION" in line]

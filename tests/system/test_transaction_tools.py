@@ -15,7 +15,7 @@ from confluent_kafka import KafkaException, Producer
 from distlog import Client
 from tests.support import released
 from tests.support.kafka_clients import TIMEOUT_S
-from tests.support.process_cluster import ProcessCluster
+from tests.support.process_cluster import ProcessCluster, until
 from tests.system.commands import run
 from tests.system.conftest import MakeCluster
 from tests.system.kafka_tools import needs_java, tool
@@ -63,6 +63,9 @@ async def test_runbook_frees_the_readers(make_cluster: MakeCluster) -> None:
         with urllib.request.urlopen(f"http://{cluster['n1'].http_address}/metrics") as page:
             return str(page.read().decode())
 
+    async def reports_none_open() -> bool:
+        return "\ndistlog_transactions_open 0.0\n" in metrics()
+
     producer = write(producer_of(cluster))
     async with Client(cluster.addresses) as client:
         await client.produce("orders", b"behind it")
@@ -77,6 +80,8 @@ async def test_runbook_frees_the_readers(make_cluster: MakeCluster) -> None:
         ]
     assert "no transaction is open" in await say(aborting)
     assert json.loads(await say(f"{describing.partition('#')[0]} --json"))["state"] == "aborted"
+    # A node repeats a recent page, and the commands can be quicker than that.
+    await until(reports_none_open, "the metrics show no open transaction")
     assert 'distlog_transactions_ended_total{outcome="forced"} 1.0' in metrics()
     with pytest.raises(KafkaException, match="fenced"):
         producer.commit_transaction(TIMEOUT_S)
