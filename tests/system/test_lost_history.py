@@ -29,6 +29,7 @@ from distlog import SyncClient
 from distlog.api.log.v1 import log_pb2
 from distlog.api.log.v1.log_pb2_grpc import LogStub, QueuesStub
 from distlog.errors import InvalidRequest
+from distlog.state.ids import index_of
 from tests.support.kafka_clients import TIMEOUT_S
 from tests.support.process_cluster import NodeProcess
 from tests.system.commands import run
@@ -300,7 +301,9 @@ def ids(place: Place) -> Iterator[None]:
             value = client.encoder(name, schema)({name: 1})
             client.create_topic(name)
             term = client.node_status(place.node.address).term
-            return int.from_bytes(value[1:5]), client.describe_topic(name).topic_id, term
+            # The id's high bits depend on what other clients have created in the same entry.
+            topic_index = index_of(client.describe_topic(name).topic_id)
+            return int.from_bytes(value[1:5]), topic_index, term
 
     yield
     lost = created("lost")
