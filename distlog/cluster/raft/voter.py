@@ -432,8 +432,9 @@ class Raft:
     def _replicate(self) -> None:
         """Let the library send entries to the followers that lack some and have room.
 
-        The other followers get a heartbeat when one is due.  A follower with a full disk gets only
-        heartbeats, and its replies report when it has space again.
+        The other followers get a heartbeat when one is due.  A follower with a full disk gets no
+        entries, and its replies report when it has space again.  It still learns that it needs a
+        snapshot, because after a rejoin the snapshot frees its disk.
         """
         journal = self.journal
         followers = self.followers
@@ -443,10 +444,11 @@ class Raft:
         ready: dict[str, int] = {}
         for follower in self.replicas.reachable:
             next_index = followers.next_index[follower]
-            if next_index <= journal.last_index and follower not in followers.full:
+            if next_index <= journal.last_index:
                 if next_index <= journal.first_index:
                     followers.stranded.setdefault(follower, False)
-                if follower not in followers.stranded and window.has_room(follower):
+                is_blocked = follower in followers.stranded or follower in followers.full
+                if not is_blocked and window.has_room(follower):
                     ready[follower] = next_index
                     continue
             if self._heartbeat_is_due:

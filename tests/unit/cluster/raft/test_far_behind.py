@@ -12,7 +12,7 @@ from tests.support.voters import Voters, directory_of
 
 def a_voter_that_lacks_what_the_leader_has_forgotten() -> Voters:
     """Return a cluster whose leader `a` has compacted entries that the reconnected `c` lacks."""
-    cluster = Voters(journal_file_size_max=2000)
+    cluster = Voters(journal_file_size_max=2000, reserve_size=1 << 20)
     cluster.elect("a", "b", "c")
     cluster.settle("a", "b", "c")
     cluster["a"].raft.peer_disconnected("c")
@@ -41,6 +41,25 @@ def test_far_behind_voter_is_notified_and_quiet() -> None:
     assert not cluster.queues["c", "b"], "it hears its leader, and campaigns with nobody"
     assert cluster["c"].raft.term == term
     assert cluster["c"].raft.leader_id == "a"
+
+
+def test_full_voter_is_notified_too() -> None:
+    """After a rejoin, only the snapshot removes the segments that fill its disk."""
+    cluster = a_voter_that_lacks_what_the_leader_has_forgotten()
+    full = cluster["c"]
+    full.disk.capacity = full.disk.used
+    assert full.reserve.give_up(full.reserve.size // 2)
+    needed: list[int] = []
+    full.raft.checkpoint_needed = needed.append
+    leader = cluster["a"].raft
+    # The leader knows nothing of a new member, so it begins at the end of its journal.
+    leader.followers.next_index["c"] = leader.journal.last_index
+    for _ in range(10):
+        cluster.tick("a")
+        cluster.exchange("a", "b")
+        cluster.exchange("a", "c")
+    assert leader.followers.lacking_space == {"c": "bytes"}
+    assert set(needed) == {leader.journal.first_index}
 
 
 def test_notice_of_other_leader_or_term_is_ignored() -> None:

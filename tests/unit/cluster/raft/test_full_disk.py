@@ -82,6 +82,21 @@ def test_entries_are_not_resent_to_full_follower() -> None:
     assert sent == 0
 
 
+def test_refusing_follower_learns_of_compaction() -> None:
+    cluster = led_by_a()
+    fill_disk(cluster["b"])
+    needed: list[int] = []
+    cluster["b"].raft.checkpoint_needed = needed.append
+    for number in range(5):
+        cluster.propose("a", b"%d" % number)
+        cluster.settle("a", "b", "c")
+    leader = cluster["a"].raft
+    assert (leader.followers.full, needed) == ({"b"}, [])
+    leader.journal.compact(leader.last_applied - 1)
+    cluster.settle("a", "b", "c", rounds=8)
+    assert set(needed) == {leader.journal.first_index}
+
+
 def test_follower_catches_up_when_space_returns() -> None:
     cluster = led_by_a()
     fill_disk(cluster["b"])
