@@ -74,7 +74,7 @@ async def until_full(cluster: ProcessCluster, wanted: Collection[str]) -> None:
 
 
 async def keep_filling(cluster: ProcessCluster, found: dict[str, FileSystem]) -> None:
-    """Fill the disks again until all nodes are full.
+    """Fill these disks again until their nodes are full.
 
     A checkpoint may free some space after a fill.  Once the followers are full, the leader takes no
     more records, so only a command that frees space makes it write.
@@ -86,10 +86,10 @@ async def keep_filling(cluster: ProcessCluster, found: dict[str, FileSystem]) ->
                 disk.fill()
             with suppress(StorageFull, NoLeader, OutcomeUnknown):
                 await client.trim_topic(start_offset=0)
-            statuses = await cluster.statuses(NODE_IDS)
+            statuses = await cluster.statuses(found)
             return all(status and status.storage_full for status in statuses.values())
 
-        await until(are_full, "all nodes are full", describe=cluster.describe)
+        await until(are_full, f"full: {sorted(found)}", describe=cluster.describe)
 
 
 def scrape(address: str) -> dict[str, float]:
@@ -127,6 +127,7 @@ async def test_full_node_skips_writes_until_space_returns(
         begun = time.monotonic()
         # Acknowledged records may be on the other two nodes only.
         await load.allow(2 * STEP)
+        await keep_filling(cluster, {victim: found[victim]})
         await until_full(cluster, [victim])
         noticed = time.monotonic() - begun
         # Now, because the node refuses reads once it has lagged for a while.
