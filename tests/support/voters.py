@@ -117,6 +117,15 @@ class Voter:
             self.applied.append((raft_index, payload[1:]))
         return payload
 
+    def fill_disk(self) -> None:
+        """Fill the disk as another program would, and use up the writes' share of the reserve."""
+        self.disk.capacity = self.disk.used
+        assert self.reserve.give_up(self.reserve.size // 2)
+
+    def free_disk(self) -> None:
+        self.disk.capacity = None
+        assert self.reserve.restore()
+
     def sync(self) -> None:
         """Finish a group fsync of everything written so far.
 

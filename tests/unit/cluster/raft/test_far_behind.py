@@ -47,8 +47,7 @@ def test_full_voter_is_notified_too() -> None:
     """After a rejoin, only the snapshot removes the segments that fill its disk."""
     cluster = a_voter_that_lacks_what_the_leader_has_forgotten()
     full = cluster["c"]
-    full.disk.capacity = full.disk.used
-    assert full.reserve.give_up(full.reserve.size // 2)
+    full.fill_disk()
     needed: list[int] = []
     full.raft.checkpoint_needed = needed.append
     leader = cluster["a"].raft

@@ -6,22 +6,11 @@ The cluster continues, and the voter catches up when it has space.
 from __future__ import annotations
 
 from distlog.cluster.raft.messages import AppendEntries, AppendReply
-from tests.support.voters import Voter, Voters
+from tests.support.voters import Voters
 
 RESERVE_SIZE = 1 << 20
 # The zeros take the place of an entry's command count.
 LARGE = [bytes(8) + bytes([number]) * 50_000 for number in range(20)]
-
-
-def fill_disk(voter: Voter) -> None:
-    """Fill the disk as another program would, and let writes use up their share of the reserve."""
-    voter.disk.capacity = voter.disk.used
-    assert voter.reserve.give_up(RESERVE_SIZE // 2)
-
-
-def free_disk(voter: Voter) -> None:
-    voter.disk.capacity = None
-    assert voter.reserve.restore()
 
 
 def led_by_a() -> Voters:
@@ -39,7 +28,7 @@ def replies(cluster: Voters, sender: str) -> list[AppendReply]:
 
 def test_a_full_follower_answers_without_acknowledging() -> None:
     cluster = led_by_a()
-    fill_disk(cluster["b"])
+    cluster["b"].fill_disk()
     before = cluster["b"].journal.last_index
     cluster.lose("b")
     cluster.propose("a", b"second")
@@ -55,7 +44,7 @@ def test_a_full_follower_answers_without_acknowledging() -> None:
 
 def test_majority_continues_without_full_follower() -> None:
     cluster = led_by_a()
-    fill_disk(cluster["b"])
+    cluster["b"].fill_disk()
     for number in range(10):
         cluster.propose("a", b"%d" % number)
         cluster.settle("a", "b", "c")
@@ -66,7 +55,7 @@ def test_majority_continues_without_full_follower() -> None:
 
 def test_entries_are_not_resent_to_full_follower() -> None:
     cluster = led_by_a()
-    fill_disk(cluster["b"])
+    cluster["b"].fill_disk()
     cluster.propose("a", b"second")
     cluster.settle("a", "b", "c")
     sent = 0
@@ -84,7 +73,7 @@ def test_entries_are_not_resent_to_full_follower() -> None:
 
 def test_refusing_follower_learns_of_compaction() -> None:
     cluster = led_by_a()
-    fill_disk(cluster["b"])
+    cluster["b"].fill_disk()
     needed: list[int] = []
     cluster["b"].raft.checkpoint_needed = needed.append
     for number in range(5):
@@ -99,11 +88,11 @@ def test_refusing_follower_learns_of_compaction() -> None:
 
 def test_follower_catches_up_when_space_returns() -> None:
     cluster = led_by_a()
-    fill_disk(cluster["b"])
+    cluster["b"].fill_disk()
     commands = [b"%d" % number for number in range(10)]
     cluster.propose("a", *commands)
     cluster.settle("a", "b", "c")
-    free_disk(cluster["b"])
+    cluster["b"].free_disk()
     cluster.settle("a", "b", "c", rounds=8)
     assert cluster["a"].raft.followers.lacking_space == {}
     assert cluster["b"].applied == cluster["a"].applied
@@ -153,7 +142,7 @@ def test_apply_waits_when_reserve_is_too_small() -> None:
     assert b.raft.commit_index > b.raft.last_applied
     assert not b.raft.can_apply
     assert not b.raft.has_work, "there is nothing that a step could do about it"
-    free_disk(b)
+    b.free_disk()
     cluster.settle("a", "b", "c", rounds=8)
     assert b.applied == cluster["a"].applied
 
@@ -176,8 +165,8 @@ def test_earlier_proposals_may_use_half_of_reserve() -> None:
 
 def test_full_voters_still_vote_and_one_may_lead() -> None:
     cluster = led_by_a()
-    fill_disk(cluster["b"])
-    fill_disk(cluster["c"])
+    cluster["b"].fill_disk()
+    cluster["c"].fill_disk()
     cluster.lose("a")
     cluster.elect("b", "c")
     cluster.settle("b", "c")
