@@ -135,7 +135,9 @@ class TaskQueue:
 
     def _configs_of(self, topic: str) -> dict[str, str]:
         given = dict(self._settings.topic_configs)
-        return {TRIMS_FINISHED: "true", **given, **self._needed_configs[topic]}
+        # After the queue's deletion, any reader of the dead letters would have them trimmed.
+        trims = "false" if topic == self._dead_letters else "true"
+        return {TRIMS_FINISHED: trims, **given, **self._needed_configs[topic]}
 
     async def publish(self, request: Publish) -> None:
         if self._is_unsafe:

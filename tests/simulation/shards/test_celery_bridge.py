@@ -83,7 +83,7 @@ async def test_worker_restores_dead_letters_while_a_shard_is_down(shards):
             assert await worker.take(1, timeout_s=5)
         await shards[1].restart_all()
         found = await client.describe_topic("app.dead.q")
-        assert found.configs["distlog.trim.finished.enable"] == "true"
+        assert found.configs["distlog.trim.finished.enable"] == "false"
 
 
 @run_by(sharded, 2, node_count=1, replicated_log=EAGER)
@@ -98,6 +98,21 @@ async def test_other_readers_trim_no_tasks_of_a_deleted_queue(shards):
             assert len(await drain(client, topic, group)) == 4
             await asyncio.sleep(5)
             assert (await client.describe_topic(topic)).record_count == kept_count
+
+
+@run_by(sharded, 2, node_count=1, replicated_log=EAGER)
+async def test_other_readers_trim_no_dead_letters_of_a_deleted_queue(shards):
+    async with new_program(shards) as broker, any_client(shards, 0) as client:
+        await declare(broker)
+        await broker.publish(Publish("", "q", b"task", "a", None, [], False))
+        queue = await broker.queue("q")
+        async with await queue.join() as worker:
+            (job,) = await worker.take(1, timeout_s=10)
+            job.reject("unknown task")
+        assert len(await drain(client, "app.dead.q", "alerts")) == 1
+        await queue.delete()
+        await asyncio.sleep(5)
+        assert (await client.describe_topic("app.dead.q")).record_count == 1
 
 
 @pytest.mark.parametrize(

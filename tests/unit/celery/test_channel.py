@@ -240,7 +240,7 @@ def test_deleted_dead_letters_return_without_retention():
         Inbox(worker).next().reject()
         found = log.describe_topic("celery.dead.jobs")
     assert found.retention_size == 0
-    assert found.configs["distlog.trim.finished.enable"] == "true"
+    assert found.configs["distlog.trim.finished.enable"] == "false"
 
 
 def test_queue_counts_tasks_before_first_worker(connection, log, topic):
