@@ -19,6 +19,7 @@ DEFAULT_PORT = 8400
 DEFAULT_PREFIX = "celery"
 # A prefix has no dot, so that the topics of two prefixes never have the same name.
 PREFIX = re.compile(r"[A-Za-z0-9_-]{1,64}")
+RETENTION_CONFIGS = frozenset(["cleanup.policy", "retention.bytes", "retention.ms"])
 
 
 class Options(msgspec.Struct):
@@ -40,6 +41,9 @@ def settings_of(connection: Connection) -> tuple[ClientSettings, Open]:
         options = msgspec.convert(dict(connection.transport_options), Options)
     except msgspec.ValidationError as error:
         raise InvalidRequest("broker_transport_options", str(error)) from None
+    if refused := sorted(RETENTION_CONFIGS & options.topic_configs.keys()):
+        problem = f"a queue must keep its waiting tasks: remove {', '.join(refused)}"
+        raise InvalidRequest("topic_configs", problem)
     urls = [parse_url(each if "://" in each else f"distlog://{each}") for each in connection.alt]
 
     def part(name: str) -> Any:

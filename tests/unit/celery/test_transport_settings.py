@@ -37,6 +37,13 @@ def test_wrong_setting_is_named(url, options, named):
         settings_of(Connection(url, **options))
 
 
+@pytest.mark.parametrize("name", ["cleanup.policy", "retention.bytes", "retention.ms"])
+def test_retention_is_refused(name):
+    connection = Connection("distlog://a", transport_options={"topic_configs": {name: "1"}})
+    with pytest.raises(InvalidRequest, match=f"topic_configs: .* remove {name}"):
+        settings_of(connection)
+
+
 def test_topic_patterns():
     keys = ["", "a", "a.b", "a.b.c", "ab", "c"]
     expected = {
