@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Awaitable, Callable
 
 from distlog.celery import protocol
 from distlog.celery.bridge.bindings import Bindings
@@ -20,6 +21,8 @@ logger = logging.getLogger("distlog.client.celery")
 # The pause between two checks of the queues' settings.  A shard may have been down at a queue's
 # declaration, or another program may have created a deleted topic again.
 CHECK_INTERVAL_S = 60.0
+# Checks run together, because each one of a shard that is down waits for its timeout.
+CHECK_COUNT_MAX = 64
 
 
 class Broker:
@@ -29,6 +32,9 @@ class Broker:
         self._client = client
         self.settings = settings
         self.session_count = 0
+        # The program has begun to consume a task queue.
+        self.is_worker = False
+        self._bindings_topic = f"{settings.prefix}.bindings"
         self.revocations = Revocations(client, settings.prefix)
         self.private = PrivateQueues(client, settings.prefix)
         self._bindings: Bindings | None = None
@@ -40,24 +46,33 @@ class Broker:
 
     async def connect(self) -> None:
         """Check that the cluster answers, and read the bindings."""
-        topic = f"{self.settings.prefix}.bindings"
-        await ensure_topic(self._client, topic, "compact", FOREVER)
+        await self._ensure_bindings_topic()
         async with self._opening:
             if self._bindings is None:
-                self._bindings = Bindings(await self._client.table(topic))
-                self._checking = asyncio.create_task(self._check_queues())
+                self._bindings = Bindings(await self._client.table(self._bindings_topic))
+                self._checking = asyncio.create_task(self._check_topics())
                 return
         # After a refused login, lookups fail until the table has read again.
         await self._bindings.refresh()
 
-    async def _check_queues(self) -> None:
+    async def _ensure_bindings_topic(self) -> None:
+        await ensure_topic(self._client, self._bindings_topic, "compact", FOREVER)
+
+    async def _check_topics(self) -> None:
+        room = asyncio.Semaphore(CHECK_COUNT_MAX)
+
+        async def run(check: Callable[[], Awaitable[None]]) -> None:
+            try:
+                async with room:
+                    await check()
+            except DistlogError as error:
+                logger.warning("cannot check or correct a topic's settings problem=%r", str(error))
+
         while True:
             await asyncio.sleep(CHECK_INTERVAL_S)
-            for name, queue in list(self._task_queues.items()):
-                try:
-                    await queue.correct_settings()
-                except DistlogError as error:
-                    logger.warning("a check failed queue=%r problem=%r", name, str(error))
+            checks = [self._ensure_bindings_topic, self.revocations.ensure_topic]
+            checks += [queue.check for queue in self._task_queues.values()]
+            await asyncio.gather(*map(run, checks))
 
     @property
     def bindings(self) -> Bindings:
@@ -73,7 +88,8 @@ class Broker:
 
     def _task_queue(self, name: str) -> TaskQueue:
         if name not in self._task_queues:
-            self._task_queues[name] = TaskQueue(self._client, self.settings, name)
+            queue = TaskQueue(self._client, self.settings, name, lambda: self.is_worker)
+            self._task_queues[name] = queue
         return self._task_queues[name]
 
     async def declare_queue(self, request: protocol.DeclareQueue, owner: object) -> protocol.Counts:

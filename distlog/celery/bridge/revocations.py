@@ -33,7 +33,7 @@ class Revocations:
         self._loading = asyncio.Lock()
 
     async def add(self, request: protocol.Revoke) -> None:
-        await self._ensure_topic()
+        await self.ensure_topic()
         async with self._client.producer(self._topic) as producer:
             for key in (*map(str.encode, request.task_ids), *request.stamps):
                 await producer.produce(b"revoked", key=key)
@@ -41,7 +41,7 @@ class Revocations:
     async def load(self) -> None:
         """Read all revocations so far, and follow the later ones."""
         async with self._loading:
-            await self._ensure_topic()
+            await self.ensure_topic()
             if self._table is None:
                 self._table = await self._client.table(self._topic)
             else:
@@ -77,7 +77,7 @@ class Revocations:
         stamps = (self._table.record(value) for name, value in job.headers if name == STAMP_HEADER)
         return any(each is not None and each.timestamp_ms >= job.timestamp_ms for each in stamps)
 
-    async def _ensure_topic(self) -> None:
+    async def ensure_topic(self) -> None:
         await ensure_topic(self._client, self._topic, "compact,delete", KEPT)
 
     def close(self) -> None:

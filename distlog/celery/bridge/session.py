@@ -98,7 +98,9 @@ class Session:
             source = queue
         else:
             await broker.revocations.load()
-            source = await queue.join(reads_ahead=isinstance(request, protocol.Consume))
+            consumes = isinstance(request, protocol.Consume)
+            source = await queue.join(reads_ahead=consumes)
+            broker.is_worker |= consumes
         subscription = Subscription(request.consumer_id, source, broker.revocations, self._tags)
         self._subscriptions[request.consumer_id] = subscription
         return subscription

@@ -8,11 +8,11 @@ import hashlib
 import logging
 import math
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from functools import partial
 
 from distlog.celery.bridge.revocations import STAMP_HEADER
-from distlog.celery.bridge.topics import adopt_topic, has_retention
+from distlog.celery.bridge.topics import adopt_topic, matches_retention
 from distlog.celery.protocol import Counts, Open, Publish
 from distlog.client import Client, QueueDescription, QueueWorker
 from distlog.client.admin import shards_of_topic
@@ -44,7 +44,10 @@ TRIMS_FINISHED = "distlog.trim.finished.enable"
 class TaskQueue:
     """One queue.  Its tasks and their progress are in the cluster."""
 
-    def __init__(self, client: Client, settings: Open, name: str) -> None:
+    def __init__(
+        self, client: Client, settings: Open, name: str, is_worker: Callable[[], bool]
+    ) -> None:
+        self._is_worker = is_worker
         self._client = client
         self._settings = settings
         self._topic = f"{settings.prefix}.queue.{topic_part(name)}"
@@ -65,23 +68,42 @@ class TaskQueue:
             await self._create(self._dead_letters)
             await self._create(self._topic)
         async with self._unless_a_shard_is_down():
-            await self.correct_settings()
+            await self._correct_settings()
             # Join once, so that counts and alerts also cover a queue that never had a worker.
             with contextlib.suppress(NotAuthorized):
                 if await self._describe() is None:
                     worker = await self.join()
                     await worker.close()
 
-    async def correct_settings(self) -> None:
-        """Make the existing topics keep their records.  Raises InvalidRequest if it cannot."""
+    async def _correct_settings(self) -> None:
+        """Make the existing topics keep their records.
+
+        If it cannot, a sender raises InvalidRequest.  A worker only warns, because Celery drops
+        the retry or the rest of a chain that it cannot send.
+        """
         try:
             for topic in (self._topic, self._dead_letters):
                 with contextlib.suppress(TopicNotFound):
-                    await self._adopt_if_foreign(topic)
-        except InvalidRequest:
-            self._is_unsafe = True
-            raise
+                    await self._correct_topic(topic)
+        except InvalidRequest as error:
+            if not self._is_worker():
+                self._is_unsafe = True
+                raise
+            logger.warning("cannot correct a topic's settings problem=%r", str(error))
         self._is_unsafe = False
+
+    async def check(self) -> None:
+        """Correct the settings, and restore a deleted topic of dead letters."""
+        await self._correct_settings()
+        if not await self._is_missing(self._topic):
+            await self._restore_dead_letters()
+
+    async def _restore_dead_letters(self) -> None:
+        # Operators delete this topic to discard the letters.  The client would create it again, but
+        # with the nodes' default retention.
+        if await self._is_missing(self._dead_letters):
+            async with self._unless_a_shard_is_down():
+                await self._create(self._dead_letters)
 
     @contextlib.asynccontextmanager
     async def _unless_a_shard_is_down(self) -> AsyncIterator[None]:
@@ -121,10 +143,10 @@ class TaskQueue:
             exist_ok=True,
         )
 
-    async def _adopt_if_foreign(self, topic: str) -> None:
+    async def _correct_topic(self, topic: str) -> None:
         found = await self._client.describe_topic(topic)
         has_configs = self._needed_configs[topic].items() <= found.configs.items()
-        if has_configs and has_retention(found):
+        if has_configs and matches_retention(found):
             return
         was_set_up = has_configs and TRIMS_FINISHED in found.configs
         if not was_set_up:
@@ -135,13 +157,14 @@ class TaskQueue:
 
     def _configs_of(self, topic: str) -> dict[str, str]:
         given = dict(self._settings.topic_configs)
-        # After the queue's deletion, any reader of the dead letters would have them trimmed.
-        trims = "false" if topic == self._dead_letters else "true"
-        return {TRIMS_FINISHED: trims, **given, **self._needed_configs[topic]}
+        if topic == self._dead_letters:
+            # After the queue's deletion, any reader of the letters would have them trimmed.
+            given[TRIMS_FINISHED] = "false"
+        return {TRIMS_FINISHED: "true", **given, **self._needed_configs[topic]}
 
     async def publish(self, request: Publish) -> None:
         if self._is_unsafe:
-            await self.correct_settings()
+            await self._correct_settings()
         produce = partial(
             self._client.produce,
             self._topic,
@@ -158,11 +181,7 @@ class TaskQueue:
 
     async def join(self, *, reads_ahead: bool = False) -> QueueWorker:
         """Return a new worker, which keeps its jobs for as long as it reaches the cluster."""
-        # Operators delete this topic to discard the letters.  The client would create it again, but
-        # with the nodes' default retention.
-        if await self._is_missing(self._dead_letters):
-            async with self._unless_a_shard_is_down():
-                await self._create(self._dead_letters)
+        await self._restore_dead_letters()
         worker = self._client.queue(
             self._topic,
             group=self._topic,

@@ -34,11 +34,11 @@ async def ensure_topic(client: Client, topic: str, policy: str, age: timedelta) 
         )
     else:
         # The topics that are not compacted hold only passing messages.
-        if "compact" in policy and not has_retention(found, policy, age):
+        if "compact" in policy and not matches_retention(found, policy, age):
             await adopt_topic(client, topic, {}, policy, age)
 
 
-def has_retention(topic: TopicRange, policy: str = "delete", age: timedelta = FOREVER) -> bool:
+def matches_retention(topic: TopicRange, policy: str = "delete", age: timedelta = FOREVER) -> bool:
     """Tell whether a topic has this cleanup policy and this age limit, and no size limit."""
     actual = topic.cleanup_policy, topic.retention_age_ms, topic.retention_size
     return actual == (policy, age // MILLISECOND, 0)

@@ -181,3 +181,32 @@ async def test_checks_delay_no_task_while_shard_0_is_down(shards):
                 await broker.publish(task)
         await shards[0].restart_all()
         assert (await client.describe_topic("app.queue.q")).record_count == 4
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_dead_shard_delays_no_check_of_other_topics(shards):
+    topics = "app.queue.q", "app.bindings", "app.revoked"
+    async with new_program(shards) as broker, any_client(shards, 0) as client:
+        await broker.connect()
+        await broker.revocations.load()
+        for name in "abcde":
+            await broker.declare_queue(DeclareQueue(name, False, False, None), broker)
+        await client.create_topic("app.queue.q", shards=0)
+        await declare(broker)
+        for topic in topics:
+            await client.configure_topic(topic, retention_size=1 << 30)
+        shards[1].kill_all()
+        await asyncio.sleep(CHECK_INTERVAL_S + 1)
+        for topic in topics:
+            assert (await client.describe_topic(topic)).retention_size == 0
+        await shards[1].restart_all()
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_check_restores_deleted_dead_letters(shards):
+    async with new_program(shards) as broker, any_client(shards, 0) as client:
+        await declare(broker)
+        await client.delete_topic("app.dead.q")
+        await asyncio.sleep(CHECK_INTERVAL_S + 5)
+        found = await client.describe_topic("app.dead.q")
+        assert found.configs["errors.deadletterqueue.group.enable"] == "true"

@@ -364,3 +364,9 @@ def test_sender_that_cannot_adopt_a_topic_names_the_command(tmp_path):
         administer(str(refused.value).split("`")[1])
         publish(4, routing_key="jobs")
         assert payloads(JOBS(connection)) == [4]
+
+        inbox = Inbox(connection)
+        administer("distlog topic configure celery.queue.jobs --set retention.ms=600000")
+        JOBS(connection).declare()
+        publish("a worker's retry", routing_key="jobs")
+        assert inbox.next().payload == "a worker's retry"
