@@ -33,8 +33,8 @@ from distlog.server.kafka.wire.schema import ZERO_UUID, Array
 # In every version, the number of a partition follows its error code.
 PARTITION_INDEX_POSITION = 2
 TOPIC_ID_VERSION = 12
-# kafka-go's writers ask in this version, and aiokafka in an older one.  Neither names its software.
-KAFKA_GO_VERSION = 8
+# KafkaJS and kafka-go's writers name no software either, but ask in newer versions.
+AIOKAFKA_VERSION_MAX = 5
 
 
 async def metadata(
@@ -84,7 +84,7 @@ async def metadata(
     listed: list[Broker] = []
     for shard in brokers.values():
         listed += shard.reachable + (shard.lost if body.topics else ())
-    may_be_aiokafka = not request.caller.software and request.version < KAFKA_GO_VERSION
+    may_be_aiokafka = not request.caller.software and request.version <= AIOKAFKA_VERSION_MAX
     if is_incomplete and may_be_aiokafka:
         # aiokafka forgets a topic that is missing or has an error, and its group then idles for
         # five minutes.  It ignores a response without brokers.  Other clients need the list:

@@ -279,7 +279,7 @@ async def test_stale_node_names_no_leader_for_a_topic(server):
 
 
 @pytest.mark.parametrize(
-    ("software", "version", "count"), [("", 5, 0), ("kafka-python", 5, 1), ("", 8, 1)]
+    ("software", "version", "count"), [("", 5, 0), ("kafka-python", 5, 1), ("", 6, 1)]
 )
 @run_by(run, None, takes_open_passwords=True)
 async def test_stale_node_hides_brokers_only_from_aiokafka(server, *, software, version, count):
