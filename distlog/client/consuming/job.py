@@ -184,10 +184,13 @@ def check_concurrency(concurrency: int) -> None:
 def take_timeout_s(count_max: int, timeout_s: Duration | None) -> float:
     """Check the arguments of a worker's `take`, and return its timeout in seconds."""
     _check_range("count_max", whole_number("count_max", count_max), 1, CONCURRENCY_MAX)
-    seconds = math.inf if timeout_s is None else duration_s("timeout_s", timeout_s)
-    if not seconds:
-        raise InvalidRequest("timeout_s", "must be more than 0: the worker has to ask the leader")
-    return seconds
+    if timeout_s is None:
+        return math.inf
+    # The usual error for a negative duration would suggest 0.
+    with contextlib.suppress(InvalidRequest):
+        if seconds := duration_s("timeout_s", timeout_s):
+            return seconds
+    raise InvalidRequest("timeout_s", "must be more than 0: the worker has to ask the leader")
 
 
 class Settler(Protocol):

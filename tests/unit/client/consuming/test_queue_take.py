@@ -61,7 +61,7 @@ def test_timeout_holds_beside_waiting_thread(distlog, log):
 def test_take_checks_arguments(log):
     jobs = log.queue("none", group="none")
     for count_max, timeout_s in (0, 1), (2001, 1), (1, 0), (1, -1):
-        with pytest.raises(InvalidRequest):
+        with pytest.raises(InvalidRequest, match=r"count_max|more than 0"):
             jobs.take(count_max, timeout_s=timeout_s)
 
 
