@@ -497,8 +497,8 @@ class SyncClient(SyncBase):
             end: An offset up to the high watermark (see `describe_topic`), or a dict as for
                 `start`.  "latest" is the high watermark at the start.
             local: Whether to read what the node has.  The node then does not ask the leader whether
-                `start` exists.
-            prefer: The address of the node to read from while it answers.
+                `start` exists, and the consumer stays there if the node is cut off.
+            prefer: The address of the node to read from while it works.
             record_timeout_s: How long a node may take to send a record before `end`.  Then the
                 consumer asks another node.
             prefetch_size: The bytes to read ahead.

@@ -217,6 +217,10 @@ class Connections:
         """
         self._doubt(self._streams[stream], asyncio.get_running_loop().time() - silent_s)
 
+    def has_given_up(self, stream: Any) -> bool:
+        """Return whether the connection of `stream` seems dead."""
+        return self._streams[stream].is_given_up
+
     def heard(self, stream: Any) -> None:
         """Record that the node has sent a message on `stream`."""
         self._streams[stream].heard_at = asyncio.get_running_loop().time()

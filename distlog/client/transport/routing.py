@@ -165,6 +165,8 @@ class RemoteNode:
                 return grpc.aio.secure_channel(address, credentials, options=options)
 
         self.connections = Connections(open_channel, login)
+        # By open stream of records: the function that makes its reader leave this node.
+        self.readers: dict[Any, Callable[[], None]] = {}
         self.log: Any = log_pb2_grpc.LogStub(self.connections)
         self.cluster: Any = log_pb2_grpc.ClusterStub(self.connections)
         self.groups: Any = log_pb2_grpc.GroupsStub(self.connections)
@@ -463,7 +465,7 @@ class Routing:
         The client then survives the replacement of all nodes that it was given.
         An idle client refreshes less and less often, so that many idle clients are no load.
         """
-        is_leader_silent = False
+        doubts_leader = False
         # How long the next refresh waits for a use of the client.
         idle_s = 0.0
         # The duration of the last refresh.
@@ -479,24 +481,48 @@ class Routing:
             idle_s = 0.0 if self._use.is_set() else longer_s
             self._use.clear()
             addresses = self._announced or self._given
-            # Ask the leader, which has the newest configuration, unless it was silent last time:
-            # it may have lost its leadership.
-            address = "" if is_leader_silent else self._leader_address
+            # Ask the leader, which has the newest configuration, unless it was silent or cut off
+            # last time: it may have lost its leadership.
+            address = "" if doubts_leader else self._leader_address
             began_at = now()
+            members: list[Server] = []
             try:
                 asked = address or addresses[turn % len(addresses)]
                 response = await self._get_servers(asked, POLL_TIMEOUT_S)
-                self._announce([self._record_response(asked, response)])
-                is_leader_silent = False
+                members = self._record_response(asked, response)
+                self._announce([members])
+                doubts_leader = not _reaches_leader(members)
             except InvalidRequest:
                 # The next call asks all nodes, and raises the error.
                 self._leader_address = ""
                 self._verified.clear()
             except DistlogError:
-                is_leader_silent = bool(address)
+                doubts_leader = bool(address)
                 if address in self._foreign:
                     self._leader_address = ""
             took_s = now() - began_at
+            await self._leave_lost_nodes(members)
+
+    async def _leave_lost_nodes(self, members: Sequence[Server]) -> None:
+        """Move readers away from a node that is frozen, or cut off from its working cluster.
+
+        At the end of a log, such a node looks like an idle one.
+        """
+        if all(each.is_connected for each in members) or not _reaches_leader(members):
+            return
+        # Any other address may be a second name of the missing member.
+        connected = {each.address for each in members if each.is_connected}
+        for address, node in list(self._nodes.items()):
+            if not node.readers or address in connected or not self._may_be_own(address):
+                continue
+            try:
+                is_lost = not _reaches_leader(servers_of(await self._get_servers(address)))
+            except DistlogError as error:
+                is_lost = isinstance(error, Unreachable)
+            for stream, leave in list(node.readers.items()):
+                # Behind a load balancer, another node answers on a new connection.
+                if is_lost or node.connections.has_given_up(stream):
+                    leave()
 
     def _announce(self, answers: Sequence[Sequence[Server]]) -> None:
         announced = dict.fromkeys(
@@ -978,6 +1004,11 @@ class Routing:
                 # The last attempt had little time, so an earlier refusal says more.
                 raise refusal or routing.naming_shard(error)
             await asyncio.sleep(pause_s)
+
+
+def _reaches_leader(members: Sequence[Server]) -> bool:
+    """Tell whether the node that has listed these members leads, or is connected to a leader."""
+    return any(each.is_leader and each.is_connected for each in members)
 
 
 def _unknown_outcome(error: DistlogError, earlier: DistlogError | None) -> OutcomeUnknown:

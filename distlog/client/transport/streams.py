@@ -255,8 +255,8 @@ class BatchStream:
         self._room = asyncio.Event()
         # Whether the caller waits in `next`.
         self._is_waiting = False
-        # Whether the idle timeout has cancelled the call.
-        self._is_cut = False
+        # Why the client cancelled the call of a silent node; "" while it has not.
+        self._problem = ""
         # How often the node has said that a quota holds records back.
         self._throttle_count = 0
         self._on_throttle = on_throttle
@@ -264,9 +264,12 @@ class BatchStream:
             silence_max_s,
             progress=lambda: self._next_offset + self._throttle_count,
             is_waiting=lambda: self._is_waiting and self._next_offset < self._due_offset,
-            cut=self._cut,
+            cut=self._cut_overdue,
         )
         self._task = asyncio.create_task(self._read_all(), name=f"consume {node.address}")
+        if request.consistency != log_pb2.CONSISTENCY_LOCAL:
+            node.readers[self._call] = lambda: self._cut("it hangs, or is cut off from its cluster")
+            self._task.add_done_callback(lambda _: node.readers.pop(self._call))
 
     async def next(self) -> Batch | PartitionCount:
         """Wait for the next batch, or for a new number of partitions, and return it.
@@ -302,8 +305,11 @@ class BatchStream:
         self._task.cancel()
         self._call.cancel()
 
-    def _cut(self) -> None:
-        self._is_cut = True
+    def _cut_overdue(self) -> None:
+        self._cut(f"it did not send offset {self._next_offset} within {self._silence_max_s:g} s")
+
+    def _cut(self, problem: str) -> None:
+        self._problem = problem
         self._connections.doubt(self._call, self._silence_max_s)
         self._call.cancel()
 
@@ -316,13 +322,12 @@ class BatchStream:
                 self._take(await self._call.read())
         except asyncio.CancelledError:
             task = asyncio.current_task()
-            if not self._is_cut or task is None or task.cancelling():
+            if not self._problem or task is None or task.cancelling():
                 # Unless the consumer closed this stream itself, this error makes the consumer open
                 # a new stream.
                 self._failure = Unreachable(self._title, "somebody cancelled the task that reads")
                 raise
-            problem = f"it did not send offset {self._next_offset} within {self._silence_max_s:g} s"
-            self._failure = Unreachable(self._title, problem)
+            self._failure = Unreachable(self._title, self._problem)
         except grpc.aio.AioRpcError as failure:
             self._connections.learn_from(self._call, failure)
             self._failure = read_error(failure, self._title)

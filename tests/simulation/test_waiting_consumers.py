@@ -1,0 +1,82 @@
+"""A consumer at the end of a log leaves a node that gets no more records."""
+
+import asyncio
+
+import pytest
+
+from distlog.client.transport.routing import RemoteNode
+from tests.simulation.shards.python_clients import client_at
+from tests.support.running import run_by
+from tests.support.simulated_client import MachineServices
+from tests.support.stories import cut_off, followers, led, simulated
+
+ALIAS = "alias:8400"
+
+
+def client_with_alias(machine):
+    client = client_at(machine)
+    services = MachineServices(machine, lambda: False)
+    client._routing._nodes[ALIAS] = RemoteNode(ALIAS, in_process=services)
+    return client
+
+
+async def keep_writing(client, duration_s):
+    for _ in range(duration_s):
+        await client.produce("t", b"later")
+        await asyncio.sleep(1)
+
+
+@pytest.mark.parametrize("prefer", ["", ALIAS])
+@pytest.mark.parametrize("fault", ["frozen follower", "frozen leader", "partition"])
+@run_by(simulated)
+async def test_consumer_leaves_a_lost_node(cluster, *, fault, prefer):
+    await led(cluster)
+    lost = cluster.leader() if fault == "frozen leader" else followers(cluster)[0]
+    async with client_with_alias(lost) as client:
+        await client.create_topic("t")
+        await client.produce("t", b"first")
+        async with client.consume("t", prefer=prefer) as records:
+            await anext(records)
+            waiting = asyncio.ensure_future(anext(records))
+            if fault == "partition":
+                cut_off(cluster, lost)
+            else:
+                lost.pause()
+            await keep_writing(client, 12)
+            assert waiting.result().offset == 1
+    lost.resume()
+
+
+@run_by(simulated)
+async def test_consumer_stays_at_the_alias_of_a_healthy_node(cluster):
+    await led(cluster)
+    healthy, dead = followers(cluster)
+    async with client_with_alias(healthy) as client:
+        await client.create_topic("t")
+        await client.produce("t", b"first")
+        async with client.consume("t", prefer=ALIAS, outage_timeout_s=0) as records:
+            await anext(records)
+            dead.crash()
+            await keep_writing(client, 12)
+            assert [(await anext(records)).offset for _ in range(12)] == list(range(1, 13))
+
+
+@pytest.mark.parametrize("was_leader", [False, True])
+@pytest.mark.parametrize("local", [False, True])
+@run_by(simulated)
+async def test_idle_client_leaves_a_cut_off_node_unless_local(cluster, *, was_leader, local):
+    await led(cluster)
+    healthy, follower = followers(cluster)
+    lost = cluster.leader() if was_leader else follower
+    async with client_at(lost) as client, client_at(healthy) as writer:
+        await client.create_topic("t")
+        await asyncio.sleep(1)
+        async with client.consume("t", local=local) as records:
+            waiting = asyncio.ensure_future(anext(records))
+            await asyncio.sleep(70)
+            cut_off(cluster, lost)
+            await writer.produce("t", b"later")
+            await asyncio.wait([waiting], timeout=120)
+            assert waiting.done() != local
+            cluster.network.heal()
+            assert (await waiting).value == b"later"
