@@ -68,29 +68,27 @@ class TaskQueue:
             await self._create(self._dead_letters)
             await self._create(self._topic)
         async with self._unless_a_shard_is_down():
-            await self._correct_settings()
+            if not await self._correct_settings():
+                return
             # Join once, so that counts and alerts also cover a queue that never had a worker.
             with contextlib.suppress(NotAuthorized):
                 if await self._describe() is None:
                     worker = await self.join()
                     await worker.close()
 
-    async def _correct_settings(self) -> None:
-        """Make the existing topics keep their records.
+    async def _correct_settings(self) -> bool:
+        """Make the existing topics keep their records.  If that fails, warn and return False."""
+        self._is_unsafe = not await self._try_to_correct(self._topic)
+        keeps_letters = await self._try_to_correct(self._dead_letters)
+        return keeps_letters and not self._is_unsafe
 
-        If it cannot, a sender raises InvalidRequest.  A worker only warns, because Celery drops
-        the retry or the rest of a chain that it cannot send.
-        """
+    async def _try_to_correct(self, topic: str) -> bool:
         try:
-            for topic in (self._topic, self._dead_letters):
-                with contextlib.suppress(TopicNotFound):
-                    await self._correct_topic(topic)
+            await self._correct_topic(topic)
         except InvalidRequest as error:
-            if not self._is_worker():
-                self._is_unsafe = True
-                raise
             logger.warning("cannot correct a topic's settings problem=%r", str(error))
-        self._is_unsafe = False
+            return False
+        return True
 
     async def check(self) -> None:
         """Correct the settings, and restore a deleted topic of dead letters."""
@@ -144,16 +142,17 @@ class TaskQueue:
         )
 
     async def _correct_topic(self, topic: str) -> None:
-        found = await self._client.describe_topic(topic)
-        has_configs = self._needed_configs[topic].items() <= found.configs.items()
-        if has_configs and matches_retention(found):
-            return
-        was_set_up = has_configs and TRIMS_FINISHED in found.configs
-        if not was_set_up:
-            await adopt_topic(self._client, topic, self._configs_of(topic))
-        elif topic == self._topic:
-            # Operators may change its other settings, and the retention of the dead letters.
-            await adopt_topic(self._client, topic, {})
+        with contextlib.suppress(TopicNotFound):
+            found = await self._client.describe_topic(topic)
+            has_configs = self._needed_configs[topic].items() <= found.configs.items()
+            if has_configs and matches_retention(found):
+                return
+            was_set_up = has_configs and TRIMS_FINISHED in found.configs
+            if not was_set_up:
+                await adopt_topic(self._client, topic, self._configs_of(topic))
+            elif topic == self._topic:
+                # Operators may change its other settings, and the retention of the dead letters.
+                await adopt_topic(self._client, topic, {})
 
     def _configs_of(self, topic: str) -> dict[str, str]:
         given = dict(self._settings.topic_configs)
@@ -163,8 +162,11 @@ class TaskQueue:
         return {TRIMS_FINISHED: "true", **given, **self._needed_configs[topic]}
 
     async def publish(self, request: Publish) -> None:
-        if self._is_unsafe:
-            await self._correct_settings()
+        """Store a task.  Raises InvalidRequest if the topic's settings could lose it."""
+        # A worker sends anyway: Celery drops the retry or the rest of a chain that it cannot send.
+        if self._is_unsafe and not self._is_worker():
+            await self._correct_topic(self._topic)
+            self._is_unsafe = False
         produce = partial(
             self._client.produce,
             self._topic,

@@ -356,8 +356,7 @@ def test_sender_that_cannot_adopt_a_topic_names_the_command(tmp_path):
         assert payloads(JOBS(connection)) == [2]
 
         administer("distlog topic configure celery.queue.jobs --set retention.ms=60000")
-        with pytest.raises(PreconditionFailed):
-            JOBS(connection).declare()
+        JOBS(connection).declare()
         publish = connection.Producer().publish
         with pytest.raises(PreconditionFailed, match="lacks Celery's settings") as refused:
             publish(3, routing_key="jobs")
@@ -365,8 +364,12 @@ def test_sender_that_cannot_adopt_a_topic_names_the_command(tmp_path):
         publish(4, routing_key="jobs")
         assert payloads(JOBS(connection)) == [4]
 
-        inbox = Inbox(connection)
+        administer("distlog topic create celery.dead.other")
+        assert Queue("other")(connection).declare() == "other"
+        publish("despite foreign dead letters", routing_key="other")
+
         administer("distlog topic configure celery.queue.jobs --set retention.ms=600000")
         JOBS(connection).declare()
+        inbox = Inbox(connection)
         publish("a worker's retry", routing_key="jobs")
         assert inbox.next().payload == "a worker's retry"
