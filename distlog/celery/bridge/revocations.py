@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
+import time
 from collections.abc import Sequence
 from datetime import timedelta
 
@@ -21,6 +23,12 @@ KEPT = timedelta(days=35)
 # A job has this header for each value of each stamp of its task.  Its key is the task's id.
 STAMP_HEADER = "celery-stamp"
 RETRY_PAUSE_S = 1.0
+# A job without a delay may miss a revocation of this age.  A read for each job would cost more than
+# a quick task.
+AGE_MAX_S = 1.0
+# Such jobs wait this long for a read: enough to leave a frozen node.  The queue's own shard may
+# work while that of the revocations is down.
+WAIT_MAX_S = 15.0
 
 
 class Revocations:
@@ -31,6 +39,9 @@ class Revocations:
         self._topic = f"{prefix}.revoked"
         self._table: Table | None = None
         self._loading = asyncio.Lock()
+        # The last read for jobs without a delay, and its start on the loop's clock.
+        self._reading: asyncio.Task[None] | None = None
+        self._began_at = -math.inf
 
     async def add(self, request: protocol.Revoke) -> None:
         await self.ensure_topic()
@@ -48,14 +59,29 @@ class Revocations:
                 await self._table.latest(b"any")
 
     async def catch_up(self, jobs: Sequence[Job]) -> None:
-        """Read the latest revocations if a job was delayed.
+        """Read the latest revocations if a job has waited.
 
-        After an outage, such a job could otherwise overtake its revocation.  The wait lasts until
-        the cluster answers or the consumer ends: a failure would cost the worker its other jobs.
+        After an outage or at a frozen node, such a job could otherwise overtake its revocation.
         """
+        recent_ms = 1000 * (time.time() - AGE_MAX_S)
+        if any(name == DELIVER_AT for job in jobs for name, _ in job.headers):
+            await self._read_latest()
+        elif any(job.timestamp_ms < recent_ms for job in jobs):
+            await self._read_recent()
+
+    async def _read_recent(self) -> None:
+        now = asyncio.get_running_loop().time()
+        if self._reading is None or (self._reading.done() and now > self._began_at + AGE_MAX_S):
+            self._reading = asyncio.create_task(self._read_latest())
+            self._began_at = now
+        if not self._reading.done():
+            await asyncio.wait([self._reading], timeout=self._began_at + WAIT_MAX_S - now)
+        if self._reading.done():
+            self._reading.result()
+
+    async def _read_latest(self) -> None:
+        """Retry until the cluster answers: a failure would cost the worker its other jobs."""
         assert self._table is not None, "a consumer loads the table first"
-        if not any(name == DELIVER_AT for job in jobs for name, _ in job.headers):
-            return
         while True:
             try:
                 await self._table.latest(b"any")
@@ -81,5 +107,7 @@ class Revocations:
         await ensure_topic(self._client, self._topic, "compact,delete", KEPT)
 
     def close(self) -> None:
+        if self._reading is not None:
+            self._reading.cancel()
         if self._table is not None:
             self._table.close()

@@ -6,20 +6,22 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 
 from distlog.celery.bridge.broker import CHECK_INTERVAL_S, Broker
-from distlog.celery.protocol import DeclareQueue, Open, Publish
+from distlog.celery.bridge.revocations import WAIT_MAX_S
+from distlog.celery.protocol import DeclareQueue, Open, Publish, Revoke
 from distlog.errors import ShardUnavailable
 from tests.simulation.queues.jobs import EAGER
-from tests.simulation.shards.python_clients import any_client
+from tests.simulation.shards.python_clients import any_client, client_at
 from tests.simulation.shards.queue_jobs import drain
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
+from tests.support.stories import followers
 
 SETTINGS = Open("app", 3, 30.0, 2, (("distlog.shards", "all"),))
 
 
 @asynccontextmanager
-async def new_program(shards):
-    async with any_client(shards, 0) as client:
+async def new_program(shards, machine=None):
+    async with client_at(machine or shards[0].used()[0]) as client:
         broker = Broker(client, SETTINGS)
         try:
             yield broker
@@ -210,3 +212,39 @@ async def test_check_restores_deleted_dead_letters(shards):
         await asyncio.sleep(CHECK_INTERVAL_S + 5)
         found = await client.describe_topic("app.dead.q")
         assert found.configs["errors.deadletterqueue.group.enable"] == "true"
+
+
+@run_by(sharded, 2, node_count=3)
+async def test_frozen_node_hides_no_revocation(shards):
+    frozen, other = followers(shards[0])
+    async with new_program(shards, frozen) as broker, new_program(shards, other) as sender:
+        await declare(broker)
+        await broker.revocations.load()
+        await broker.publish(Publish("", "q", b"task", "a", None, [], False))
+        queue = await broker.queue("q")
+        async with await queue.join() as worker:
+            frozen.pause()
+            await sender.revocations.add(Revoke(["a"], []))
+            (job,) = await worker.take(1, timeout_s=10)
+            await broker.revocations.catch_up([job])
+            assert broker.revocations.covers(job)
+            frozen.resume()
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_worker_waits_once_for_revocations_of_a_dead_shard(shards):
+    async with new_program(shards) as broker, any_client(shards, 0) as client:
+        await client.create_topic("app.queue.q", shards=1)
+        await declare(broker)
+        await broker.revocations.load()
+        for task_id in "abcd":
+            await broker.publish(Publish("", "q", b"task", task_id, None, [], False))
+        queue = await broker.queue("q")
+        async with await queue.join() as worker:
+            assert await worker.take(1, timeout_s=10)
+            shards[0].kill_all()
+            for timeout_s in WAIT_MAX_S + 1, 1, 1:
+                async with asyncio.timeout(timeout_s):
+                    await broker.revocations.catch_up(await worker.take(1))
+                await asyncio.sleep(5)
+            await shards[0].restart_all()
