@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import time
 from collections.abc import Sequence
 from datetime import timedelta
 
@@ -59,14 +58,13 @@ class Revocations:
                 await self._table.latest(b"any")
 
     async def catch_up(self, jobs: Sequence[Job]) -> None:
-        """Read the latest revocations if a job has waited.
+        """Read the revocations before these jobs are delivered.
 
-        After an outage or at a frozen node, such a job could otherwise overtake its revocation.
+        After an outage or at a frozen node, a job could otherwise overtake its revocation.
         """
-        recent_ms = 1000 * (time.time() - AGE_MAX_S)
         if any(name == DELIVER_AT for job in jobs for name, _ in job.headers):
             await self._read_latest()
-        elif any(job.timestamp_ms < recent_ms for job in jobs):
+        else:
             await self._read_recent()
 
     async def _read_recent(self) -> None:
