@@ -12,7 +12,7 @@ from distlog.celery.bridge.failures import NotDeclared
 from distlog.celery.bridge.private_queues import PrivateQueue, PrivateQueues
 from distlog.celery.bridge.revocations import Revocations
 from distlog.celery.bridge.task_queues import TaskQueue
-from distlog.celery.bridge.topics import FOREVER, ensure_topic
+from distlog.celery.bridge.topics import FOREVER, ensure_topic, try_correction
 from distlog.client import Client
 from distlog.errors import DistlogError, InvalidRequest
 
@@ -35,6 +35,8 @@ class Broker:
         # The program has begun to consume a task queue.
         self.is_worker = False
         self._bindings_topic = f"{settings.prefix}.bindings"
+        # The last check found settings that can lose bindings, and could not correct them.
+        self._is_unsafe = False
         self.revocations = Revocations(client, settings.prefix)
         self.private = PrivateQueues(client, settings.prefix)
         self._bindings: Bindings | None = None
@@ -46,7 +48,7 @@ class Broker:
 
     async def connect(self) -> None:
         """Check that the cluster answers, and read the bindings."""
-        await self._ensure_bindings_topic()
+        await self._check_bindings_topic()
         async with self._opening:
             if self._bindings is None:
                 self._bindings = Bindings(await self._client.table(self._bindings_topic))
@@ -58,6 +60,9 @@ class Broker:
     async def _ensure_bindings_topic(self) -> None:
         await ensure_topic(self._client, self._bindings_topic, "compact", FOREVER)
 
+    async def _check_bindings_topic(self) -> None:
+        self._is_unsafe = not await try_correction(self._ensure_bindings_topic())
+
     async def _check_topics(self) -> None:
         room = asyncio.Semaphore(CHECK_COUNT_MAX)
 
@@ -68,11 +73,11 @@ class Broker:
             except DistlogError as error:
                 logger.warning("cannot check or correct a topic's settings problem=%r", str(error))
 
+        await asyncio.sleep(CHECK_INTERVAL_S)
         while True:
-            await asyncio.sleep(CHECK_INTERVAL_S)
-            checks = [self._ensure_bindings_topic, self.revocations.ensure_topic]
+            checks = [self._check_bindings_topic, self.revocations.ensure_topic]
             checks += [queue.check for queue in self._task_queues.values()]
-            await asyncio.gather(*map(run, checks))
+            await asyncio.gather(asyncio.sleep(CHECK_INTERVAL_S), *map(run, checks))
 
     @property
     def bindings(self) -> Bindings:
@@ -143,6 +148,9 @@ class Broker:
 
     async def publish(self, request: protocol.Publish) -> None:
         """Write a message to its queues.  As in AMQP, a message without any queue is dropped."""
+        if self._is_unsafe and request.task_id is not None and not self.is_worker:
+            await self._ensure_bindings_topic()
+            self._is_unsafe = False
         if request.exchange:
             await self._route(request)
         elif request.routing_key in self._declared:

@@ -10,7 +10,7 @@ from datetime import timedelta
 
 from distlog.celery import protocol
 from distlog.celery.bridge.failures import failure_of
-from distlog.celery.bridge.topics import ensure_topic
+from distlog.celery.bridge.topics import ensure_topic, try_correction
 from distlog.client import Client, Job, Table
 from distlog.errors import DistlogError, TopicNotFound
 from distlog.records.delays import DELIVER_AT
@@ -51,7 +51,7 @@ class Revocations:
     async def load(self) -> None:
         """Read all revocations so far, and follow the later ones."""
         async with self._loading:
-            await self.ensure_topic()
+            await try_correction(self.ensure_topic())
             if self._table is None:
                 self._table = await self._client.table(self._topic)
             else:

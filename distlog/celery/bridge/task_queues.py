@@ -12,14 +12,13 @@ from collections.abc import AsyncIterator, Callable
 from functools import partial
 
 from distlog.celery.bridge.revocations import STAMP_HEADER
-from distlog.celery.bridge.topics import adopt_topic, matches_retention
+from distlog.celery.bridge.topics import adopt_topic, matches_retention, try_correction
 from distlog.celery.protocol import Counts, Open, Publish
 from distlog.client import Client, QueueDescription, QueueWorker
 from distlog.client.admin import shards_of_topic
 from distlog.errors import (
     GroupNotEmpty,
     GroupNotFound,
-    InvalidRequest,
     NotAuthorized,
     ShardUnavailable,
     TopicNotFound,
@@ -68,27 +67,17 @@ class TaskQueue:
             await self._create(self._dead_letters)
             await self._create(self._topic)
         async with self._unless_a_shard_is_down():
-            if not await self._correct_settings():
-                return
+            await self._correct_settings()
             # Join once, so that counts and alerts also cover a queue that never had a worker.
             with contextlib.suppress(NotAuthorized):
                 if await self._describe() is None:
                     worker = await self.join()
                     await worker.close()
 
-    async def _correct_settings(self) -> bool:
-        """Make the existing topics keep their records.  If that fails, warn and return False."""
-        self._is_unsafe = not await self._try_to_correct(self._topic)
-        keeps_letters = await self._try_to_correct(self._dead_letters)
-        return keeps_letters and not self._is_unsafe
-
-    async def _try_to_correct(self, topic: str) -> bool:
-        try:
-            await self._correct_topic(topic)
-        except InvalidRequest as error:
-            logger.warning("cannot correct a topic's settings problem=%r", str(error))
-            return False
-        return True
+    async def _correct_settings(self) -> None:
+        """Make the existing topics keep their records, or log why this program cannot."""
+        self._is_unsafe = not await try_correction(self._correct_topic(self._topic))
+        await try_correction(self._correct_topic(self._dead_letters))
 
     async def check(self) -> None:
         """Correct the settings, and restore a deleted topic of dead letters."""
@@ -162,8 +151,7 @@ class TaskQueue:
         return {TRIMS_FINISHED: "true", **given, **self._needed_configs[topic]}
 
     async def publish(self, request: Publish) -> None:
-        """Store a task.  Raises InvalidRequest if the topic's settings could lose it."""
-        # A worker sends anyway: Celery drops the retry or the rest of a chain that it cannot send.
+        """Store a task.  Outside workers, raises InvalidRequest if the topic could lose it."""
         if self._is_unsafe and not self._is_worker():
             await self._correct_topic(self._topic)
             self._is_unsafe = False

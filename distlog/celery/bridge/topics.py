@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Awaitable
 from datetime import timedelta
 
 from distlog.client import Client, TopicRange
@@ -36,6 +37,21 @@ async def ensure_topic(client: Client, topic: str, policy: str, age: timedelta) 
         # The topics that are not compacted hold only passing messages.
         if "compact" in policy and not matches_retention(found, policy, age):
             await adopt_topic(client, topic, {}, policy, age)
+
+
+async def try_correction(correction: Awaitable[None]) -> bool:
+    """Warn and return False if this program may not correct a topic's settings.
+
+    A worker must go on: Celery drops the retry or the rest of a chain that it cannot send.
+    """
+    try:
+        await correction
+    except InvalidRequest as error:
+        if error.field != "topic":
+            raise
+        logger.warning("cannot correct a topic's settings problem=%r", str(error))
+        return False
+    return True
 
 
 def matches_retention(topic: TopicRange, policy: str = "delete", age: timedelta = FOREVER) -> bool:

@@ -365,11 +365,16 @@ def test_sender_that_cannot_adopt_a_topic_names_the_command(tmp_path):
         assert payloads(JOBS(connection)) == [4]
 
         administer("distlog topic create celery.dead.other")
-        assert Queue("other")(connection).declare() == "other"
-        publish("despite foreign dead letters", routing_key="other")
+        with pytest.raises(PreconditionFailed, match=r"on the topic celery\.dead\.other"):
+            Queue("other")(connection).declare()
 
-        administer("distlog topic configure celery.queue.jobs --set retention.ms=600000")
+        for topic in "queue.jobs", "bindings", "revoked":
+            administer(f"distlog topic configure celery.{topic} --set retention.ms=600000")
+        task = {"routing_key": "jobs", "headers": {"task": "note", "id": "a"}}
+        with connection.clone() as sender, pytest.raises(PreconditionFailed, match="bindings"):
+            sender.Producer().publish(5, **task)
         JOBS(connection).declare()
         inbox = Inbox(connection)
-        publish("a worker's retry", routing_key="jobs")
+        with connection.clone() as child:
+            child.Producer().publish("a worker's retry", **task)
         assert inbox.next().payload == "a worker's retry"
