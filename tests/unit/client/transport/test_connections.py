@@ -10,6 +10,7 @@ import pytest
 
 from distlog.client import Client
 from distlog.client.transport import connections
+from distlog.errors import Unreachable
 from tests.support.fake_cluster import FakeCluster
 from tests.unit.client.transport.forwarder import Forwarder
 
@@ -37,6 +38,27 @@ async def test_ping_timeout_reconnects_tail() -> None:
             network.forget_connections()
             await cluster.append_value(b"b")
             async with asyncio.timeout(5):
+                assert (await anext(follower)).value == b"b"
+
+
+@pytest.mark.slow
+async def test_tail_leaves_a_frozen_node_behind_a_load_balancer(monkeypatch):
+    """The old connection is silent, while a healthy node answers on new ones."""
+    monkeypatch.setattr(connections, "PING_TIMEOUT_S", 3600)
+    async with FakeCluster(node_count=3) as cluster, Forwarder(cluster.addresses[0]) as balancer:
+        cluster.fill([b"a"])
+        async with (
+            Client(balancer.address) as client,
+            client.consume(prefer=balancer.address) as follower,
+        ):
+            assert (await anext(follower)).value == b"a"
+            balancer.forget_connections()
+            # This call finds the silence first, so the client's own check gets a new connection.
+            with pytest.raises(Unreachable):
+                await client._routing._get_servers(balancer.address)
+            cluster.nodes[2].is_down = True
+            await cluster.append_value(b"b")
+            async with asyncio.timeout(30):
                 assert (await anext(follower)).value == b"b"
 
 
