@@ -6,7 +6,7 @@ import base64
 import json
 import re
 from collections.abc import Callable
-from decimal import MIN_EMIN, Decimal
+from decimal import Decimal
 from functools import lru_cache, partial
 from typing import Any
 
@@ -18,7 +18,9 @@ from pyarrow import types
 from distlog.client.frames.column_types import TYPES_HEADER, Fields, given_fields
 from distlog.client.frames.conversion import FLOAT_WORDS, REFUSALS, as_float32, shown
 from distlog.client.frames.typed_values import (
+    HUGE,
     NEGATIVE_ZERO,
+    TINY,
     StatedDecimal,
     Unreadable,
     counted,
@@ -46,11 +48,13 @@ def _fraction(text: str) -> Decimal:
     try:
         return Decimal(text)
     except ArithmeticError:
-        # The exponent has too many digits.  A tiny number must not become an exact zero.
+        # The exponent has too many digits.
         digits, _, exponent = text.lower().partition("e")
-        if exponent.startswith("-"):
-            return Decimal(f"{digits}e{MIN_EMIN}")
-        return Decimal(float(text))
+        mantissa = Decimal(digits)
+        if mantissa.is_zero():
+            return mantissa
+        extreme = TINY if exponent.startswith("-") else HUGE
+        return extreme.copy_sign(mantissa)
 
 
 USUAL_DECODER = json.JSONDecoder(parse_float=Decimal, parse_constant=Decimal)

@@ -20,7 +20,7 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
-from decimal import Decimal
+from decimal import MAX_EMAX, MIN_EMIN, Decimal
 from typing import Any, NamedTuple
 
 import pyarrow as pa
@@ -45,6 +45,9 @@ CLOCK_TEXT = re.compile(CLOCK, re.ASCII)
 MOMENT_TEXT = re.compile(rf"(\d{{4}})-(\d\d)-(\d\d)(?:[T ]{CLOCK}({ZONE})?)?", re.ASCII)
 # JSON's `-0`, which is 0 in a column of integers, and -0.0 in a column of floats.
 NEGATIVE_ZERO = Decimal("-0")
+# These stand for JSON numbers beyond the range of Decimal, which are neither zero nor infinite.
+TINY = Decimal(f"1e{MIN_EMIN}")
+HUGE = Decimal(f"1e{MAX_EMAX}")
 
 
 class StatedDecimal(Decimal):
@@ -198,6 +201,8 @@ def json_form(value: Any) -> Any:
     if kind is float:
         return value if math.isfinite(value) else json.dumps(value)
     if isinstance(value, Decimal):
+        if value.copy_abs() in (TINY, HUGE):
+            raise ValueError("the exponent has too many digits")
         return Decimal(value) if value.is_finite() else json.dumps(float(value))
     if kind is Temporal:
         return str(value)

@@ -416,6 +416,17 @@ def test_decimal_that_arrow_misreads_is_an_error(log, kind, number):
     assert table["_error"].is_valid().to_pylist() == [False, True]
 
 
+@pytest.mark.parametrize(
+    ("kind", "number"),
+    [("json", b"2e"), ("json", b"-2e+"), ("json", b"0.02E-"), ("float64", b"2e")],
+)
+def test_number_with_an_extreme_exponent_is_an_error(log, kind, number):
+    topic = topic_with(log, [b'{"x":1.5}', b'{"x":%s%s}' % (number, b"9" * 22)])
+    table = log.scan(topic, format="json", schema={"x": kind}).to_arrow()
+    assert table["x"].is_valid().to_pylist() == [True, False]
+    assert table["_error"].is_valid().to_pylist() == [False, True]
+
+
 def test_union_of_events_has_fields_and_a_branch(log):
     paid, refunded = (avro_record(name, amount="long") for name in ("Paid", "Refunded"))
     events = [paid, refunded, avro_record("Closed"), "string"]
