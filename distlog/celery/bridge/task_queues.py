@@ -19,6 +19,7 @@ from distlog.client.admin import shards_of_topic
 from distlog.errors import (
     GroupNotEmpty,
     GroupNotFound,
+    InvalidRequest,
     NotAuthorized,
     ShardUnavailable,
     TopicNotFound,
@@ -184,7 +185,13 @@ class TaskQueue:
             linger_s=LINGER_S,
             configs={"share.partition.max.record.locks": LOCK_COUNT_MAX},
         )
-        return await worker.__aenter__()
+        try:
+            return await worker.__aenter__()
+        except InvalidRequest as error:
+            if error.field == "dead letters":
+                # The nodes name only one wrong setting.  This error has the whole command.
+                await self._correct_topic(self._dead_letters)
+            raise
 
     async def counts(self) -> Counts:
         if queue := await self._describe():

@@ -365,7 +365,7 @@ def test_sender_that_cannot_adopt_a_topic_names_the_command(tmp_path):
         assert payloads(JOBS(connection)) == [4]
 
         administer("distlog topic create celery.dead.other")
-        with pytest.raises(PreconditionFailed, match=r"on the topic celery\.dead\.other"):
+        with pytest.raises(PreconditionFailed, match=r"topic configure celery\.dead\.other"):
             Queue("other")(connection).declare()
 
         for topic in "queue.jobs", "bindings", "revoked":
