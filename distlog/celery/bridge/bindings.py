@@ -12,14 +12,17 @@ Private queues have no rows of their own, because a crash would leave those behi
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator
 from functools import lru_cache
 
 import msgspec
 
 from distlog.celery.bridge.failures import NotDeclared
-from distlog.client import Table
+from distlog.client import NULL, Client, Table
 from distlog.errors import InvalidRequest
+
+logger = logging.getLogger("distlog.client.celery")
 
 KINDS = ("direct", "topic", "fanout")
 
@@ -27,21 +30,45 @@ KINDS = ("direct", "topic", "fanout")
 class Bindings:
     """The table of one broker.  Lookups may lag behind other programs until `refresh`."""
 
-    def __init__(self, table: Table) -> None:
+    def __init__(self, client: Client, table: Table) -> None:
+        self._client = client
         self._table = table
+        # The rows that this program has declared.  kombu declares each only once.
+        self._own: dict[bytes, bytes] = {}
 
     async def refresh(self) -> None:
+        """Read the latest rows, and restore the own ones that the topic has lost."""
         await self._table.latest(b"[]")
+        if missing := [key for key in self._own if key not in self._table]:
+            await self._restore(missing)
+
+    async def _restore(self, keys: list[bytes]) -> None:
+        # A program that removes a row leaves a tombstone.  A retention or a trim does not.
+        async with self._client.consume(self._table.topic, end="latest") as records:
+            is_removed = {record.key: record.value is NULL async for record in records}
+        for key in keys:
+            if key in self._table or key not in self._own:
+                # Another request came first.
+                continue
+            if is_removed.get(key):
+                del self._own[key]
+            else:
+                await self._table.put(key, self._own[key])
+                logger.warning("restored a lost declaration row=%s", key.decode())
 
     def has(self, *row: str) -> bool:
         return msgspec.json.encode(row) in self._table
 
-    async def add(self, *row: str) -> None:
-        if not self.has(*row):
-            await self._table.put(msgspec.json.encode(row), b"true")
+    async def add(self, *row: str, value: bytes = b"true") -> None:
+        key = msgspec.json.encode(row)
+        if self._table.get(key) != value:
+            await self._table.put(key, value)
+        self._own[key] = value
 
     async def remove(self, *row: str) -> None:
-        await self._table.delete(msgspec.json.encode(row))
+        key = msgspec.json.encode(row)
+        self._own.pop(key, None)
+        await self._table.delete(key)
 
     async def has_queue(self, queue: str) -> bool:
         if not self.has("queue", queue):
@@ -64,10 +91,10 @@ class Bindings:
         try:
             present = await self.kind_of(exchange)
         except NotDeclared:
-            await self._table.put(msgspec.json.encode(("exchange", exchange)), kind.encode())
-            return
+            present = kind
         if present != kind:
             raise InvalidRequest("exchange", f"{exchange!r} has the type {present}, not {kind}")
+        await self.add("exchange", exchange, value=kind.encode())
 
     async def delete_exchange(self, exchange: str, *, if_unused: bool) -> None:
         await self.refresh()

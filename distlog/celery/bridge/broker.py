@@ -51,7 +51,8 @@ class Broker:
         await self._check_bindings_topic()
         async with self._opening:
             if self._bindings is None:
-                self._bindings = Bindings(await self._client.table(self._bindings_topic))
+                table = await self._client.table(self._bindings_topic)
+                self._bindings = Bindings(self._client, table)
                 self._checking = asyncio.create_task(self._check_topics())
                 return
         # After a refused login, lookups fail until the table has read again.
@@ -62,6 +63,10 @@ class Broker:
 
     async def _check_bindings_topic(self) -> None:
         self._is_unsafe = not await try_correction(self._ensure_bindings_topic())
+
+    async def _check_bindings(self) -> None:
+        await self._check_bindings_topic()
+        await self.bindings.refresh()
 
     async def _check_topics(self) -> None:
         room = asyncio.Semaphore(CHECK_COUNT_MAX)
@@ -75,7 +80,7 @@ class Broker:
 
         await asyncio.sleep(CHECK_INTERVAL_S)
         while True:
-            checks = [self._check_bindings_topic, self.revocations.ensure_topic]
+            checks = [self._check_bindings, self.revocations.ensure_topic]
             checks += [queue.check for queue in self._task_queues.values()]
             await asyncio.gather(asyncio.sleep(CHECK_INTERVAL_S), *map(run, checks))
 
@@ -176,6 +181,13 @@ class Broker:
         for name in names:
             await self._task_queue(name).publish(request)
         if not self.bindings.has("private", request.exchange):
+            if not names and request.task_id is not None:
+                logger.warning(
+                    "dropped a task, because no queue is bound id=%r exchange=%r routing_key=%r",
+                    request.task_id,
+                    request.exchange,
+                    request.routing_key,
+                )
             return
         if is_event:
             await self.private.publish_event(request)

@@ -7,7 +7,7 @@ import pytest
 
 from distlog.celery.bridge.broker import CHECK_INTERVAL_S, Broker
 from distlog.celery.bridge.revocations import WAIT_MAX_S
-from distlog.celery.protocol import DeclareQueue, Open, Publish, Revoke
+from distlog.celery.protocol import Bind, DeclareQueue, Open, Publish, Revoke
 from distlog.errors import ShardUnavailable
 from tests.simulation.queues.jobs import EAGER
 from tests.simulation.shards.python_clients import any_client, client_at
@@ -17,6 +17,7 @@ from tests.support.simulated_shards import sharded
 from tests.support.stories import followers
 
 SETTINGS = Open("app", 3, 30.0, 2, (("distlog.shards", "all"),))
+ROUTED = Publish("x", "video.cut", b"task", "a", None, [], False)
 
 
 @asynccontextmanager
@@ -195,12 +196,13 @@ async def test_dead_shard_delays_no_check_of_other_topics(shards):
             await broker.declare_queue(DeclareQueue(name, False, False, None), broker)
         await client.create_topic("app.queue.q", shards=0)
         await declare(broker)
-        for topic in topics:
-            await client.configure_topic(topic, retention_size=1 << 30)
         shards[1].kill_all()
-        await asyncio.sleep(CHECK_INTERVAL_S + 1)
-        for topic in topics:
-            assert (await client.describe_topic(topic)).retention_size == 0
+        for _ in range(2):
+            for topic in topics:
+                await client.configure_topic(topic, retention_size=1 << 30)
+            await asyncio.sleep(CHECK_INTERVAL_S + 1)
+            for topic in topics:
+                assert (await client.describe_topic(topic)).retention_size == 0
         await shards[1].restart_all()
 
 
@@ -212,6 +214,61 @@ async def test_check_restores_deleted_dead_letters(shards):
         await asyncio.sleep(CHECK_INTERVAL_S + 5)
         found = await client.describe_topic("app.dead.q")
         assert found.configs["errors.deadletterqueue.group.enable"] == "true"
+
+
+async def bind(broker):
+    await declare(broker)
+    await broker.bindings.declare_exchange("x", "topic")
+    await broker.bind(Bind("x", "video.#", "q", True))
+
+
+async def expire_bindings(client):
+    configs = {"cleanup.policy": "compact,delete"}
+    await client.configure_topic("app.bindings", retention_age_ms=1000, configs=configs)
+    await asyncio.sleep(10)
+    assert (await client.describe_topic("app.bindings")).record_count == 0
+
+
+async def delete_bindings(client):
+    await client.delete_topic("app.bindings")
+
+
+@pytest.mark.parametrize("lose", [expire_bindings, delete_bindings])
+@run_by(sharded, 2, node_count=1, replicated_log=EAGER)
+async def test_idle_program_restores_lost_bindings(shards, *, lose):
+    async with new_program(shards) as earlier:
+        await bind(earlier)
+    async with new_program(shards) as broker, any_client(shards, 0) as client:
+        await bind(broker)
+        await lose(client)
+        await asyncio.sleep(CHECK_INTERVAL_S + 5)
+        async with new_program(shards) as sender:
+            await sender.connect()
+            await sender.publish(ROUTED)
+        assert (await client.describe_topic("app.queue.q")).record_count == 1
+
+
+@run_by(sharded, 2, node_count=1, replicated_log=EAGER)
+async def test_retry_restores_lost_bindings_before_a_check(shards):
+    async with new_program(shards) as broker, any_client(shards, 0) as client:
+        await bind(broker)
+        await expire_bindings(client)
+        await broker.publish(ROUTED)
+        assert (await client.describe_topic("app.queue.q")).record_count == 1
+
+
+@run_by(sharded, 2, node_count=1, replicated_log=EAGER)
+async def test_binding_that_another_program_removes_stays_away(shards, *, caplog):
+    async with new_program(shards) as broker, any_client(shards, 0) as client:
+        await bind(broker)
+        async with new_program(shards) as other:
+            await other.connect()
+            await other.bind(Bind("x", "video.#", "q", False))
+        await broker.publish(ROUTED)
+        await expire_bindings(client)
+        await broker.publish(ROUTED)
+        assert (await client.describe_topic("app.queue.q")).record_count == 0
+        assert "dropped a task" in caplog.text
 
 
 @run_by(sharded, 2, node_count=3)
@@ -226,7 +283,10 @@ async def test_frozen_node_hides_no_revocation(shards):
             frozen.pause()
             await sender.revocations.add(Revoke(["a"], []))
             (job,) = await worker.take(1, timeout_s=10)
-            await broker.revocations.catch_up([job])
+            # The task is new, like the next step of a chain.
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr("time.time", lambda: job.timestamp_ms / 1000)
+                await broker.revocations.catch_up([job])
             assert broker.revocations.covers(job)
             frozen.resume()
 
