@@ -34,6 +34,7 @@ from distlog.client.frames.typed_values import (
     StatedDecimal,
     Temporal,
     Unreadable,
+    is_extreme,
     json_form,
     key_text,
     meaning_of,
@@ -137,6 +138,8 @@ def shown(value: Any) -> str:
     """Return a short text of a value, for an error message."""
     if type(value) is Named:
         return shown(value.value)
+    if is_extreme(value):
+        return "a number with an extreme exponent"
     if isinstance(value, list | dict):
         return f"this {type(value).__name__}"
     return f"{value!a:.60}" if isinstance(value, str) else f"{value!s:.60}"

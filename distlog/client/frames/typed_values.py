@@ -191,6 +191,11 @@ def parts_of(value: Any) -> Iterator[Any]:
         yield value
 
 
+def is_extreme(value: Any) -> bool:
+    """Tell whether a value only stands for a number beyond the range of Decimal."""
+    return type(value) is Decimal and value.copy_abs() in (TINY, HUGE)
+
+
 def json_form(value: Any) -> Any:
     """Return a typed value in the types that msgspec writes exactly.  Raises ValueError."""
     kind = type(value)
@@ -201,7 +206,7 @@ def json_form(value: Any) -> Any:
     if kind is float:
         return value if math.isfinite(value) else json.dumps(value)
     if isinstance(value, Decimal):
-        if value.copy_abs() in (TINY, HUGE):
+        if is_extreme(value):
             raise ValueError("the exponent has too many digits")
         return Decimal(value) if value.is_finite() else json.dumps(float(value))
     if kind is Temporal:
