@@ -12,6 +12,7 @@ Private queues have no rows of their own, because a crash would leave those behi
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Iterator
 from functools import lru_cache
@@ -20,11 +21,13 @@ import msgspec
 
 from distlog.celery.bridge.failures import NotDeclared
 from distlog.client import NULL, Client, Table
-from distlog.errors import InvalidRequest
+from distlog.errors import DistlogError, InvalidRequest
 
 logger = logging.getLogger("distlog.client.celery")
 
 KINDS = ("direct", "topic", "fanout")
+# How often an idle program looks for its rows.  This needs no call unless a row is missing.
+WATCH_INTERVAL_S = 1.0
 
 
 class Bindings:
@@ -35,12 +38,26 @@ class Bindings:
         self._table = table
         # The rows that this program has declared.  kombu declares each only once.
         self._own: dict[bytes, bytes] = {}
+        self._watching = asyncio.create_task(self._watch())
 
     async def refresh(self) -> None:
-        """Read the latest rows, and restore the own ones that the topic has lost."""
+        """Read the latest rows, and restore this program's rows if the topic has lost them."""
         await self._table.latest(b"[]")
-        if missing := [key for key in self._own if key not in self._table]:
+        if missing := self._missing():
             await self._restore(missing)
+
+    def _missing(self) -> list[bytes]:
+        return [key for key in self._own if key not in self._table]
+
+    async def _watch(self) -> None:
+        while True:
+            await asyncio.sleep(WATCH_INTERVAL_S)
+            try:
+                if self._missing():
+                    await self.refresh()
+            except DistlogError as error:
+                # The table itself warns of an outage, and only once.
+                logger.debug("cannot restore declarations yet problem=%r", str(error))
 
     async def _restore(self, keys: list[bytes]) -> None:
         # A program that removes a row leaves a tombstone.  A retention or a trim does not.
@@ -129,6 +146,7 @@ class Bindings:
                     yield exchange, pattern, queue
 
     def close(self) -> None:
+        self._watching.cancel()
         self._table.close()
 
 

@@ -64,10 +64,6 @@ class Broker:
     async def _check_bindings_topic(self) -> None:
         self._is_unsafe = not await try_correction(self._ensure_bindings_topic())
 
-    async def _check_bindings(self) -> None:
-        await self._check_bindings_topic()
-        await self.bindings.refresh()
-
     async def _check_topics(self) -> None:
         room = asyncio.Semaphore(CHECK_COUNT_MAX)
 
@@ -80,7 +76,7 @@ class Broker:
 
         await asyncio.sleep(CHECK_INTERVAL_S)
         while True:
-            checks = [self._check_bindings, self.revocations.ensure_topic]
+            checks = [self._check_bindings_topic, self.revocations.ensure_topic]
             checks += [queue.check for queue in self._task_queues.values()]
             await asyncio.gather(asyncio.sleep(CHECK_INTERVAL_S), *map(run, checks))
 

@@ -222,18 +222,16 @@ async def bind(broker):
     await broker.bind(Bind("x", "video.#", "q", True))
 
 
-async def expire_bindings(client):
-    configs = {"cleanup.policy": "compact,delete"}
-    await client.configure_topic("app.bindings", retention_age_ms=1000, configs=configs)
-    await asyncio.sleep(10)
-    assert (await client.describe_topic("app.bindings")).record_count == 0
+async def trim_bindings(client):
+    found = await client.describe_topic("app.bindings")
+    await client.trim_topic("app.bindings", start_offset=found.high_watermark)
 
 
 async def delete_bindings(client):
     await client.delete_topic("app.bindings")
 
 
-@pytest.mark.parametrize("lose", [expire_bindings, delete_bindings])
+@pytest.mark.parametrize("lose", [trim_bindings, delete_bindings])
 @run_by(sharded, 2, node_count=1, replicated_log=EAGER)
 async def test_idle_program_restores_lost_bindings(shards, *, lose):
     async with new_program(shards) as earlier:
@@ -241,18 +239,18 @@ async def test_idle_program_restores_lost_bindings(shards, *, lose):
     async with new_program(shards) as broker, any_client(shards, 0) as client:
         await bind(broker)
         await lose(client)
-        await asyncio.sleep(CHECK_INTERVAL_S + 5)
         async with new_program(shards) as sender:
             await sender.connect()
+            await asyncio.sleep(7)
             await sender.publish(ROUTED)
         assert (await client.describe_topic("app.queue.q")).record_count == 1
 
 
 @run_by(sharded, 2, node_count=1, replicated_log=EAGER)
-async def test_retry_restores_lost_bindings_before_a_check(shards):
+async def test_retry_restores_lost_bindings_at_once(shards):
     async with new_program(shards) as broker, any_client(shards, 0) as client:
         await bind(broker)
-        await expire_bindings(client)
+        await trim_bindings(client)
         await broker.publish(ROUTED)
         assert (await client.describe_topic("app.queue.q")).record_count == 1
 
@@ -264,8 +262,8 @@ async def test_binding_that_another_program_removes_stays_away(shards, *, caplog
         async with new_program(shards) as other:
             await other.connect()
             await other.bind(Bind("x", "video.#", "q", False))
-        await broker.publish(ROUTED)
-        await expire_bindings(client)
+        await asyncio.sleep(2)
+        await trim_bindings(client)
         await broker.publish(ROUTED)
         assert (await client.describe_topic("app.queue.q")).record_count == 0
         assert "dropped a task" in caplog.text
