@@ -7,7 +7,7 @@ import json
 import os
 import stat
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from tests.support.process_cluster import ProcessCluster, until
@@ -29,11 +29,12 @@ def open_umask() -> Iterator[None]:
 
 
 def readable_by_others(directory: Path) -> list[str]:
-    return [
-        f"{path} {stat.S_IMODE(path.lstat().st_mode):04o}"
-        for path in (directory, *directory.rglob("*"))
-        if stat.S_IMODE(path.lstat().st_mode) & 0o007
-    ]
+    modes = {directory: directory.lstat().st_mode}
+    for path in directory.rglob("*"):
+        # Each checkpoint of a running node removes files.
+        with suppress(FileNotFoundError):
+            modes[path] = path.lstat().st_mode
+    return [f"{path} {stat.S_IMODE(mode):04o}" for path, mode in modes.items() if mode & 0o007]
 
 
 async def test_node_files_are_private_under_any_umask(make_cluster: MakeCluster) -> None:
