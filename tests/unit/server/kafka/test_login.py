@@ -339,7 +339,6 @@ async def test_half_open_logins_time_out(server: Guarded) -> None:
     for client in clients:
         client.send(Key.SASL_HANDSHAKE, 1, {"mechanism": "SCRAM-SHA-512"})
         client.send(Key.SASL_AUTHENTICATE, 2, {"auth_bytes": b"n,,n=alice,r=x"})
-    for client in clients:
         await client.receive(Key.SASL_HANDSHAKE, 1)
         assert (await client.receive(Key.SASL_AUTHENTICATE, 2)).error_code == Code.NONE
     listener = server.server.listener
