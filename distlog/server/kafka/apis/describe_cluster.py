@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from distlog.security.operations import Operation
 from distlog.server.kafka.handling.context import KafkaContext
-from distlog.server.kafka.handling.request import Api, Request
+from distlog.server.kafka.handling.request import Api, Parts, Request
 from distlog.server.kafka.messages.describe_cluster import (
     DESCRIBE_CLUSTER,
     DescribeClusterBroker,
@@ -26,7 +26,7 @@ ONLY_BROKERS = "nodes have no port for controllers: use --bootstrap-server"
 
 async def describe_cluster(
     context: KafkaContext, request: Request, body: DescribeClusterRequest
-) -> DescribeClusterResponse:
+) -> DescribeClusterResponse | Parts:
     if body.endpoint_type != BROKERS:
         is_known = body.endpoint_type == CONTROLLERS
         code = Code.MISMATCHED_ENDPOINT_TYPE if is_known else Code.UNSUPPORTED_ENDPOINT_TYPE
@@ -45,6 +45,10 @@ async def describe_cluster(
         for brokers in shards.values()
         for each in brokers.reachable
     ]
+    if not described:
+        # This node has no state.  After a closed connection, clients ask another node.
+        request.closes_connection = True
+        return ()
     operations = OMITTED
     if body.include_cluster_authorized_operations:
         operations = cluster_operations(context, request)

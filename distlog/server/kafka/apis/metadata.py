@@ -90,6 +90,11 @@ async def metadata(
         # five minutes.  It ignores a response without brokers.  Other clients need the list:
         # librdkafka and kafka-go would drop their brokers, and kafka-python would raise.
         listed = []
+    elif not listed and not may_be_aiokafka:
+        # This node has no state yet, or is replacing it.  librdkafka would drop all its brokers,
+        # and might never connect again.  After a closed connection, clients ask another node.
+        request.closes_connection = True
+        return ()
     operations_on_cluster = OMITTED
     if body.include_cluster_authorized_operations:
         operations_on_cluster = cluster_operations(context, request)

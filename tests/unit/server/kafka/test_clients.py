@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from contextlib import suppress
 
 import pytest
-from confluent_kafka import KafkaError, Producer
+from confluent_kafka import KafkaError, KafkaException, Producer
 
+from distlog.cluster.reads.status import ClusterNodes, KnownNode
+from distlog.errors import NoLeader
 from distlog.server.kafka.wire.error_codes import Code
 from tests.support.kafka_clients import CLIENTS, KCAT, NO_KCAT, TIMEOUT_S, KafkaClient
 from tests.support.kafka_server import Serving, serve
@@ -87,6 +90,30 @@ async def test_librdkafka_gives_up_on_permanent_errors(
     problem = await asyncio.to_thread(problem_of_one_record, server.address, topic, **settings)
     assert problem is not None
     assert problem.code() == code
+
+
+@pytest.mark.slow
+@run_by(serve)
+async def test_librdkafka_outlasts_a_node_without_state(server):
+    """A response without brokers strands about one producer in three, so the test has eight."""
+    own = KnownNode("n1", True, True, server.address)
+    other = KnownNode("n2", False, True, server.address.replace("127.0.0.1", "localhost"))
+    members = ClusterNodes("n1", 1, (own, other))
+    settings = {"bootstrap.servers": server.address, "broker.address.family": "v4", "log_level": 0}
+    nodes = server.node.calls["nodes"]
+    nodes.answer(members)
+    for _ in range(8):
+        producer = Producer(settings)
+        # The first response ends the bootstrap connection.  The second comes from a broker.
+        for _ in range(2):
+            await asyncio.to_thread(producer.list_topics, "default", TIMEOUT_S)
+        nodes.refuse(NoLeader("the node replaces its state", 1.0))
+        with suppress(KafkaException):
+            await asyncio.to_thread(producer.list_topics, "default", 0.2)
+        nodes.answer(members)
+        producer.produce("default", b"x")
+        assert await asyncio.to_thread(producer.flush, TIMEOUT_S) == 0
+    assert server.node.high_watermark() == 8
 
 
 @pytest.mark.slow

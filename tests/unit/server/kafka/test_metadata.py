@@ -8,6 +8,7 @@ from distlog.cluster.reads.status import ClusterNodes, KnownNode
 from distlog.errors import InvalidRequest, NoLeader, OutcomeUnknown
 from distlog.server.kafka.steps.known_topics import CREATED_COUNT_MAX
 from distlog.server.kafka.wire.error_codes import Code
+from tests.support.kafka_protocol import Key
 from tests.support.kafka_server import Serving, serve
 from tests.support.running import run_by
 from tests.unit.server.kafka.requests import metadata
@@ -111,3 +112,29 @@ async def test_internal_topics_are_not_created_on_first_use(server: Serving) -> 
     # An earlier release may have created one.
     await server.node.log.admin.create_topic_by_leader(internal[0])
     assert (await metadata(client, internal[0]))[internal[0]].error_code == Code.NONE
+
+
+@pytest.mark.parametrize(
+    ("key", "version", "values"),
+    [
+        (Key.METADATA, 6, {"topics": None}),
+        (Key.METADATA, 6, {"topics": []}),
+        (Key.METADATA, 6, {"topics": [{"name": "default"}]}),
+        (Key.DESCRIBE_CLUSTER, 0, {"include_cluster_authorized_operations": False}),
+    ],
+)
+@run_by(serve)
+async def test_node_without_state_hangs_up(server, *, key, version, values):
+    client = await server.connect()
+    server.node.calls["nodes"].refuse(NoLeader("the node replaces its state", 1.0))
+    client.send(key, version, values)
+    assert await client.reader.read() == b""
+
+
+@run_by(serve)
+async def test_node_without_state_answers_aiokafka(server):
+    """aiokafka ignores an empty list of brokers, but cannot start after a closed connection."""
+    client = await server.connect()
+    server.node.calls["nodes"].refuse(NoLeader("the cluster is not formed yet", 1.0))
+    response = await client.call(Key.METADATA, 1, {"topics": []})
+    assert not response.brokers
