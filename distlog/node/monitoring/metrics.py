@@ -236,7 +236,8 @@ CHAPTERS = (
                 "kafka_disconnections",
                 "Connections that the node has closed: too_many, malformed, late (an incomplete "
                 "request or login), unread (answers), login (an invalid one), logged_out (the "
-                "user was removed) or no_room (to keep the order after a refused batch).",
+                "user was removed), no_room (to keep the order after a refused batch) or no_state "
+                "(the node knows no brokers yet).",
                 "reason",
             ),
             _gauge("kafka_unread_bytes", "Bytes of answers that clients have not read."),

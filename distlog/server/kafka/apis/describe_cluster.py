@@ -15,7 +15,7 @@ from distlog.server.kafka.messages.describe_cluster import (
     DescribeClusterResponse,
 )
 from distlog.server.kafka.steps.authorized_operations import OMITTED, cluster_operations
-from distlog.server.kafka.steps.brokers import all_brokers, cluster_id_of
+from distlog.server.kafka.steps.brokers import all_brokers, cluster_id_of, hang_up_without_brokers
 from distlog.server.kafka.wire.error_codes import Code
 
 # The types of endpoints.
@@ -46,9 +46,7 @@ async def describe_cluster(
         for each in brokers.reachable
     ]
     if not described:
-        # This node has no state.  After a closed connection, clients ask another node.
-        request.closes_connection = True
-        return ()
+        return hang_up_without_brokers(context, request)
     operations = OMITTED
     if body.include_cluster_authorized_operations:
         operations = cluster_operations(context, request)

@@ -24,7 +24,13 @@ from distlog.server.kafka.steps.authorized_operations import (
     cluster_operations,
     topic_operations,
 )
-from distlog.server.kafka.steps.brokers import Broker, ShardBrokers, all_brokers, cluster_id_of
+from distlog.server.kafka.steps.brokers import (
+    Broker,
+    ShardBrokers,
+    all_brokers,
+    cluster_id_of,
+    hang_up_without_brokers,
+)
 from distlog.server.kafka.steps.known_topics import all_topics, identified_topics, named_topics
 from distlog.server.kafka.wire.codec import INT32, encode, encode_array
 from distlog.server.kafka.wire.error_codes import Code
@@ -91,10 +97,7 @@ async def metadata(
         # librdkafka and kafka-go would drop their brokers, and kafka-python would raise.
         listed = []
     elif not listed and not may_be_aiokafka:
-        # This node has no state yet, or is replacing it.  librdkafka would drop all its brokers,
-        # and might never connect again.  After a closed connection, clients ask another node.
-        request.closes_connection = True
-        return ()
+        return hang_up_without_brokers(context, request)
     operations_on_cluster = OMITTED
     if body.include_cluster_authorized_operations:
         operations_on_cluster = cluster_operations(context, request)

@@ -19,12 +19,14 @@ from distlog.cluster.reads.status import ClusterNodes
 from distlog.errors import DistlogError
 from distlog.records.block import crc32c
 from distlog.server.kafka.handling.context import KafkaContext
+from distlog.server.kafka.handling.request import Parts, Request
 from distlog.server.kafka.wire.error_codes import Code
 
 NUMBER_AT_END = re.compile(r"[0-9]+\Z")
 BROKER_ID_MAX = (1 << 31) - 1
 NO_BROKER_ID = -1
 IDS_PER_SHARD = 1000
+NO_STATE = "this node has not joined a cluster yet, or is opening its files"
 
 
 @dataclass(frozen=True, slots=True)
@@ -228,6 +230,17 @@ def all_brokers(context: KafkaContext, listener: int = 0) -> ShardBrokers:
 def known_brokers(context: KafkaContext, listener: int = 0) -> Brokers:
     """As `all_brokers`, but return only this node's shard."""
     return all_brokers(context, listener)[context.log.shards.number]
+
+
+def hang_up_without_brokers(context: KafkaContext, request: Request) -> Parts:
+    """Close the connection instead of listing no brokers, while this node has no state.
+
+    librdkafka would drop all its brokers, and might never connect again.  Clients take a closed
+    connection for a restart.
+    """
+    context.refused(request.caller, "no_state", NO_STATE)
+    request.closes_connection = True
+    return ()
 
 
 def cluster_id_of(context: KafkaContext) -> str:

@@ -129,6 +129,7 @@ async def test_node_without_state_hangs_up(server, *, key, version, values):
     server.node.calls["nodes"].refuse(NoLeader("the node replaces its state", 1.0))
     client.send(key, version, values)
     assert await client.reader.read() == b""
+    assert server.listener.stats.refusals == {"no_state": 1}
 
 
 @run_by(serve)
