@@ -95,7 +95,7 @@ async def test_librdkafka_gives_up_on_permanent_errors(
 @pytest.mark.slow
 @run_by(serve)
 async def test_librdkafka_outlasts_a_node_without_state(server):
-    """A response without brokers strands about one producer in three, so the test has eight."""
+    """A response without brokers strands only some producers, so the test has eight."""
     own = KnownNode("n1", True, True, server.address)
     other = KnownNode("n2", False, True, server.address.replace("127.0.0.1", "localhost"))
     members = ClusterNodes("n1", 1, (own, other))
