@@ -235,9 +235,9 @@ CHAPTERS = (
             _counter(
                 "kafka_disconnections",
                 "Connections that the node has closed: too_many, malformed, late (an incomplete "
-                "request or login), unread (answers), login (an invalid one), logged_out (the "
-                "user was removed), no_room (to keep the order after a refused batch) or no_state "
-                "(the node knows no brokers yet).",
+                "request or login), unread (answers), login (an invalid one, or the node cannot "
+                "check it now), logged_out (the user was removed), no_room (to keep the order "
+                "after a refused batch) or no_state (the node cannot list the brokers or topics).",
                 "reason",
             ),
             _gauge("kafka_unread_bytes", "Bytes of answers that clients have not read."),

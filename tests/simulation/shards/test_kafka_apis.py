@@ -169,15 +169,21 @@ async def test_shard_serves_records_without_shard_0(shards):
     assert await kafka.code(1, "ListGroups", 4) == Code.COORDINATOR_NOT_AVAILABLE
 
 
+@pytest.mark.parametrize(
+    ("api", "version", "values"), [("Metadata", 12, {"topics": []}), ("DescribeCluster", 0, {})]
+)
 @run_by(sharded, 1, node_count=1)
-async def test_shard_without_the_catalogue_gives_no_metadata(shards):
+async def test_shard_without_the_catalogue_gives_no_metadata(
+    shards, *, api, version, values, caplog
+):
     shards[0].kill_all()
     await shards.create().start()
     await led(shards[1])
     connection = await Kafka(shards).connect(1)
-    unanswered = encoded(SCHEMAS["Metadata"], 12, {"topics": []})
+    unanswered = encoded(SCHEMAS[api], version, values)
     # The client would take the next response for that of the first request.
     assert not await connection.call(unanswered + encoded(SCHEMAS["ApiVersions"], 0, {}))
+    assert "problem=shard 1 has not received the topics" in caplog.text
 
 
 @run_by(sharded, 2, node_count=3)

@@ -15,7 +15,7 @@ from distlog.server.kafka.messages.describe_cluster import (
     DescribeClusterResponse,
 )
 from distlog.server.kafka.steps.authorized_operations import OMITTED, cluster_operations
-from distlog.server.kafka.steps.brokers import all_brokers, cluster_id_of, hang_up_without_brokers
+from distlog.server.kafka.steps.brokers import NO_STATE, all_brokers, cluster_id_of, hang_up
 from distlog.server.kafka.wire.error_codes import Code
 
 # The types of endpoints.
@@ -33,6 +33,8 @@ async def describe_cluster(
         return DescribeClusterResponse(
             error_code=request.note(code), error_message=ONLY_BROKERS, cluster_id=""
         )
+    if context.log.shards.closed_because:
+        return hang_up(context, request, context.log.shards.closed_because)
     shards = all_brokers(context, request.caller.listener)
     described = [
         DescribeClusterBroker(
@@ -46,7 +48,7 @@ async def describe_cluster(
         for each in brokers.reachable
     ]
     if not described:
-        return hang_up_without_brokers(context, request)
+        return hang_up(context, request, NO_STATE)
     operations = OMITTED
     if body.include_cluster_authorized_operations:
         operations = cluster_operations(context, request)

@@ -25,11 +25,12 @@ from distlog.server.kafka.steps.authorized_operations import (
     topic_operations,
 )
 from distlog.server.kafka.steps.brokers import (
+    NO_STATE,
     Broker,
     ShardBrokers,
     all_brokers,
     cluster_id_of,
-    hang_up_without_brokers,
+    hang_up,
 )
 from distlog.server.kafka.steps.known_topics import all_topics, identified_topics, named_topics
 from distlog.server.kafka.wire.codec import INT32, encode, encode_array
@@ -47,17 +48,15 @@ async def metadata(
     context: KafkaContext, request: Request, body: MetadataRequest
 ) -> MetadataResponse | Parts:
     if context.log.shards.closed_because:
-        # This node would name the wrong cluster and brokers.  The client asks another node.
-        request.closes_connection = True
-        return ()
+        # This node would name the wrong cluster and brokers.
+        return hang_up(context, request, context.log.shards.closed_because)
     await _meet_peers(context)
     may_lack_topics = _may_lack_topics(context, request)
     # Version 0 has no null: an empty list means all topics.
     if body.topics is None or (request.version == 0 and not body.topics):
         if request.caller.is_node_stale:
-            # Any list would be wrong.  After a closed connection, clients ask another node.
-            request.closes_connection = True
-            return ()
+            # Any list would be wrong.
+            return hang_up(context, request, context.gate.authorizer.staleness)
         if may_lack_topics:
             # Most clients take any list for the truth.
             with suppress(DistlogError):
@@ -97,7 +96,8 @@ async def metadata(
         # librdkafka and kafka-go would drop their brokers, and kafka-python would raise.
         listed = []
     elif not listed and not may_be_aiokafka:
-        return hang_up_without_brokers(context, request)
+        # librdkafka would drop all its brokers, and might never connect again.
+        return hang_up(context, request, NO_STATE)
     operations_on_cluster = OMITTED
     if body.include_cluster_authorized_operations:
         operations_on_cluster = cluster_operations(context, request)

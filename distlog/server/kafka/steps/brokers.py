@@ -232,13 +232,12 @@ def known_brokers(context: KafkaContext, listener: int = 0) -> Brokers:
     return all_brokers(context, listener)[context.log.shards.number]
 
 
-def hang_up_without_brokers(context: KafkaContext, request: Request) -> Parts:
-    """Close the connection instead of listing no brokers, while this node has no state.
+def hang_up(context: KafkaContext, request: Request, problem: str) -> Parts:
+    """Close the connection instead of giving a wrong list of brokers or topics, and log why.
 
-    librdkafka would drop all its brokers, and might never connect again.  Clients take a closed
-    connection for a restart.
+    Clients take a closed connection for a restart, and ask another node.
     """
-    context.refused(request.caller, "no_state", NO_STATE)
+    context.refused(request.caller, "no_state", problem)
     request.closes_connection = True
     return ()
 

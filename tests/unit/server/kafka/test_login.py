@@ -278,6 +278,17 @@ async def test_stale_node_names_no_leader_for_a_topic(server):
     assert topics["orders"].error_code == Code.LEADER_NOT_AVAILABLE
 
 
+@run_by(run, None, takes_open_passwords=True)
+async def test_stale_node_logs_why_it_lists_no_topics(server, *, caplog):
+    client, _ = await shaken(server, "PLAIN")
+    assert (await said(client, GOOD)).error_code == Code.NONE
+    server.node.log.policy.set_stale(True)
+    client.send(Key.METADATA, 6, {"topics": None})
+    assert await client.reader.read() == b""
+    assert "s behind its leader" in caplog.text
+    assert server.server.listener.stats.refusals == {"no_state": 1}
+
+
 @pytest.mark.parametrize(
     ("software", "version", "count"), [("", 5, 0), ("kafka-python", 5, 1), ("", 6, 1)]
 )
