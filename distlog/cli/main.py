@@ -137,12 +137,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
         complete()
     arguments = sys.argv[1:]
     prepare_streams()
-    if arguments[:1] == ["serve"]:
-        exit_on_signals()
-        return exit_code_of(arguments)
     termination = TerminationFlag()
-    termination.listen()
-    return termination.exit_code(exit_code_of(arguments))
+    try:
+        if arguments[:1] == ["serve"]:
+            exit_on_signals()
+        else:
+            termination.listen()
+        return termination.finish(exit_code_of(arguments))
+    except KeyboardInterrupt:
+        # The signal came just before or after the command.
+        return termination.finish(EXIT_INTERRUPTED)
 
 
 def complete() -> None:

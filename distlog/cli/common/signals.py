@@ -48,12 +48,18 @@ class TerminationFlag:
             signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
             signal.signal(signal.SIGINT, signal.default_int_handler)
 
-    def exit_code(self, code: int) -> int:
-        """Return the exit code of a command that ended with `code`."""
-        if not self.has_come:
-            return code
+    def finish(self, code: int) -> int:
+        """Return the exit code of a command that ended with `code`.
+
+        From now on SIGTERM and SIGINT end the process at once, with that code.  Python still runs
+        handlers while it exits, and would print their exception as a traceback.
+        """
+        if self.has_come and code == EXIT_INTERRUPTED:
+            code = EXIT_TERMINATED
+        for number in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(number, lambda *_: os._exit(code))
         signal.setitimer(signal.ITIMER_REAL, 0)
-        return EXIT_TERMINATED if code == EXIT_INTERRUPTED else code
+        return code
 
     def _interrupt(self, number: int, frame: FrameType | None) -> None:
         self.has_come = True

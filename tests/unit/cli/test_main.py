@@ -360,10 +360,56 @@ sys.exit(main.main())
 """
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+SIGNAL_AT_THE_EXIT = """
+import atexit, signal, sys
+from distlog.cli import main
+
+# Handlers run in reverse order.  The pause stands for an exit that hangs.
+atexit.register(signal.pause)
+atexit.register(signal.raise_signal, {number})
+sys.exit(main.main())
+"""
+
+SIGNAL_AROUND_THE_COMMAND = """
+import signal, sys
+from distlog.cli import main
+
+main.exit_code_of = lambda _: signal.raise_signal({number})
+sys.exit(main.main())
+"""
+
+each_signal = pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+
+
+def run_signalled(program, number, *arguments):
+    # If the tests were started in the background, their children ignore SIGINT.
+    source = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)"
+    source += program.format(number=int(number))
+    command = [sys.executable, "-c", source, *arguments]
+    finished = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
+    return finished.returncode, finished.stdout, finished.stderr
+
+
+@each_signal
 def test_signal_ends_a_starting_node_even_inside_a_library(number):
-    program = SIGNAL_IN_A_LIBRARY.format(number=int(number))
-    finished = subprocess.run(
-        [sys.executable, "-c", program, "serve"], capture_output=True, check=False
-    )
-    assert (finished.returncode, finished.stdout, finished.stderr) == (128 + number, b"", b"")
+    assert run_signalled(SIGNAL_IN_A_LIBRARY, number, "serve") == (128 + number, "", "")
+
+
+@each_signal
+def test_signal_at_the_exit_keeps_the_result(number):
+    result = run_signalled(SIGNAL_AT_THE_EXIT, number, "version")
+    assert result == (0, f"distlog {__version__}\n", "")
+
+
+@each_signal
+@pytest.mark.parametrize("command", ["serve", "nonsense"])
+def test_signal_at_the_exit_keeps_the_error(number, command):
+    code, output, error = run_signalled(SIGNAL_AT_THE_EXIT, number, command, "--nonsense")
+    assert (code, output) == (2, "")
+    assert error.startswith("distlog: error: ")
+    assert error.count("\n") == 1
+
+
+@each_signal
+def test_signal_just_before_or_after_the_command_is_quiet(number):
+    assert run_signalled(SIGNAL_AROUND_THE_COMMAND, number, "version") == (128 + number, "", "")
