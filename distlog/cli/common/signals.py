@@ -11,7 +11,6 @@ import signal
 from types import FrameType
 
 from distlog.cli.common.streams import WholeWriter
-from distlog.cli.common.terminal import abandon_stdout
 
 # The exit codes that a shell reports for a process that SIGINT or SIGTERM ended.
 EXIT_INTERRUPTED = 130
@@ -51,8 +50,8 @@ class TerminationFlag:
     def finish(self, code: int) -> int:
         """Return the exit code of a command that ended with `code`.
 
-        From now on SIGTERM and SIGINT end the process at once, with that code.  Python still runs
-        handlers while it exits, and would print their exception as a traceback.
+        Until Python removes its handlers, SIGTERM and SIGINT now end the process at once with that
+        code.  An exception from a handler would be printed as a traceback.
         """
         if self.has_come and code == EXIT_INTERRUPTED:
             code = EXIT_TERMINATED
@@ -78,5 +77,4 @@ def _give_up_output(number: int, frame: FrameType | None) -> None:
     asyncio only cancels the command's task, which takes effect when the task awaits.
     """
     if frame is not None and frame.f_code is WholeWriter.write.__code__:
-        abandon_stdout()
         raise KeyboardInterrupt

@@ -17,6 +17,8 @@ import sys
 from collections.abc import AsyncIterator
 from typing import IO, Any
 
+from distlog.cli.common.terminal import abandon_stdout
+
 STANDARD_OUTPUT = 1
 STANDARD_ERROR = 2
 BUFFER_SIZE = 64 << 10
@@ -43,15 +45,21 @@ class WholeWriter(io.RawIOBase):
     def write(self, data: Any) -> int:
         """Write all of `data` (bytes), and wait for a slow reader.
 
-        Raises OSError, BrokenPipeError included.
+        Raises OSError, BrokenPipeError included.  After a KeyboardInterrupt, all further output is
+        dropped.
         """
         view = memoryview(data).cast("B")
         written = 0
-        while written < len(view):
-            try:
-                written += os.write(self._file, view[written:])
-            except BlockingIOError:
-                select.select([], [self._file], [])
+        try:
+            while written < len(view):
+                try:
+                    written += os.write(self._file, view[written:])
+                except BlockingIOError:
+                    select.select([], [self._file], [])
+        except KeyboardInterrupt:
+            # The next flush would repeat the part that was written, and could block again.
+            abandon_stdout()
+            raise
         return written
 
 

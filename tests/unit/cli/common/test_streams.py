@@ -122,3 +122,27 @@ async def test_sigterm_works_as_pid_1_and_in_background() -> None:
         # The process must exit by itself.
         # An unhandled signal would give -15, and PID 1 would ignore it.
         assert (finished.code, finished.error) == (128 + signal.SIGTERM, "")
+
+
+INTERRUPTED_WRITE = """
+import os
+from distlog.cli.common.streams import prepare_streams
+
+def write_a_part(file, data, write=os.write):
+    os.write = write
+    write(file, data[:2])
+    raise KeyboardInterrupt
+
+prepare_streams()
+os.write = write_a_part
+try:
+    print("one", flush=True)
+except KeyboardInterrupt:
+    pass
+"""
+
+
+def test_interrupted_write_is_not_repeated_at_the_exit() -> None:
+    command = [sys.executable, "-c", INTERRUPTED_WRITE]
+    done = subprocess.run(command, capture_output=True, env=environment())
+    assert (done.returncode, done.stdout, done.stderr) == (0, b"on", b"")
