@@ -359,11 +359,13 @@ async def produce(namespace: argparse.Namespace, summary: ProduceSummary) -> Non
     ):
         namespace.encoders = await encoders_of(client, namespace)
         if namespace.expected_offset is not None:
+            summary.error = advice_without_count(counted_as(namespace))
             await produce_in_place(client, file, namespace, summary)
             return
         producer = await client.open_producer(
             namespace.topic, partition=namespace.partition, delivery_timeout_s=namespace.timeout
         )
+        summary.error = advice_without_count(counted_as(namespace))
         started = loop.time()
 
         def so_far() -> str:
@@ -578,6 +580,14 @@ def advice(
     else:
         parts.append(f"Continue with {following}" if count else "Nothing was written")
     return " ".join(f"{each.removesuffix('.')}." for each in parts)
+
+
+def advice_without_count(input_format: str) -> str:
+    """Return the advice for a second signal, which may end the command before it has counted."""
+    return (
+        f"{Interrupted()}. Some {UNITS[input_format]}s may be in the log: read the end of the "
+        "topic to see where to continue."
+    )
 
 
 @asynccontextmanager

@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 from distlog.cli.records import produce
 from distlog.cli.records.lines import LINE_SIZE_MAX
 from distlog.cli.records.produce import ProduceSummary
+from distlog.client import Producer
 from distlog.errors import RecordTooLarge, TopicNotFound, Unreachable
 from tests.support.client_faults import Fault
 from tests.support.commands import distlog, finish, parsed, start
@@ -322,6 +323,26 @@ async def test_interrupt_reports_written_line_count(number: signal.Signals) -> N
             "distlog: error: the command was interrupted. The first 2 lines are in the log. "
             "Continue with line 3.\n"
         )
+
+
+async def test_second_interrupt_says_that_lines_may_be_written(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async def abort(producer: Producer) -> None:
+        await real_abort(producer)
+        # Unlike the first signal, the second one raises wherever the command is.
+        raise KeyboardInterrupt
+
+    real_abort = Producer.abort
+    monkeypatch.setattr(Producer, "abort", abort)
+    async with FakeCluster() as cluster:
+        namespace = parsed(produce, cluster, str(file_of(tmp_path, b"one\ntwo\n")))
+        assert await asyncio.to_thread(produce.run, namespace) == 130
+        assert cluster.log == [b"one", b"two"]
+    assert capsys.readouterr().err == (
+        "distlog: error: the command was interrupted. Some lines may be in the log: read the end "
+        "of the topic to see where to continue.\n"
+    )
 
 
 async def test_progress_is_shown_on_a_terminal_only(tmp_path: Path) -> None:
