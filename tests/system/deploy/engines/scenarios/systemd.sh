@@ -3,6 +3,8 @@ cd /engines/scratch; mkdir history elsewhere
 # on NUMBER COMMAND...: run a command on a machine.
 on() { nsenter --all --target "$(pgrep --exact systemd --parent "${machines[$1]}")" env -C /source "${@:2}"; }
 distlog() { on 1 /opt/distlog/bin/distlog "$@"; }
+# `systemctl start` and `restart` return before a node listens.
+wait_for_nodes() { distlog cluster wait --server node1.example.com:8400,node2.example.com:8400,node3.example.com:8400 --expect 3 --timeout 60; }
 # write FIRST: write 20,000 numbers, in several batches.
 write() { for n in 0 1 2 3; do seq $(($1 + n * 5000)) $(($1 + n * 5000 + 4999)) | distlog produce - --topic history; done; }
 has_archived() { prints "^distlog_archive_segments(\{.*\})? [1-9]" curl --silent http://10.200.0.11:8404/metrics > /dev/null; }
@@ -34,7 +36,7 @@ done
 say "$(on 1 systemctl --version | sed -n 1p)"
 install() { on 1 install "$@"; }
 manual 'install -d -o distlog -g distlog -m 0750 /mnt/history'
-distlog cluster wait --server node1.example.com:8400,node2.example.com:8400,node3.example.com:8400 --expect 3 --timeout 60
+wait_for_nodes
 
 distlog topic create history --set remote.storage.enable=true --set local.retention.bytes=8192 --segment-size 4KiB
 write 1
@@ -48,11 +50,13 @@ distlog consume --topic history --from start | diff - <(seq 20000)
 # In another directory the store is read-only until the manual's drop-in names it.
 cp -a history/. elsewhere/
 for n in 1 2 3; do on $n sh -ec "sed -i s,/mnt/history,/srv/history, /etc/distlog/n$n.toml; systemctl restart distlog@n$n"; done
+wait_for_nodes
 write 20001
 within 90 has_logged 'read-only.*ReadWritePaths='
 before=$(find elsewhere -type f | wc -l)
 for n in 1 2 3; do
   on $n bash -euxc "$(sed -n '/^mkdir .*service.d$/,/^systemctl/{s/n1/n'$n'/; p}' /engines/new/docs/operate/deploy.md)"
 done
+wait_for_nodes
 within 90 eval '(($(find elsewhere -type f | wc -l) > before))'
 distlog consume --topic history --from start | diff - <(seq 40000)
