@@ -167,10 +167,12 @@ async def test_shard_stays_down_until_its_list_is_full(make_cluster):
         cluster.shards[1].kill()
 
         async def change_quota(name):
-            for rate in range(ORDER_COUNT_MAX // 50 + 1):
-                await client.set_quota(client_id=name, producer_byte_rate=1_000_000 + rate)
+            # gRPC accepts the calls of one connection in turn, so on a busy node many would expire.
+            async with Client(cluster.addresses) as own:
+                for rate in range(ORDER_COUNT_MAX // 10 + 1):
+                    await own.set_quota(client_id=name, producer_byte_rate=1_000_000 + rate)
 
-        await asyncio.gather(*(change_quota(f"idle-{each}") for each in range(50)))
+        await asyncio.gather(*(change_quota(f"idle-{each}") for each in range(10)))
         await client.create_topic("meanwhile")
         deleted = await run(
             "topic", "delete", "late", "--yes", "--timeout", "8", "--server", cluster.addresses
