@@ -105,6 +105,8 @@ class Publish(Struct, frozen=True):
     stamps: list[bytes]
     # Whether the message may be lost, as an event may.
     is_transient: bool
+    # With stamps: when the task, or the stamped task that it continues, was first sent.
+    stamped_ms: int | None = None
 
 
 class Revoke(Struct, frozen=True):

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import math
 import sys
+import time
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any
 
+from celery import current_app
 from kombu.serialization import loads
 from kombu.utils import json
 from kombu.utils.functional import maybe_list
@@ -17,19 +19,35 @@ from distlog.celery.protocol import CONTROL_SUFFIX, Publish, Revoke
 
 # AMQP's delivery mode for messages that need not be stored.
 TRANSIENT = 1
+# The header of a message that has `Publish.stamped_ms`.  Celery copies it to retries.
+STAMPED_MS = "distlog_stamped_ms"
 
 
 def publish_request(envelope: Envelope) -> Publish:
     task = envelope.headers if "task" in envelope.headers else {}
+    stamps = _stamps(task.get("stamps") or {})
+    stamped_ms = None
+    if stamps:
+        stamped_ms = _stamped_ms(task)
+        envelope.headers = {**task, STAMPED_MS: stamped_ms}
     return Publish(
         exchange=envelope.exchange,
         routing_key=envelope.routing_key,
         value=envelope.encode(),
         task_id=str(task["id"]) if "id" in task else None,
         due_ms=_due_ms(task.get("eta")),
-        stamps=_stamps(task.get("stamps") or {}),
+        stamps=stamps,
         is_transient=not task and envelope.properties.get("delivery_mode") == TRANSIENT,
+        stamped_ms=stamped_ms,
     )
+
+
+def _stamped_ms(task: Mapping[str, Any]) -> int:
+    """Return the time that a retry or a further step inherits, or else the present time."""
+    inherited = task.get(STAMPED_MS)
+    if inherited is None and (running := current_app.current_worker_task) is not None:
+        inherited = running.request.get(STAMPED_MS)
+    return inherited if isinstance(inherited, int) else math.ceil(time.time() * 1000)
 
 
 def _due_ms(eta: Any) -> int | None:

@@ -65,6 +65,23 @@ async def test_programs_start_while_a_shard_is_down(shards, *, had_worker):
 
 
 @run_by(sharded, 2, node_count=1)
+async def test_revoked_stamp_covers_a_redriven_task(shards):
+    async with new_program(shards) as broker, any_client(shards, 0) as client:
+        await declare(broker)
+        await broker.publish(Publish("", "q", b"task", "a", None, [b"stamp"], False, stamped_ms=1))
+        queue = await broker.queue("q")
+        async with await queue.join() as worker:
+            (job,) = await worker.take(1, timeout_s=10)
+            job.reject("unknown task")
+            await broker.revocations.add(Revoke([], [b"stamp"]))
+            await asyncio.sleep(5)
+            await client.redrive_queue("app.queue.q")
+            (job,) = await worker.take(1, timeout_s=10)
+            await broker.revocations.load()
+            assert broker.revocations.covers(job)
+
+
+@run_by(sharded, 2, node_count=1)
 async def test_interrupted_declaration_is_completed(shards):
     async with new_program(shards) as broker, any_client(shards, 0) as client:
         await broker.connect()

@@ -40,6 +40,14 @@ def hold(value):
     return value
 
 
+@app.task(name="hold_and_retry", bind=True)
+def hold_and_retry(task):
+    if not task.request.retries:
+        hold("first run")
+        raise task.retry(countdown=0.5)
+    return note("retry")
+
+
 @app.task(name="crash")
 def crash(value):
     """Kill the process, until the file `go` exists."""

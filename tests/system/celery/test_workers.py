@@ -143,6 +143,53 @@ def test_delays_and_revocations_need_no_worker(project, log):
 
 
 @pytest.mark.full_only
+@pytest.mark.parametrize("way", ["retry", "chain"])
+def test_revoked_stamp_covers_later_steps(project, way):
+    worker = project.worker("--concurrency=1")
+    signature = project.app.signature
+    if way == "retry":
+        task = signature("hold_and_retry")
+    else:
+        task = signature("hold", ["first run"]) | signature("note")
+    task.stamp(customer=7)
+    result = task.delay()
+    project.await_notes(1)
+    control = project.app.control
+    answered = {"reply": True, "limit": 1, "timeout": TIMEOUT_S}
+    # Only the next worker gets the second step, and it has not heard the command.
+    assert control.cancel_consumer("celery", **answered)
+    assert control.revoke_by_stamped_headers({"customer": 7}, **answered)
+    (project.directory / "gate").write_bytes(b"")
+    worker.terminate()
+    worker.wait(TIMEOUT_S)
+    project.worker("--concurrency=1")
+    with pytest.raises(TaskRevokedError):
+        result.get(TIMEOUT_S)
+    assert project.await_notes(1) == ["first run"]
+
+
+@pytest.mark.full_only
+def test_frozen_bridge_loses_its_task_and_recovers(project):
+    worker = project.worker("--concurrency=1")
+    project.send("hold", "twice")
+    project.await_notes(1)
+    (bridge,) = bridges_below(worker.pid)
+    os.kill(bridge, signal.SIGSTOP)
+    try:
+        # The acknowledgement waits in the socket until another worker has the task.
+        (project.directory / "gate").write_bytes(b"")
+        other = project.worker("--concurrency=1")
+        project.await_notes(2)
+    finally:
+        os.kill(bridge, signal.SIGCONT)
+    (project.directory / "gate").write_bytes(b"")
+    other.terminate()
+    other.wait(TIMEOUT_S)
+    project.send("note", "last")
+    assert project.await_notes(3) == ["twice", "twice", "last"]
+
+
+@pytest.mark.full_only
 def test_events_and_commands_survive_dead_bridge(project):
     events = []
     with project.app.connection() as connection:
