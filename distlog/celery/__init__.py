@@ -10,6 +10,7 @@ its own, the *bridge*, which a program shares with the children that it forks.
     channel     AMQP's methods, as requests to the bridge
     envelope    a message as the value of a record
     tasks       reads Celery's own fields: due times and revocations
+    outages     requeues a task that could not send its retry or its next step
     settings    the URL and the options
     link        the sockets of one connection
     launcher    starts the bridge, and passes sockets to it

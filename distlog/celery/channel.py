@@ -26,7 +26,10 @@ UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 # `rpc://` names its queues by a hash of the process and the thread: a UUID of version 3 or 5.
 RESULT_QUEUE = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[35][0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}")
 # The reasons in dead letters.
-REQUEUED = "The task was requeued at its last attempt: its process died, or it raised Reject."
+REQUEUED = (
+    "The task was requeued at its last attempt: its process died, it raised Reject, or it could "
+    "not send a message."
+)
 REJECTED = "The worker rejected the task. Its log has the cause."
 
 

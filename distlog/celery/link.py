@@ -27,6 +27,8 @@ STEP_S = 1.0
 # The bridge answers when its client gives up.  This much more time is for its start, and for
 # requests of several steps.
 PATIENCE_S = 120.0
+# Begins the text of each error after which another attempt may succeed.
+OUTAGE_PREFIX = "distlog: "
 
 
 class Link:
@@ -86,7 +88,7 @@ class Link:
         if not isinstance(reply, Failure):
             return reply
         if reply.code == protocol.CONNECTION_FORCED:
-            raise RecoverableConnectionError(reply.text)
+            raise RecoverableConnectionError(OUTAGE_PREFIX + reply.text)
         raise error_for_code(reply.code, reply.text, None, ChannelError)
 
     def _read_replies(self) -> None:
@@ -125,7 +127,7 @@ class Link:
         data = pop_frame(self._delivery_buffer)
         found = None if data is None else protocol.DELIVERIES.decode(data)
         if isinstance(found, Failure):
-            raise RecoverableConnectionError(found.text)
+            raise RecoverableConnectionError(OUTAGE_PREFIX + found.text)
         return found
 
     def _read(self, source: socket.socket, buffer: bytearray) -> bool:
@@ -145,7 +147,8 @@ class Link:
         self.is_open = False
         with contextlib.suppress(OSError):
             self._requests.shutdown(socket.SHUT_RDWR)
-        error: Exception = RecoverableConnectionError(f"lost distlog's bridge process: {problem}")
+        text = f"{OUTAGE_PREFIX}lost the bridge process: {problem}"
+        error: Exception = RecoverableConnectionError(text)
         return error
 
     def close(self) -> None:

@@ -10,6 +10,7 @@ from typing import Any
 
 import kombu
 from amqp.exceptions import RecoverableConnectionError
+from celery.signals import task_received
 from kombu.asynchronous import Hub
 from kombu.transport import base
 
@@ -17,7 +18,11 @@ from distlog.base.version import __version__
 from distlog.celery.channel import Channel
 from distlog.celery.launcher import start_bridge
 from distlog.celery.link import Link
+from distlog.celery.outages import watch_request
 from distlog.celery.settings import DEFAULT_HOST, DEFAULT_PORT, settings_of
+
+# kombu imports this module when a program first uses the broker.
+task_received.connect(watch_request)
 
 
 class Transport(base.Transport):  # type: ignore[misc]
