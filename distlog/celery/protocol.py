@@ -102,11 +102,10 @@ class Publish(Struct, frozen=True):
     value: bytes
     task_id: str | None
     due_ms: int | None
+    # Each is the time of the stamp's first send in milliseconds, a space, and the stamp.
     stamps: list[bytes]
     # Whether the message may be lost, as an event may.
     is_transient: bool
-    # With stamps: when the task, or the stamped task that it continues, was first sent.
-    stamped_ms: int | None = None
 
 
 class Revoke(Struct, frozen=True):

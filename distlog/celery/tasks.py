@@ -19,35 +19,27 @@ from distlog.celery.protocol import CONTROL_SUFFIX, Publish, Revoke
 
 # AMQP's delivery mode for messages that need not be stored.
 TRANSIENT = 1
-# The header of a message that has `Publish.stamped_ms`.  Celery copies it to retries.
-STAMPED_MS = "distlog_stamped_ms"
+# The header of a message with the result of `_stamp_times`.  Celery copies it to retries.
+STAMP_TIMES = "distlog_stamp_times"
+# This task sends the body of a chord, but lacks the body's stamps.  It passes on a time for all.
+CHORD_UNLOCK = "celery.chord_unlock"
+ANY_STAMP = "*"
 
 
 def publish_request(envelope: Envelope) -> Publish:
     task = envelope.headers if "task" in envelope.headers else {}
     stamps = _stamps(task.get("stamps") or {})
-    stamped_ms = None
-    if stamps:
-        stamped_ms = _stamped_ms(task)
-        envelope.headers = {**task, STAMPED_MS: stamped_ms}
+    if times := _stamp_times(task, stamps):
+        envelope.headers = {**task, STAMP_TIMES: times}
     return Publish(
         exchange=envelope.exchange,
         routing_key=envelope.routing_key,
         value=envelope.encode(),
         task_id=str(task["id"]) if "id" in task else None,
         due_ms=_due_ms(task.get("eta")),
-        stamps=stamps,
+        stamps=[f"{times[each]} {each}".encode() for each in stamps],
         is_transient=not task and envelope.properties.get("delivery_mode") == TRANSIENT,
-        stamped_ms=stamped_ms,
     )
-
-
-def _stamped_ms(task: Mapping[str, Any]) -> int:
-    """Return the time that a retry or a further step inherits, or else the present time."""
-    inherited = task.get(STAMPED_MS)
-    if inherited is None and (running := current_app.current_worker_task) is not None:
-        inherited = running.request.get(STAMPED_MS)
-    return inherited if isinstance(inherited, int) else math.ceil(time.time() * 1000)
 
 
 def _due_ms(eta: Any) -> int | None:
@@ -62,13 +54,27 @@ def _due_ms(eta: Any) -> int | None:
     return math.ceil(moment.timestamp() * 1000) if moment > datetime.now(UTC) else None
 
 
-def _stamps(stamps: Mapping[str, Any]) -> list[bytes]:
+def _stamps(stamps: Mapping[str, Any]) -> list[str]:
     """Return a text for each value of each stamp."""
     return [
-        json.dumps([name, value]).encode()
+        json.dumps([name, value])
         for name, values in stamps.items()
         for value in maybe_list(values) or ()
     ]
+
+
+def _stamp_times(task: Mapping[str, Any], stamps: list[str]) -> dict[str, int]:
+    """Return when each stamp was first sent.  Retries and further steps inherit these times."""
+    is_unlock = task.get("task") == CHORD_UNLOCK
+    if not stamps and not is_unlock:
+        return {}
+    inherited = task.get(STAMP_TIMES, {})
+    if not inherited and (running := current_app.current_worker_task) is not None:
+        inherited = running.request.get(STAMP_TIMES, {})
+    default_ms = inherited.get(ANY_STAMP, math.ceil(time.time() * 1000))
+    if is_unlock:
+        stamps = [*stamps, *inherited, ANY_STAMP]
+    return {each: inherited.get(each, default_ms) for each in stamps}
 
 
 def revocation_in(envelope: Envelope) -> Revoke | None:
@@ -89,7 +95,7 @@ def revocation_in(envelope: Envelope) -> Revoke | None:
             if not isinstance(stamps, Mapping):
                 # The command line gives NAME=VALUE.
                 stamps = dict(each.split("=")[:2] for each in stamps)
-            return Revoke([], _stamps(stamps))
+            return Revoke([], [each.encode() for each in _stamps(stamps)])
     return None
 
 

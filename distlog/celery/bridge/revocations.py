@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import math
-from collections.abc import Sequence
+import re
+from collections.abc import Iterator, Sequence
 from datetime import timedelta
 
 from distlog.celery import protocol
@@ -22,8 +22,8 @@ logger = logging.getLogger("distlog.client.celery")
 KEPT = timedelta(days=35)
 # A job has this header for each value of each stamp of its task.  Its key is the task's id.
 STAMP_HEADER = "celery-stamp"
-# Such a job also has `Publish.stamped_ms`, because a retry or a redrive is a new record.
-STAMPED_MS_HEADER = "celery-stamped-ms"
+# The header has its own time, because a retry or a redrive is a new record.
+TIMED_STAMP = re.compile(rb"(\d{1,15}) (.+)")
 RETRY_PAUSE_S = 1.0
 # A job without a delay may miss a revocation of this age.  A read for each job would cost more than
 # a quick task.
@@ -100,9 +100,12 @@ class Revocations:
         assert self._table is not None, "a consumer loads the table first"
         if job.key and self._table.record(job.key) is not None:
             return True
-        # Programs use a stamp again, so its revocation spares the tasks that are sent later.
-        stamps = (self._table.record(value) for name, value in job.headers if name == STAMP_HEADER)
-        return any(each is not None and each.timestamp_ms >= _sent_ms(job) for each in stamps)
+        for stamp, sent_ms in _stamps_of(job):
+            revocation = self._table.record(stamp)
+            # Programs use a stamp again, so its revocation spares the tasks that are sent later.
+            if revocation is not None and revocation.timestamp_ms >= sent_ms:
+                return True
+        return False
 
     async def ensure_topic(self) -> None:
         await ensure_topic(self._client, self._topic, "compact,delete", KEPT)
@@ -114,18 +117,9 @@ class Revocations:
             self._table.close()
 
 
-def stamp_headers(request: protocol.Publish) -> list[tuple[str, bytes]]:
-    """Return the headers by which `Revocations.covers` judges a task's stamps."""
-    headers = [(STAMP_HEADER, each) for each in request.stamps]
-    if request.stamped_ms is not None:
-        headers.append((STAMPED_MS_HEADER, str(request.stamped_ms).encode()))
-    return headers
-
-
-def _sent_ms(job: Job) -> int:
-    """Return when a stamped task was first sent."""
-    with contextlib.suppress(KeyError, ValueError):
-        stamped_ms = int(dict(job.headers)[STAMPED_MS_HEADER])
-        # The sender's clock may be ahead of the leader's.
-        return min(stamped_ms, job.timestamp_ms)
-    return job.timestamp_ms
+def _stamps_of(job: Job) -> Iterator[tuple[bytes, int]]:
+    """Yield each stamp of a job, and when it was first sent."""
+    for name, value in job.headers:
+        if name == STAMP_HEADER and (found := TIMED_STAMP.fullmatch(value)):
+            # The sender's clock may be ahead of the leader's.
+            yield found[2], min(int(found[1]), job.timestamp_ms)

@@ -11,7 +11,7 @@ import re
 from collections.abc import AsyncIterator, Callable
 from functools import partial
 
-from distlog.celery.bridge.revocations import stamp_headers
+from distlog.celery.bridge.revocations import STAMP_HEADER
 from distlog.celery.bridge.topics import adopt_topic, matches_retention, try_correction
 from distlog.celery.protocol import Counts, Open, Publish
 from distlog.client import Client, QueueDescription, QueueWorker
@@ -161,7 +161,7 @@ class TaskQueue:
             self._topic,
             request.value,
             key=request.task_id.encode() if request.task_id else None,
-            headers=stamp_headers(request),
+            headers=[(STAMP_HEADER, each) for each in request.stamps],
             deliver_at_ms=request.due_ms,
         )
         try:

@@ -68,7 +68,8 @@ async def test_programs_start_while_a_shard_is_down(shards, *, had_worker):
 async def test_revoked_stamp_covers_a_redriven_task(shards):
     async with new_program(shards) as broker, any_client(shards, 0) as client:
         await declare(broker)
-        await broker.publish(Publish("", "q", b"task", "a", None, [b"stamp"], False, stamped_ms=1))
+        malformed = [b"", b"1 ", b"x stamp", b"9" * 5000 + b" stamp"]
+        await broker.publish(Publish("", "q", b"task", "a", None, [*malformed, b"1 stamp"], False))
         queue = await broker.queue("q")
         async with await queue.join() as worker:
             (job,) = await worker.take(1, timeout_s=10)
