@@ -6,6 +6,7 @@ task returns all the same.  But the bridge outlives an outage, and would finish 
 
 from __future__ import annotations
 
+import logging
 import weakref
 from collections.abc import Callable
 from functools import partial
@@ -18,6 +19,8 @@ from kombu.exceptions import OperationalError
 
 from distlog.celery.channel import Channel
 from distlog.celery.link import OUTAGE_PREFIX
+
+logger = logging.getLogger("distlog.client.celery")
 
 
 def watch_request(request: Any, **_: Any) -> None:
@@ -32,10 +35,13 @@ def _on_failure(reference: Callable[[], Any], exc_info: Any, *rest: Any, **optio
     error = exc_info.exception
     if isinstance(error, ExceptionWithTraceback):
         error = error.exc
-    if isinstance(error, Reject) and _is_outage(error.reason):
-        # `Task.retry` raises this.
-        error.requeue = True
-    elif _is_outage(error):
+    # `Task.retry` wraps the error of its send.
+    cause = error.reason if isinstance(error, Reject) else error
+    if _is_outage(cause):
+        logger.warning("requeued a task that could not send a message id=%r", request.id)
+        if isinstance(error, Reject):
+            # Otherwise Celery would store a failure.
+            error.requeue = True
         # Celery settles a request only once, so its acknowledgement then has no effect.
         request.reject(requeue=True)
     return type(request).on_failure(request, exc_info, *rest, **options)

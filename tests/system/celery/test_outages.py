@@ -14,8 +14,7 @@ def test_chains_and_retries_outlast_an_outage(tmp_path, pool):
     worker_log = tmp_path / "worker.log"
 
     def have_both_failed():
-        text = worker_log.read_text()
-        return "raised unexpected" in text and "reject requeue=False" in text
+        return worker_log.read_text().count("requeued a task that could not send") >= 2
 
     with (
         node() as server,
