@@ -2,10 +2,12 @@
 
 from datetime import UTC, datetime
 from decimal import Decimal
+from types import SimpleNamespace
 
 from distlog.celery.bridge.bindings import matches, texts_in
+from distlog.celery.bridge.revocations import STAMP_HEADER, _stamps_of
 from distlog.celery.envelope import Envelope, decode_envelope
-from tests.fuzz.parsers.parser import Parser, json_field, text_field
+from tests.fuzz.parsers.parser import Parser, changed_bytes, json_field, text_field
 
 
 def celery_parsers():
@@ -27,4 +29,10 @@ def celery_parsers():
             (),
             text_field("."),
         ),
+        Parser("stamp of a task", [b'1767225600000 ["customer", 7]'], stamps_in, (), changed_bytes),
     ]
+
+
+def stamps_in(header):
+    job = SimpleNamespace(headers=[(STAMP_HEADER, header)], timestamp_ms=1)
+    return list(_stamps_of(job))
