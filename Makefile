@@ -35,7 +35,7 @@ INPUTS ?= 100000
 WORKERS_MAX ?= 6
 IN_WORKERS := --numprocesses $$((2 * $$(nproc) + 1)) --maxprocesses $(WORKERS_MAX) --dist loadfile --no-loadscope-reorder
 # These tests check the text of the repository, so `make check` runs them and the targets that run everything else leave them out.
-CHECKS := tests/repo/tidy/test_tidy.py tests/repo/test_public_api.py tests/system/test_recipes.py::test_type_checkers_accept_every_program
+CHECKS := tests/repo/tidy/test_tidy.py tests/repo/test_public_api.py tests/system/manual/test_recipes.py::test_type_checkers_accept_every_program
 SUITE := $(IN_WORKERS) $(addprefix --deselect ,$(CHECKS))
 
 export PATH := $(CURDIR)/$(BIN):$(PATH)
@@ -174,11 +174,11 @@ simulate: $(VENV)/installed-dev ## run SEEDS=500 schedules and all seeded and pr
 	@python -m tests.simulation.campaign --seeds $(SEEDS) --first-seed $(FIRST_SEED) \
 	    $(if $(SEED),--seed $(SEED)) $(if $(ABLATE),--ablate $(ABLATE))
 	$(if $(SEED)$(ABLATE),,python -m pytest $(IN_WORKERS) --full-counts -k 'seed or hypothesis or (simulation and full_only)' \
-	    --ignore tests/simulation/test_cluster_simulation.py --timeout 0)
+	    --ignore tests/simulation/schedules/test_cluster_simulation.py --timeout 0)
 
 fuzz: $(VENV)/installed-dev ## fuzz the parsers and the HTTP API (INPUTS=100000) and the peer port (FRAME_SEEDS=200), and flood nodes with valid requests (FLOOD_SEEDS=3)
 	python -m pytest tests/fuzz/parsers -s --inputs $(INPUTS) --first-seed $(FIRST_SEED) --timeout 0
-	python -m pytest tests/system/test_http_api.py -k description --full-counts --inputs $(INPUTS) --first-seed $(FIRST_SEED) --timeout 0
+	python -m pytest tests/system/http/test_http_api.py -k description --full-counts --inputs $(INPUTS) --first-seed $(FIRST_SEED) --timeout 0
 	python -m pytest tests/fuzz --ignore tests/fuzz/parsers --ignore tests/fuzz/flood --full-counts --seeds $(FRAME_SEEDS) --first-seed $(FIRST_SEED) --timeout 0
 	python -m pytest tests/fuzz/flood --full-counts --full-limits --seeds $(FLOOD_SEEDS) --first-seed $(FIRST_SEED) --timeout 0
 
@@ -187,11 +187,11 @@ torture: $(VENV)/installed-dev ## run the system tests with ROUNDS=60 of kill -9
 	python -m pytest tests/system/shards/drills.py --timeout 0
 
 small-disk: $(VENV)/installed-dev ## test catch-up on a small disk after a lag of MISSED_MIB=1536; needs root and twice that much memory
-	python -m pytest tests/system/test_catch_up.py -k no_space --full-counts --missed-mib $(MISSED_MIB) --timeout 0
+	python -m pytest tests/system/failover/test_catch_up.py -k no_space --full-counts --missed-mib $(MISSED_MIB) --timeout 0
 
 crash-matrix: $(VENV)/installed-dev ## run the whole crash matrix: damage every byte, and crash at every disk operation
 	python -m pytest tests/crash tests/unit/storage/test_log_model.py tests/unit/storage/test_verified.py \
-	    tests/unit/storage/journal/test_journal_recovery.py tests/unit/offline/test_verify_after_crash.py tests/simulation/test_offline.py \
+	    tests/unit/storage/journal/test_journal_recovery.py tests/unit/offline/test_verify_after_crash.py tests/simulation/failover/test_offline.py \
 	    --full-matrix --full-counts --timeout 0
 
 bench: $(VENV)/installed-dev ## run all benchmarks, and write the tables of docs/operate/performance.md; BENCH=--full or BENCH=--quick

@@ -16,7 +16,7 @@ from tests.clients.installing import INSTALLERS, java_worker
 from tests.support.kafka_clients import confluent_read, confluent_write
 from tests.support.process_cluster import ProcessCluster
 from tests.system.kafka_tools import in_cluster, needs_java, tool
-from tests.system.share_groups import JOBS, prepare
+from tests.system.queues.share_groups import JOBS, prepare
 
 PROGRAMS = {"java-4": java_worker, "franz-go": INSTALLERS["franz-go"]}
 LINE_TIMEOUT_S = 60

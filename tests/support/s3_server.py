@@ -19,7 +19,7 @@ from tests.support.paths import ROOT
 from tests.support.stores import BUCKET, ENDPOINT_VARIABLE, KEYS
 
 ENDPOINT = "http://127.0.0.1:8333"
-DRILL = "tests/system/s3_drill.py"
+DRILL = "tests/system/topics/s3_drill.py"
 INSIDE = "--inside"
 START_TIMEOUT_S = 90
 INSTALL = """make test-s3 needs curl, and the program `weed` of SeaweedFS:

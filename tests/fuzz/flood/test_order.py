@@ -23,7 +23,7 @@ from distlog.storage.segment_files import SegmentLimits
 from tests.compat.kafka_parity.conversation import SCHEMAS
 from tests.compat.kafka_parity.scenarios import producing
 from tests.compat.kafka_parity.wire import decoded, encoded
-from tests.simulation.transactional_workers import values_in
+from tests.simulation.transactions.transactional_workers import values_in
 from tests.support.kafka_batches import kafka_batch
 from tests.support.kafka_recorder import Connection, Port
 from tests.support.partitions import DEFAULT

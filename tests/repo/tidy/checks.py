@@ -110,7 +110,11 @@ VIRTUAL_TIME = (
     "tests/fuzz/flood/",
 )
 # Their pauses wait for nothing: they make a line slow, pace a load, or give a fault its length.
-PACED = ("tests/system/s3_drill.py", "tests/clients/test_shards.py", "tests/support/backup_load.py")
+PACED = (
+    "tests/system/topics/s3_drill.py",
+    "tests/clients/test_shards.py",
+    "tests/support/backup_load.py",
+)
 
 
 def sleeps(source: Source) -> Problems:

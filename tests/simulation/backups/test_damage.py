@@ -35,8 +35,8 @@ from tests.simulation.backups.instants import (
     records_in,
     take,
 )
+from tests.simulation.object_store.tiered import SETTINGS, keys
 from tests.simulation.short_journals import LIMITS
-from tests.simulation.tiered import SETTINGS, keys
 from tests.support import stories
 from tests.support.faulty_store import TIERED, FaultyStore
 from tests.support.released import RELEASES

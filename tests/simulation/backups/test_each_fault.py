@@ -22,7 +22,7 @@ from distlog.backup.upload import Upload
 from distlog.base.disk import RealDisk
 from distlog.errors import DistlogError
 from tests.simulation.backups.instants import Instant, Replay, ignore, objects_of, records_in, take
-from tests.simulation.tiered import EVENTS, SETTLE_S, VALUE, created, put, simulated
+from tests.simulation.object_store.tiered import EVENTS, SETTLE_S, VALUE, created, put, simulated
 from tests.support.faulty_store import FaultyStore
 from tests.support.released import RELEASES
 from tests.support.single_fault import Killed, SingleFault

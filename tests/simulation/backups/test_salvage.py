@@ -27,8 +27,8 @@ from distlog.state.transaction_commands import (
     TransactionalProducer,
 )
 from tests.simulation.backups.instants import Instant, ignore, objects_of, records_in, take
+from tests.simulation.object_store.tiered import SETTLE_S, simulated
 from tests.simulation.short_journals import LIMITS
-from tests.simulation.tiered import SETTLE_S, simulated
 from tests.support.compacted import compacted, kafka_block, keyed
 from tests.support.faulty_store import TIERED, FaultyStore
 from tests.support.stores import store_at

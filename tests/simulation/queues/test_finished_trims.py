@@ -22,7 +22,7 @@ from distlog.state.commands import TrimFinished
 from distlog.state.configs import TRIMS_FINISHED, TopicConfigs
 from distlog.state.settings import SettingsChange, TopicSettings
 from distlog.storage.segment_files import SegmentLimits
-from tests.simulation import tiered
+from tests.simulation.object_store import tiered
 from tests.simulation.queues.jobs import JOBS, SteadyClockFaults, join, settle, take, with_jobs
 from tests.simulation.schedule import file_differences, settled
 from tests.support.faulty_store import FaultyStore

@@ -5,7 +5,7 @@ from __future__ import annotations
 from distlog.storage.segment_files import SegmentLimits
 from tests.compat.kafka_parity.conversation import SCHEMAS
 from tests.compat.kafka_parity.wire import decoded, encoded
-from tests.simulation.transactional_workers import ERROR_CODE, Ports
+from tests.simulation.transactions.transactional_workers import ERROR_CODE, Ports
 from tests.support.stories import led
 
 

@@ -8,7 +8,7 @@ from distlog.server.kafka.wire.error_codes import Code
 from tests.compat.kafka_parity.scenarios import fetching, instance, producing
 from tests.compat.kafka_parity.transaction_scenarios import adding
 from tests.simulation.shards.kafka_client import Kafka, code_in
-from tests.simulation.transactional_workers import values_in
+from tests.simulation.transactions.transactional_workers import values_in
 from tests.support.kafka_batches import kafka_batch
 
 

@@ -16,6 +16,7 @@ from distlog.cluster.maintenance.write_pause import PAUSE_MAX_S, WritePause
 from distlog.cluster.shards import issuer
 from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable
 from tests.simulation.backups.instants import ignore
+from tests.simulation.object_store.tiered import SETTINGS
 from tests.simulation.shards.backups import (
     Transactions,
     back_up,
@@ -25,7 +26,6 @@ from tests.simulation.shards.backups import (
     restored,
 )
 from tests.simulation.shards.python_clients import any_client, spread, values_in
-from tests.simulation.tiered import SETTINGS
 from tests.support.backup_load import BEYOND, NO_RESULT, TORN, BackupLoad, flaws_in
 from tests.support.faulty_store import FaultyStore
 from tests.support.running import run_by

@@ -14,7 +14,7 @@ from distlog.node.settings import DiscoverySettings
 from distlog.security.authorizer import Authorizer
 from distlog.security.policy import Action, Permission
 from distlog.server.common.authorization import follow_policy
-from tests.simulation.formation import use_serf
+from tests.simulation.membership.formation import use_serf
 from tests.support.running import run_by
 from tests.support.simulated_machine import CLIENT_PORT, Machine
 from tests.support.simulated_shards import sharded

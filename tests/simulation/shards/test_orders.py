@@ -16,7 +16,7 @@ from distlog.state.ids import LOCAL_ID, index_of
 from distlog.state.settings import NO_SETTINGS, SettingsChange
 from distlog.state.shards import table
 from distlog.state.shards.orders import TopicStart
-from tests.simulation import tiered
+from tests.simulation.object_store import tiered
 from tests.simulation.short_journals import LIMITS
 from tests.support.faulty_store import TIERED, FaultyStore
 from tests.support.running import run_by

@@ -23,7 +23,7 @@ from distlog.state.groups.classic import GroupProblem
 from distlog.state.groups.stored import CommittedOffset, GroupTable, StoredGroup, StoredMember
 from distlog.state.shards import table
 from distlog.state.shards.orders import TopicStart
-from tests.simulation import tiered
+from tests.simulation.object_store import tiered
 from tests.simulation.shards.kafka_producer import Producer, begun
 from tests.simulation.shards.queue_jobs import state_of
 from tests.simulation.shards.recoveries import (

@@ -11,7 +11,7 @@ from distlog.cluster.shards import petitions
 from distlog.cluster.transport.limits import CALL_SIZE_MAX
 from distlog.errors import InvalidRequest
 from distlog.state.commands import ConfigureQueue
-from tests.simulation import tiered
+from tests.simulation.object_store import tiered
 from tests.simulation.shards.backups import back_up, restore_group
 from tests.simulation.shards.kafka_client import Kafka
 from tests.simulation.shards.kafka_producer import Producer

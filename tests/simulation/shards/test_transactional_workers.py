@@ -19,8 +19,8 @@ from distlog.state.transactions.limits import TransactionLimits
 from distlog.state.transactions.table import TransactionTable
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.schedule import settled
-from tests.simulation.transaction_checks import Reader, check_results
-from tests.simulation.transactional_workers import (
+from tests.simulation.transactions.transaction_checks import Reader, check_results
+from tests.simulation.transactions.transactional_workers import (
     INPUT,
     OUTPUT,
     PARTITIONS,

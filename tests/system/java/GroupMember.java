@@ -1,4 +1,4 @@
-// A member with group.protocol=consumer.  It takes the arguments and prints the events of tests/system/kafka_group_member.py.
+// A member with group.protocol=consumer.  It takes the arguments and prints the events of tests/system/groups/kafka_group_member.py.
 
 import java.time.Duration;
 import java.util.Collection;

@@ -1,4 +1,4 @@
-<!-- Kafka's own command line tools, which tests/system/test_kafka.py runs: `make kafka-tools`. -->
+<!-- Kafka's own command line tools, which tests/system/kafka/test_kafka.py runs: `make kafka-tools`. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>distlog.tests</groupId>

@@ -10,8 +10,8 @@ from distlog import Client
 from distlog.state.shards.table import ORDER_COUNT_MAX
 from tests.support.process_cluster import NODE_IDS, until
 from tests.system.commands import run
+from tests.system.manual.runbooks import books, filled, run_at_terminal
 from tests.system.member_changes import all_vote
-from tests.system.runbooks import books, filled, run_at_terminal
 from tests.system.shards.drill_clients import running_clients
 
 CONFIGS = {"remote.storage.enable": "true", "local.retention.bytes": 0, "segment.bytes": 65536}

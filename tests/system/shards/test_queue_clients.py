@@ -7,7 +7,7 @@ import pytest
 from confluent_kafka import ShareConsumer
 
 from distlog import SyncClient
-from tests.system.share_groups import CONFIGS, confirmed_jobs
+from tests.system.queues.share_groups import CONFIGS, confirmed_jobs
 
 pytestmark = pytest.mark.full_only
 

@@ -1,6 +1,6 @@
 """Claims, keys and rules of tokens.
 
-The table of bad tokens runs at real ports, in tests/system/test_tokens.py.
+The table of bad tokens runs at real ports, in tests/system/security/test_tokens.py.
 """
 
 from __future__ import annotations
