@@ -74,13 +74,13 @@ n1-tls n2-tls n3-tls: $(VENV)/installed data/pki/ca.pem
 	@exec honcho start -f deploy/Procfile.tls $(@:-tls=)
 
 test: $(VENV)/installed-dev ## run the tests in parallel, with a sample of the long ones; TESTS=tests/unit/storage runs some in one process
-	@exec python -m pytest $(or $(TESTS),$(SUITE))
+	@exec python -m pytest $(or $(TESTS),$(SUITE) -m quick)
 
 test-rest: $(VENV)/installed-dev ## run the tests that `make test` leaves out, with the same sample of seeds; TESTS=tests/page selects
-	@exec python -m pytest $(or $(TESTS),$(SUITE)) -m full_only
+	@exec python -m pytest $(or $(TESTS),$(SUITE)) -m 'not quick'
 
 test-fast: $(VENV)/installed-dev ## run the unit tests without the marker `slow`; takes about a minute
-	@exec python -m pytest $(IN_WORKERS) tests/unit -m 'not slow'
+	@exec python -m pytest $(IN_WORKERS) tests/unit -m quick
 
 test-full: $(VENV)/installed-dev ## run the tests with all seeds, and with those that `make test` leaves out
 	@exec python -m pytest $(or $(TESTS),$(SUITE)) --full-counts --timeout 1200
@@ -173,7 +173,7 @@ release: $(VENV)/installed-dev ## build wheel, source archive and image context 
 simulate: $(VENV)/installed-dev ## run SEEDS=500 schedules and all seeded and property tests in full; SEED=17 runs one schedule; ABLATE=all disables each rule
 	@python -m tests.simulation.campaign --seeds $(SEEDS) --first-seed $(FIRST_SEED) \
 	    $(if $(SEED),--seed $(SEED)) $(if $(ABLATE),--ablate $(ABLATE))
-	$(if $(SEED)$(ABLATE),,python -m pytest $(IN_WORKERS) --full-counts -k 'seed or hypothesis or (simulation and full_only)' \
+	$(if $(SEED)$(ABLATE),,python -m pytest $(IN_WORKERS) --full-counts -k 'seed or hypothesis or simulation' \
 	    --ignore tests/simulation/schedules/test_cluster_simulation.py --timeout 0)
 
 fuzz: $(VENV)/installed-dev ## fuzz the parsers and the HTTP API (INPUTS=100000) and the peer port (FRAME_SEEDS=200), and flood nodes with valid requests (FLOOD_SEEDS=3)

@@ -24,8 +24,10 @@ from tests.support.crash_tally import CrashTally
 from tests.support.stores import new_store_url
 
 UNIT_TESTS = Path(__file__).parent / "unit"
+# These tests have the marker `quick`, unless they are marked `slow`.
+QUICK_BY_DEFAULT = ("tests/unit/", "tests/replication/")
 # The long tests.  Tests with real processes wait for half of their time.  The others only compute.
-WAITING = ("tests/system/", "tests/page/", "tests/unit/cluster/discovery/")
+WAITING = ("tests/replication/", "tests/system/", "tests/page/", "tests/unit/cluster/discovery/")
 COMPUTING = ("tests/simulation/", "tests/crash/", "tests/fuzz/")
 # After this many new modules, the garbage collector stops scanning them.
 FREEZE_MODULE_COUNT = 100
@@ -47,7 +49,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption(
         "--full-counts",
         action="store_true",
-        help="run all seeds and Hypothesis examples, and the tests with the marker full_only",
+        help="run all seeds and Hypothesis examples",
     )
     group.addoption("--first-seed", type=int, default=0, help="the first seed (default: 0)")
     group.addoption(
@@ -94,14 +96,12 @@ def pytest_configure(config: pytest.Config) -> None:
     sample.configure_hypothesis(config)
     config.pluginmanager.register(counted)
     config.pluginmanager.register(overdue)
-    config.addinivalue_line("markers", "store: takes `store_url`, so `make test-s3` runs it")
-    config.addinivalue_line("markers", "slow: a unit test that `make test-fast` leaves out")
-    config.addinivalue_line(
-        "markers", "full_only: a test that `make test` leaves to `make test-rest`"
-    )
+    config.addinivalue_line("markers", "object_store: takes `store_url`, so `make test-s3` runs it")
+    config.addinivalue_line("markers", "quick: runs in `make test`, and not in `make test-rest`")
+    config.addinivalue_line("markers", "slow: a unit test or replication test that is not `quick`")
     config.addinivalue_line(
         "markers",
-        "seeds(count, sample): the number of seeds in full (default: 20) and in `make test` "
+        "seeds(count, sample): the number of seeds in full (default: 20) and in CI "
         "(default: a quarter)",
     )
 
@@ -168,9 +168,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     metafunc.parametrize("seed", seeds, ids=lambda seed: f"seed={seed}")
 
 
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    config.hook.pytest_deselected(items=[item for item in items if sample.is_left_out(item)])
-    items[:] = [item for item in items if not sample.is_left_out(item)]
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     if "PYTEST_XDIST_WORKER" in os.environ:
         order_for_workers(items)
 
@@ -189,7 +187,9 @@ def order_for_workers(items: list[pytest.Item]) -> None:
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     if "store_url" in getattr(item, "fixturenames", ()):
-        item.add_marker("store")
+        item.add_marker("object_store")
+    if item.nodeid.startswith(QUICK_BY_DEFAULT) and item.get_closest_marker("slow") is None:
+        item.add_marker("quick")
 
 
 @pytest.fixture

@@ -303,7 +303,6 @@ DECODERS = (
 )
 
 
-@pytest.mark.full_only
 def test_mutations_cover_decoders_and_handlers() -> None:
     recorded()
     coverage = LineCoverage(DECODERS)
@@ -321,7 +320,6 @@ def test_mutations_cover_decoders_and_handlers() -> None:
     )
 
 
-@pytest.mark.full_only
 def test_refused_frames_leak_no_memory() -> None:
     recording = recorded()
     source = Random(1)

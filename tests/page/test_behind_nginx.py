@@ -17,7 +17,7 @@ from tests.page.nginx import PREFIX, needs_nginx, nginx
 from tests.support.console import Api
 from tests.support.process_cluster import ProcessCluster, tls_flags
 
-pytestmark = [needs_chromium, needs_nginx, pytest.mark.full_only]
+pytestmark = [needs_chromium, needs_nginx]
 
 DAY_MS = 86_400_000
 VALUES = ".opens td:last-child"

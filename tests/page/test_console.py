@@ -7,7 +7,6 @@ import json
 import re
 from urllib.parse import quote
 
-import pytest
 from confluent_kafka import Producer
 from playwright.async_api import expect
 
@@ -16,7 +15,7 @@ from tests.page.browser import console, fill_in, follow, needs_chromium, press, 
 from tests.support.issuer import running_issuer
 from tests.support.process_cluster import NODE_IDS, ProcessCluster
 
-pytestmark = [needs_chromium, pytest.mark.full_only]
+pytestmark = needs_chromium
 
 HTML = '<img src=x onerror="alert(1)"><b id=injected>'
 GROUP = f"a/b?{HTML}"

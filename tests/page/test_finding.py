@@ -20,7 +20,7 @@ from tests.support.console import Api
 from tests.support.process_cluster import DISTLOG, ProcessCluster, environment
 from tests.system.conftest import check_no_traceback
 
-pytestmark = [needs_chromium, pytest.mark.full_only]
+pytestmark = needs_chromium
 
 # 2026-01-01T00:00:00Z
 START_MS = 1_767_225_600_000

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
 from playwright.async_api import expect
 
 from distlog.client import Client
@@ -12,7 +11,6 @@ HTML = '<img src=x onerror="alert(1)">'
 
 
 @needs_chromium
-@pytest.mark.full_only
 async def test_view_shows_limits_and_clients(make_cluster):
     cluster = make_cluster(("n1",))
     cluster.serve_console()

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import asyncio
 
-import pytest
 from confluent_kafka import Producer
 from playwright.async_api import expect
 
 from tests.page.browser import console, fill_in, follow, needs_chromium, press, shows
 from tests.support.console import Api
 
-pytestmark = [needs_chromium, pytest.mark.full_only]
+pytestmark = needs_chromium
 
 
 def fill(node):

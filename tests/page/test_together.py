@@ -5,14 +5,13 @@ from __future__ import annotations
 import asyncio
 import json
 
-import pytest
 from playwright.async_api import expect
 
 from distlog.client import Client, Rule
 from tests.page.browser import console, fill_in, follow, needs_chromium, press, shows
 from tests.support.issuer import running_issuer
 
-pytestmark = [needs_chromium, pytest.mark.full_only]
+pytestmark = needs_chromium
 
 CENTS = [{"name": "cents", "type": "long"}]
 EVENT = [{"type": "record", "name": name, "fields": CENTS} for name in ("Paid", "Refunded")]

@@ -13,8 +13,6 @@ import pytest
 from distlog.testing import node
 from tests.support.paths import ROOT
 
-pytestmark = pytest.mark.full_only
-
 PAGE = ROOT / "docs" / "use" / "client.md"
 PROGRAMS = re.findall(r"^```python\n(.*?)^```", PAGE.read_text("utf-8"), re.M | re.S)
 OUTPUTS = (

@@ -10,8 +10,6 @@ import pytest
 
 from tests.support.paths import ROOT
 
-pytestmark = pytest.mark.full_only
-
 PLUGINS = ("--disable-plugin-autoload", "-p", "pytest_timeout", "-p", "tests.support.overdue")
 IN_A_CALLBACK = """
 import asyncio, time

@@ -6,8 +6,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from distlog.cli.main import COMMANDS, parser_of
 from docs.site.build import ordered
 from docs.site.command_pages import command_pages
@@ -34,7 +32,6 @@ def test_reference_has_every_flag() -> None:
         assert {flag for flag in parser_of(command).flags() if flag not in page} <= {"-h", "--help"}
 
 
-@pytest.mark.full_only
 def test_broken_links_fail_the_build(tmp_path: Path) -> None:
     source = tmp_path / "source"
     source.mkdir()

@@ -15,7 +15,7 @@ from tests.support.summary import Summary
 
 # The number of seeds in full.
 SEED_COUNT = 200
-# The number of seeds that `make test` runs.
+# The number of seeds that CI runs.
 SAMPLE_COUNT = 25
 
 

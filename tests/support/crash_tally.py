@@ -19,7 +19,7 @@ class CrashTally:
     """Cases by target (log, journal, checkpoint, data directory) and kind."""
 
     def __init__(self, *, full: bool) -> None:
-        # Run the complete matrix instead of the sample for `make test`.
+        # Run the complete matrix instead of the sample for CI.
         self.full = full
         # The distance between the cases of a sampled sweep.
         self.step = 1 if full else SAMPLE_STEP

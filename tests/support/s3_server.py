@@ -77,7 +77,14 @@ def run_tests(directory: Path, arguments: list[str]) -> int | str:
             str(each) for each in ROOT.glob("tests/**/test_*.py") if "store_url" in each.read_text()
         ]
         return subprocess.call(
-            [sys.executable, "-m", "pytest", "-m", "store", *(arguments or [*sorted(files), DRILL])]
+            [
+                sys.executable,
+                "-m",
+                "pytest",
+                "-m",
+                "object_store",
+                *(arguments or [*sorted(files), DRILL]),
+            ]
         )
     finally:
         server.kill()

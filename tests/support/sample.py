@@ -1,12 +1,6 @@
-"""The sample that `make test` runs: a quarter of the seeds and examples, and no `full_only` test.
-
-`-m full_only` runs the marked tests with the same sample, and `--full-counts` runs everything.
-"""
+"""The sample that CI runs: a quarter of the seeds and examples.  `--full-counts` runs them all."""
 
 from __future__ import annotations
-
-from collections.abc import Iterable
-from pathlib import Path
 
 import hypothesis
 import pytest
@@ -38,31 +32,6 @@ def examples(full_count: int) -> int:
     """Return `max_examples` for a property test that has `full_count` examples."""
     is_full = hypothesis.settings().max_examples >= EXAMPLE_COUNT
     return full_count if is_full else sampled(full_count, EXAMPLE_COUNT_MIN)
-
-
-def full_only(*values: object) -> object:
-    """Return a case for `parametrize` that `make test` leaves out."""
-    return pytest.param(*values, marks=pytest.mark.full_only)
-
-
-def first_of(cases: Iterable[object], count: int) -> list[object]:
-    """Return the cases for `parametrize`, of which `make test` runs the first `count`."""
-    return [each if number < count else full_only(each) for number, each in enumerate(cases)]
-
-
-def is_left_out(item: pytest.Item) -> bool:
-    """Tell whether the sample leaves out a test.
-
-    The sample has every test that the command line asks for with `-m`, a file name or `::`.
-    """
-    if item.get_closest_marker("full_only") is None or item.config.getoption("--full-counts"):
-        return False
-    if "full_only" in item.config.getoption("markexpr"):
-        return False
-    if any(Path(each).resolve() == item.path for each in item.config.args):
-        return False
-    named = {each.partition("::")[2].partition("[")[0] for each in item.config.args}
-    return item.name.partition("[")[0] not in named
 
 
 def configure_hypothesis(config: pytest.Config) -> None:

@@ -18,7 +18,6 @@ from tests.crash.node.journal_life import UnsyncedLife, cut_journal
 from tests.crash.node.node_life import Life as NodeLife
 from tests.support.crash_tally import CrashTally
 from tests.support.damage import READING
-from tests.support.sample import first_of
 from tests.support.simulated_disk import SimulatedDisk
 
 
@@ -106,7 +105,7 @@ def cut_journals(begin: Callable[[], JournalLife]) -> None:
         cut_journal(begin(), seed, full=False)
 
 
-@pytest.mark.parametrize("fault", first_of(NODE_FAULTS, 2))
+@pytest.mark.parametrize("fault", NODE_FAULTS)
 def test_planted_node_fault_is_found(fault: str, tally: CrashTally) -> None:
     with pytest.raises(AssertionError):
         cut_node(NodeLife(NODE_FAULTS[fault]), 0, full=False)
@@ -130,7 +129,7 @@ ORDERS = {
 }
 
 
-@pytest.mark.parametrize("order", first_of(ORDERS, 1))
+@pytest.mark.parametrize("order", ORDERS)
 def test_reordered_checkpoint_steps_are_found(order: str, tally: CrashTally) -> None:
     life = NodeLife()
     life.checkpoint_steps = ORDERS[order]

@@ -20,7 +20,6 @@ from tests.crash.faulty_disks import NoDirectorySync, NoSync, planted
 from tests.crash.node.crashes import crash_twice, cut_everywhere, kill_everywhere
 from tests.crash.node.switch_life import SwitchLife
 from tests.support.crash_tally import CrashTally
-from tests.support.sample import first_of
 from tests.support.simulated_disk import SimulatedDisk
 
 
@@ -82,7 +81,7 @@ FAULTS = {
 }
 
 
-@pytest.mark.parametrize("fault", first_of(FAULTS, 2))
+@pytest.mark.parametrize("fault", FAULTS)
 def test_omitted_sync_is_found(fault: str) -> None:
     with pytest.raises(AssertionError):
         cut_some(lambda: SwitchLife(FAULTS[fault]))
@@ -108,7 +107,6 @@ def test_install_without_marker_is_found(monkeypatch: pytest.MonkeyPatch) -> Non
         kill_everywhere(SwitchLife(), 0)
 
 
-@pytest.mark.full_only
 def test_segments_moved_too_early_are_found() -> None:
     def early(incoming: Incoming, checkpoint_path: str, *rest: Any, **options: Any) -> None:
         switch._link_staged(incoming, incoming.disk)

@@ -21,7 +21,6 @@ from tests.crash.node.node_life import Life
 from tests.crash.node.switch_life import NODE, SwitchLife
 from tests.support.crash_tally import CrashTally
 from tests.support.damage import READING
-from tests.support.sample import first_of
 from tests.support.two_disks import MOUNT, TwoDisks
 
 
@@ -71,7 +70,6 @@ def test_survives_loss_of_either_disks_cache(name: str, tally: CrashTally) -> No
     tally.require("two disks", kind, 200 if tally.full else 10)
 
 
-@pytest.mark.full_only
 @pytest.mark.parametrize("name", LIVES)
 def test_survives_power_cut_of_both(name: str, tally: CrashTally) -> None:
     (begin, step) = LIVES[name]
@@ -81,7 +79,6 @@ def test_survives_power_cut_of_both(name: str, tally: CrashTally) -> None:
     tally.require("two disks", kind, 60 if tally.full else 3)
 
 
-@pytest.mark.full_only
 @pytest.mark.parametrize("name", LIVES)
 def test_survives_failed_sync_of_either(name: str, tally: CrashTally) -> None:
     kind = f"{name}: every single sync fails"
@@ -90,7 +87,6 @@ def test_survives_failed_sync_of_either(name: str, tally: CrashTally) -> None:
     tally.require("two disks", kind, 5)
 
 
-@pytest.mark.full_only
 def test_survives_loss_of_one_disk_during_recovery(tally: CrashTally) -> None:
     kind = "first start, run: a second loss during the start"
     survivors: Any = TwoDisks.lose_one
@@ -107,7 +103,7 @@ FAULTS = {
 }
 
 
-@pytest.mark.parametrize("fault", first_of(FAULTS, 1))
+@pytest.mark.parametrize("fault", FAULTS)
 def test_omitted_sync_in_move_is_found(fault: str) -> None:
     with pytest.raises(AssertionError):
         lose_one_everywhere(CommandLife(move_life.move_out, FAULTS[fault]), 0, step=5)

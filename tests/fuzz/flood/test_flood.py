@@ -1,6 +1,6 @@
 """No valid request stops a node, causes an internal error, or keeps a bystander from writing.
 
-`make test` keeps most lists short.
+CI keeps most lists short.
 With `--full-limits`, as in `make fuzz`, every list is as long as the port allows.
 """
 
@@ -227,7 +227,6 @@ def test_every_generator_makes_requests_that_succeed(run: Run) -> None:
     run(body, 0)
 
 
-@pytest.mark.full_only
 @pytest.mark.seeds(1)
 def test_extreme_requests_harm_nobody(run: Run, seed: int, is_full: bool) -> None:
     async def body(flood: Flood) -> None:

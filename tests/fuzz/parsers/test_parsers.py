@@ -95,7 +95,6 @@ def test_inputs_that_long_runs_found_are_handled(tmp_path: Path) -> None:
     by_name["header with types"].parse(b'{"c1":"date32[day]"}')
 
 
-@pytest.mark.full_only
 def test_scan_has_one_row_for_each_doubtful_spelling() -> None:
     """A short run rarely draws the one column in which a spelling matters."""
     parser = next(each for each in frame_parsers() if each.name == "JSON value in a scan")

@@ -1,6 +1,6 @@
 """Fails each call of the store in turn, during a backup, a prune and a restore.
 
-`make test` runs a seeded share of the faults.
+CI runs a seeded share of the faults.
 """
 
 from __future__ import annotations

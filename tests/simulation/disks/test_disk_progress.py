@@ -23,7 +23,6 @@ def test_full_cluster_takes_a_deletion(seed):
     simulated(fill_disks, names_of(seed), seed, replicated_log=SETTINGS)
 
 
-@pytest.mark.full_only
 @pytest.mark.parametrize(
     ("schedule", "violation"),
     [(hang_disks, "no write for"), (fill_disks, "takes no deletion")],

@@ -96,7 +96,6 @@ def test_power_cuts_keep_one_leader_and_equal_logs(seed: int) -> None:
     assert harm(cut(seed)) == []
 
 
-@pytest.mark.full_only
 def test_checks_detect_losses_from_power_cuts() -> None:
     for violation in (LOST, "state machine safety"):
         failures = (failure for seed in range(CUT_SEED_COUNT) for failure in cut(seed).failures)

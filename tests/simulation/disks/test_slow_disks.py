@@ -13,7 +13,6 @@ from distlog.storage.journal.durability import Durability
 from tests.simulation.steady_writer import SteadyWriter
 from tests.support.partitions import DEFAULT
 from tests.support.running import run_by
-from tests.support.sample import full_only
 from tests.support.simulated_machine import DISKS
 from tests.support.stories import THREE, block, followers, led, log_of, simulated
 
@@ -27,7 +26,7 @@ def term_of(cluster):
     return max(log_of(each).status().term for each in cluster.machines.values() if each.node)
 
 
-@pytest.mark.parametrize("names", [THREE, full_only(FIVE)], ids=len)
+@pytest.mark.parametrize("names", [THREE, FIVE], ids=len)
 @pytest.mark.parametrize("durability", list(Durability))
 @pytest.mark.parametrize("disks", [("journal",), ("data",), DISKS], ids="+".join)
 def test_leader_with_hanging_disk_hands_over(disks, durability, names):
@@ -239,7 +238,7 @@ async def test_full_leader_hands_over_to_no_hanging_voter(cluster):
         log.writes.propose_append(DEFAULT, block(b"a"))
 
 
-@pytest.mark.parametrize("version", ["0.4.0", full_only("0.3.0"), full_only("0.1.0")])
+@pytest.mark.parametrize("version", ["0.4.0", "0.3.0", "0.1.0"])
 def test_hanging_leader_hands_over_to_a_release(version):
     async def story(cluster):
         log = await led(cluster)

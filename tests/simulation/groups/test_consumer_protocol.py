@@ -23,7 +23,6 @@ from distlog.state.groups.stored import StoredGroup
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.faults import Faults
 from tests.simulation.groups.group_members import GROUP, SESSION_S, TOPIC, Member, Progress
-from tests.support.sample import full_only
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.stories import block, led
 from tests.support.virtual_loop import VirtualLoop
@@ -204,7 +203,7 @@ def forgets_members_with_their_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     ("plant", "violated"),
     [
         (moves_before_the_release, "two owners"),
-        full_only(forgets_members_with_their_leader, "is forgotten"),
+        (forgets_members_with_their_leader, "is forgotten"),
     ],
 )
 def test_faulty_group_is_detected(

@@ -24,7 +24,6 @@ from tests.simulation.groups import group_members
 from tests.simulation.groups.group_members import GROUP, TOPIC, Member, Progress
 from tests.support.partitions import DEFAULT, partition_named
 from tests.support.running import run_by
-from tests.support.sample import full_only
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.stories import block, led, simulated
 from tests.support.virtual_loop import VirtualLoop
@@ -403,7 +402,7 @@ def forgets_offsets_at_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
     [
         (takes_every_commit, "was committed"),
         (forgets_members_with_their_leader, "attends, and is forgotten"),
-        full_only(forgets_offsets_at_a_restart, "was committed"),
+        (forgets_offsets_at_a_restart, "was committed"),
     ],
 )
 def test_faulty_coordinator_is_detected(

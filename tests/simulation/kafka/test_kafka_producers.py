@@ -123,7 +123,6 @@ def tells_clients_of_gaps_that_it_made_itself(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(RefusedBatches, "answer", lambda _self, _stamp, _log, error: error)
 
 
-@pytest.mark.full_only
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     ("plant", "violated"),

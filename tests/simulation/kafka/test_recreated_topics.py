@@ -28,7 +28,6 @@ from tests.support.history import History
 from tests.support.kafka_batches import kafka_batch
 from tests.support.partitions import partition_named
 from tests.support.running import run_by
-from tests.support.sample import full_only
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.stories import led, simulated
 from tests.support.virtual_loop import VirtualLoop
@@ -152,7 +151,7 @@ def keeps_no_orphans(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     ("plant", "violated"),
-    [full_only(accepts_any_first_sequence, "overtaken"), (keeps_no_orphans, "is unknown")],
+    [(accepts_any_first_sequence, "overtaken"), (keeps_no_orphans, "is unknown")],
 )
 def test_faulty_node_is_detected(
     plant: Callable[[pytest.MonkeyPatch], None], violated: str, monkeypatch: pytest.MonkeyPatch

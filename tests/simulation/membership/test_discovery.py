@@ -97,7 +97,6 @@ async def test_members_see_joins_leaves_and_kills(cluster: SimulatedCluster) -> 
     await all_see(cluster, "n1", "n2", "n3")
 
 
-@pytest.mark.full_only
 @run_by(simulated)
 async def test_losing_a_third_of_gossip_is_harmless(cluster: SimulatedCluster) -> None:
     log = await led(cluster)

@@ -13,7 +13,6 @@ from tests.simulation.load import Load
 from tests.simulation.member_changes import voters
 from tests.support.partitions import DEFAULT
 from tests.support.running import run_by
-from tests.support.sample import full_only
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import block, followers, led, records_of, simulated
 
@@ -215,9 +214,7 @@ async def a_leader_dies(
 
 # The kill comes before the removal is requested, when only the dead leader has it, when another
 # node has it too, and after its commit.
-@pytest.mark.parametrize(
-    "delay_ms", [full_only(0.25), 0.5, full_only(0.75), 1, full_only(1.5), 2, full_only(2.5), 5]
-)
+@pytest.mark.parametrize("delay_ms", [0.25, 0.5, 0.75, 1, 1.5, 2, 2.5, 5])
 @pytest.mark.parametrize("is_back_in_time", [True, False])
 @run_by(simulated, **ALIKE)
 async def test_leave_result_is_true_despite_crashes(

@@ -26,7 +26,6 @@ from tests.simulation.membership.formation import (
     use_serf,
 )
 from tests.support.running import run_by
-from tests.support.sample import first_of
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.stories import log_of
 
@@ -59,7 +58,7 @@ async def form_another(cluster: SimulatedCluster, names: tuple[str, ...]) -> Non
     cluster.failures.clear()
 
 
-@pytest.mark.parametrize("way", first_of(["own", "join", "dns"], 1))
+@pytest.mark.parametrize("way", ["own", "join", "dns"])
 @run_by(unstarted, 1, FIVE[:4])
 async def test_without_expect_nothing_forms(cluster: SimulatedCluster, *, way: str) -> None:
     cluster.expect = 0
@@ -147,7 +146,7 @@ def test_waiting_machines_say_what_to_do(
 
 
 @pytest.mark.seeds(12, sample=1)
-@pytest.mark.parametrize("way", first_of(["dns", "own", "external"], 1))
+@pytest.mark.parametrize("way", ["dns", "own", "external"])
 def test_halves_that_have_met_form_one_cluster(way: str, seed: int) -> None:
     """The network splits after discovery, perhaps before the nodes have queried each other."""
 
@@ -166,7 +165,7 @@ def test_halves_that_have_met_form_one_cluster(way: str, seed: int) -> None:
 
 
 @pytest.mark.seeds(12, sample=1)
-@pytest.mark.parametrize("way", first_of(["dns", "join", "own"], 1))
+@pytest.mark.parametrize("way", ["dns", "join", "own"])
 def test_restored_node_in_a_crash_loop_is_not_missed(way: str, seed: int) -> None:
     """The node with the data lives only for moments, and the empty ones restart and forget it."""
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from itertools import product, starmap
+from itertools import product
 from random import Random
 
 import pytest
@@ -24,7 +24,6 @@ from tests.simulation.membership.formation import (
 )
 from tests.support.partitions import DEFAULT
 from tests.support.released import RELEASES
-from tests.support.sample import first_of, full_only
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.simulated_serf import FAILED_AFTER_S
 from tests.support.stories import block, led
@@ -33,7 +32,7 @@ from tests.support.stories import block, led
 @pytest.mark.seeds(12, sample=1)
 @pytest.mark.parametrize(
     ("agents", "seed_count"),
-    [("own", 3), ("external", 0), *starmap(full_only, [("own", 1), ("own", 5), ("external", 3)])],
+    [("own", 3), ("external", 0), ("own", 1), ("own", 5), ("external", 3)],
 )
 def test_any_starts_form_one_cluster(agents: str, seed_count: int, seed: int) -> None:
     """With three machines, a list of five names spares that never start."""
@@ -61,11 +60,9 @@ def test_any_starts_form_one_cluster(agents: str, seed_count: int, seed: int) ->
         ("external", "three", "agent late"),
         ("external", "none", "node late"),
         ("external", "none", "agent failed"),
-        *starmap(full_only, product(["own"], ["three"], ("cut off", "agents apart"))),
-        *starmap(full_only, product(["own"], ["all"], ("node late", "cut off"))),
-        *starmap(
-            full_only, product(["external"], ["three"], ("node late", "cut off", "agents apart"))
-        ),
+        *product(["own"], ["three"], ("cut off", "agents apart")),
+        *product(["own"], ["all"], ("node late", "cut off")),
+        *product(["external"], ["three"], ("node late", "cut off", "agents apart")),
     ],
 )
 def test_empty_machines_wait_for_data(agents: str, listed: str, fault: str, seed: int) -> None:
@@ -140,7 +137,7 @@ def test_restarted_agent_is_awaited_until_it_has_tags(seed: int) -> None:
 
 
 @pytest.mark.seeds(12, sample=1)
-@pytest.mark.parametrize("seed_count", [0, *map(full_only, (3, 5))])
+@pytest.mark.parametrize("seed_count", [0, 3, 5])
 def test_agent_that_is_no_seed_is_awaited_too(seed_count: int, seed: int) -> None:
     """Only the tags of a failed agent show the cluster, and that agent returns without them."""
 
@@ -174,8 +171,8 @@ def test_agent_without_a_node_only_delays_formation(seed: int) -> None:
     unstarted(story, seed, FIVE[:3])
 
 
-@pytest.mark.parametrize("agents", first_of(["own", "external"], 1))
-@pytest.mark.parametrize("version", first_of(RELEASES, 1))
+@pytest.mark.parametrize("agents", ["own", "external"])
+@pytest.mark.parametrize("version", RELEASES)
 def test_released_nodes_form_one_cluster_with_new_ones(version: str, agents: str) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         use_serf(cluster, agents, FIVE[:3])

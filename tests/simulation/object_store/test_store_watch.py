@@ -81,7 +81,6 @@ def test_store_is_marked_at_once_and_only_if_needed():
     with_settings(story, store, SLOW)
 
 
-@pytest.mark.full_only
 def test_store_of_an_earlier_version_gets_the_mark():
     store = FaultyStore()
     volume = store.inner

@@ -588,7 +588,6 @@ def test_records_stay_local_while_a_node_has_no_store() -> None:
     short_journals.simulated(story, replicated_log=SETTINGS, stores=stores)
 
 
-@pytest.mark.full_only
 def test_tiering_waits_for_the_last_old_member() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await (await led(cluster)).admin.transfer_leadership("n1")

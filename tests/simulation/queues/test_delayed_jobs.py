@@ -186,7 +186,6 @@ async def upgrade(cluster, name):
     raise AssertionError(f"{name} does not lead")
 
 
-@pytest.mark.full_only
 def test_full_queue_of_0_4_0_goes_on_during_an_upgrade(small, monkeypatch):
     small_limits.shrink_0_4_0(monkeypatch)
     old = RELEASES["0.4.0"].translated

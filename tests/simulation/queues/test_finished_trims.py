@@ -267,7 +267,6 @@ def ignoring_retries(_needed):
     return lax
 
 
-@pytest.mark.full_only
 @pytest.mark.parametrize(
     ("name", "plant"),
     [

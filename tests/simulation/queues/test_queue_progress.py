@@ -208,7 +208,6 @@ def test_due_job_reaches_a_free_worker(seed, monkeypatch):
     simulate_progress(seed)
 
 
-@pytest.mark.full_only
 @pytest.mark.parametrize("fault", small_limits.FAULTS)
 def test_planted_fault_is_found(fault, monkeypatch):
     plant, violated = small_limits.FAULTS[fault]
@@ -223,7 +222,6 @@ def test_planted_fault_is_found(fault, monkeypatch):
         search()
 
 
-@pytest.mark.full_only
 def test_full_table_of_0_4_0_is_found(monkeypatch):
     """That release makes progress while its table has room, but not when it is full."""
     simulate_progress(0, released=("n1",), version="0.4.0")

@@ -448,7 +448,6 @@ FAULTS = {
 }
 
 
-@pytest.mark.full_only
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("fault", FAULTS)
 def test_planted_fault_is_found(fault, monkeypatch):

@@ -181,7 +181,6 @@ def test_learners_share_consumers_without_a_rack() -> None:
     simulated(story, spares=("n4", "n5"), read_offers={"n4": SPREADS, "n5": SPREADS})
 
 
-@pytest.mark.full_only
 def test_older_release_gets_no_consumers() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         ports = await begin(cluster)

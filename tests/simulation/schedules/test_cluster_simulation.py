@@ -10,7 +10,6 @@ import pytest
 from tests.simulation.campaign import describe
 from tests.simulation.conftest import SAMPLE_COUNT, SEED_COUNT, Campaign
 from tests.simulation.schedule import Shape, simulate
-from tests.support.sample import full_only
 
 # Only the schedules that change members count these.
 MEMBER_CHANGES = ("joins begun", "removals", "replacements")
@@ -41,7 +40,7 @@ def test_schedules_reach_minimum_counts(campaign: Campaign) -> None:
     assert not campaign.summary.below_floors(SAMPLE_COUNT)
 
 
-@pytest.mark.parametrize("number", [full_only(2), 3])
+@pytest.mark.parametrize("number", [2, 3])
 def test_a_seed_reproduces_a_run_exactly(number: int, campaign: Campaign) -> None:
     """In this process, and in another one with a different hash seed."""
     again = simulate(campaign.seeds[0] + number)

@@ -10,7 +10,6 @@ from tests.support.stores import store_at
 from tests.support.stories import led, simulated
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("count", [0, 2], ids=["before the first schema", "with schemas"])
 def test_ids_skip_after_a_restore(tmp_path, count):
     texts = [record(f"R{each}") for each in range(count)]

@@ -21,7 +21,6 @@ def test_seeded_schedule(seed):
     assert run_schedule(seed)["changes checked"]
 
 
-@pytest.mark.full_only
 def test_schedules_reach_the_hard_cases():
     wanted = {"orders left out", "parts", "answers to retries", "records checked", "late calls"}
     counts = Counter()
@@ -37,7 +36,6 @@ def run_schedules():
         run_schedule(number)
 
 
-@pytest.mark.full_only
 @pytest.mark.parametrize(
     ("rule", "replacement", "violation"),
     [
@@ -53,7 +51,6 @@ def test_schedule_fails_without_rule(monkeypatch, rule, replacement, violation):
         run_schedules()
 
 
-@pytest.mark.full_only
 def test_foreign_append_stops_a_node_without_the_guard(monkeypatch):
     def unguarded(*arguments):
         verdict = check_append(*arguments)

@@ -388,7 +388,6 @@ def test_changes_and_their_retries_wait_for_the_shard():
     sharded(repeat_changes_during_a_cut, 3, node_count=1)
 
 
-@pytest.mark.full_only
 def test_missing_wait_is_detected(monkeypatch):
     monkeypatch.setattr(administration, "await_shards", lambda *_: asyncio.sleep(0))
     with pytest.raises(AssertionError, match="too early"):

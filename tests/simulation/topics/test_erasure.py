@@ -15,7 +15,6 @@ from distlog.storage.segment_files import SegmentLimits
 from tests.support.compacted import kafka_block, keyed
 from tests.support.partitions import DEFAULT
 from tests.support.running import run_by
-from tests.support.sample import first_of
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.stories import THREE, block, followers, led, log_of, records_of, simulated
@@ -145,7 +144,7 @@ async def test_next_leader_completes_the_erasure(cluster: SimulatedCluster) -> N
 
 @pytest.mark.parametrize("is_leader", [False, True])
 # The roll, the checkpoint and the removal of the files take 40 operations of the disk.
-@pytest.mark.parametrize("operation_count", first_of([3, 5, 1, 2, 4, *range(6, 41)], 2))
+@pytest.mark.parametrize("operation_count", range(1, 41))
 @run_by(simulated, checkpoint_interval_s=INTERVAL_S)
 async def test_erasure_outlasts_a_power_cut(
     cluster: SimulatedCluster, *, operation_count: int, is_leader: bool

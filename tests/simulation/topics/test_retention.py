@@ -28,7 +28,6 @@ from tests.simulation.faults import Faults
 from tests.simulation.schedule import settled
 from tests.support.partitions import partition_named
 from tests.support.running import run_by
-from tests.support.sample import full_only
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.virtual_loop import VirtualLoop
 
@@ -262,9 +261,9 @@ async def goes_on(cluster: SimulatedCluster, topic: str) -> None:
         ("trim", 1),
         ("delete", 1),
         ("configure before", 3),
-        full_only("trim", 3),
-        full_only("delete", 3),
-        full_only("configure before", 1),
+        ("trim", 3),
+        ("delete", 3),
+        ("configure before", 1),
     ],
 )
 def test_removing_records_frees_full_disks(action: str, node_count: int) -> None:

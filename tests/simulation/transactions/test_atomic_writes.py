@@ -34,7 +34,6 @@ from tests.simulation.faults import Faults
 from tests.simulation.schedule import HEAL_S, file_differences, settled
 from tests.support.partitions import DEFAULT
 from tests.support.running import run_by
-from tests.support.sample import full_only
 from tests.support.simulated_calls import SimulatedRouting
 from tests.support.simulated_client import client_of
 from tests.support.simulated_cluster import SimulatedCluster
@@ -182,7 +181,7 @@ def ignores_previous_offsets(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     ("plant", "violated"),
-    [(forgets_retries, "doubled"), full_only(ignores_previous_offsets, "not once")],
+    [(forgets_retries, "doubled"), (ignores_previous_offsets, "not once")],
 )
 def test_missing_rule_is_detected(
     plant: Callable[[pytest.MonkeyPatch], None], violated: str, monkeypatch: pytest.MonkeyPatch

@@ -141,7 +141,6 @@ def test_batches_are_whole_and_written_once(seed: int) -> None:
     run(seed)
 
 
-@pytest.mark.full_only
 def test_forgotten_window_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(KafkaProducerTable, "check", lambda *_, **__: None)
     with pytest.raises(AssertionError, match="doubled"):

@@ -217,7 +217,6 @@ RULES = {
 }
 
 
-@pytest.mark.full_only
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("rule", RULES)
 def test_missing_rule_is_detected(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -249,7 +249,6 @@ def test_salvaged_cluster_serves_clients_and_notices_old_nodes(
     asyncio.run(story())
 
 
-@pytest.mark.full_only
 def test_backup_of_a_damaged_node_saves_the_rest(make_cluster, store_url, tmp_path):
     cluster = make_cluster(["n1"])
     node = cluster["n1"]

@@ -40,8 +40,6 @@ from benchmarks.usual_loads import LOADS, Load
 from tests.support import prepared
 from tests.support.process_cluster import DISTLOG
 
-pytestmark = pytest.mark.full_only
-
 SECTIONS = {
     **{f"storage-{name}": section for name, section in storage.SECTIONS.items()},
     "scrape": scrape.SECTIONS["pages"],

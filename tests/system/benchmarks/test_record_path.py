@@ -83,7 +83,6 @@ def test_only_per_record_functions_count() -> None:
 
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize("protocol", ["grpc", "kafka"])
-@pytest.mark.full_only
 def test_path_covers_leader_and_follower(protocol: str, capsys: pytest.CaptureFixture[str]) -> None:
     record_path.main(["--protocol", protocol, "--records", "4", "--json"])
     paths = {

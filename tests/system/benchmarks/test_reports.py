@@ -114,7 +114,6 @@ def test_readme_repeats_figures_of_the_manual() -> None:
         assert f"<!-- benchmarks.{name} writes from here -->" in page
 
 
-@pytest.mark.full_only
 def test_plot_is_a_picture(tmp_path: Path) -> None:
     (tmp_path / PLOT).parent.mkdir(parents=True)
     write_plot({"write": {"distlog": [1, 2, 6], "Kafka": [3]}}, tmp_path)
@@ -183,7 +182,6 @@ def test_scaling_counts_only_saturated_leaders(used, busy_percent, counts):
     assert (not scaling.flaw_of(sample, places)) is counts
 
 
-@pytest.mark.full_only
 def test_scaling_writes_ratios_into_the_manual(tmp_path):
     name = "docs/change/measurements.md"
     (tmp_path / scaling.PLOT).parent.mkdir(parents=True)

@@ -8,12 +8,8 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
-import pytest
-
 from tests.support.paths import ROOT
 from tests.system.celery.project import kill
-
-pytestmark = pytest.mark.full_only
 
 PAGE = (ROOT / "docs" / "use" / "celery.md").read_text("utf-8")
 

@@ -19,8 +19,6 @@ from distlog.client.admin import at_shard
 from distlog.testing import cluster
 from tests.system.celery.project import Project, bridges_below, kill, wait
 
-pytestmark = pytest.mark.full_only
-
 END_TIMEOUT_S = 300
 WORKER_COUNT = 2
 SENDER_COUNT = 10

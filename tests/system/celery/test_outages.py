@@ -6,8 +6,6 @@ from distlog import SyncClient
 from distlog.testing import node
 from tests.system.celery.project import Project, wait
 
-pytestmark = pytest.mark.full_only
-
 
 @pytest.mark.parametrize("pool", ["prefork", "threads"])
 def test_chains_and_retries_outlast_an_outage(tmp_path, pool):

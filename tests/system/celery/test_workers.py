@@ -15,7 +15,6 @@ from celery.exceptions import TaskRevokedError, TimeLimitExceeded
 from distlog import Rule, SyncClient
 from distlog.client.tls import tls_credentials
 from distlog.testing import node
-from tests.support.sample import full_only
 from tests.system.celery.project import APP, TIMEOUT_S, Project, bridges_below, is_bridge, wait
 
 
@@ -33,9 +32,7 @@ def log(distlog):
         yield client
 
 
-@pytest.mark.parametrize(
-    "flag", ["--max-tasks-per-child=1", full_only("--pool=gevent"), full_only("--pool=threads")]
-)
+@pytest.mark.parametrize("flag", ["--max-tasks-per-child=1", "--pool=gevent", "--pool=threads"])
 def test_tasks_send_retries_and_chains(project, flag):
     worker = project.worker(flag)
     task = project.app.signature
@@ -46,7 +43,6 @@ def test_tasks_send_retries_and_chains(project, flag):
     wait(lambda: not is_bridge(bridge), "the end of the bridge")
 
 
-@pytest.mark.full_only
 def test_child_that_follows_a_time_limit_sends(project):
     project.worker("--concurrency=1")
     with pytest.raises(TimeLimitExceeded):
@@ -54,7 +50,6 @@ def test_child_that_follows_a_time_limit_sends(project):
     assert project.send("add", 1, 2).get(TIMEOUT_S) == 3
 
 
-@pytest.mark.full_only
 def test_preloaded_gunicorn_sends(project, log):
     with socket.create_server(("127.0.0.1", 0)) as listener:
         flags = "--preload", "--max-requests=1", f"--bind=fd://{listener.fileno()}"
@@ -68,7 +63,6 @@ def test_preloaded_gunicorn_sends(project, log):
     assert len(bridges_below(server.pid)) == 1
 
 
-@pytest.mark.full_only
 def test_killer_becomes_dead_letter_and_returns(project, log):
     project.worker()
     project.send("note", "first").get(TIMEOUT_S)
@@ -80,7 +74,6 @@ def test_killer_becomes_dead_letter_and_returns(project, log):
     assert result.get(TIMEOUT_S) == "mended"
 
 
-@pytest.mark.full_only
 def test_killer_of_whole_workers_spares_others(project, log):
     project.send("crash", "never")
     project.send("note", "innocent")
@@ -91,7 +84,6 @@ def test_killer_of_whole_workers_spares_others(project, log):
     wait(lambda: log.describe_queue(project.queue).dead_count == 1, "a dead letter")
 
 
-@pytest.mark.full_only
 def test_long_task_outlives_lock_and_warm_shutdown(project, log):
     worker = project.worker("--concurrency=1")
     result = project.send("hold", "long")
@@ -107,7 +99,6 @@ def test_long_task_outlives_lock_and_warm_shutdown(project, log):
     assert project.await_notes(3) == ["long", "after the lock", "last"]
 
 
-@pytest.mark.full_only
 def test_cold_shutdown_gives_tasks_back(project, log):
     worker = project.worker("--concurrency=1")
     for value in "running", "prefetched":
@@ -119,7 +110,6 @@ def test_cold_shutdown_gives_tasks_back(project, log):
     assert (queue.waiting_count, queue.worker_count) == (2, 0)
 
 
-@pytest.mark.full_only
 def test_delays_and_revocations_need_no_worker(project, log):
     def stamped(value):
         task = project.app.signature("note", [value])
@@ -142,7 +132,6 @@ def test_delays_and_revocations_need_no_worker(project, log):
     assert project.app.control.inspect(limit=1, timeout=TIMEOUT_S).scheduled() == {"w1@test": []}
 
 
-@pytest.mark.full_only
 @pytest.mark.parametrize("way", ["retry", "chain"])
 def test_revoked_stamp_covers_later_steps(project, way):
     worker = project.worker("--concurrency=1")
@@ -168,7 +157,6 @@ def test_revoked_stamp_covers_later_steps(project, way):
     assert project.await_notes(1) == ["first run"]
 
 
-@pytest.mark.full_only
 def test_frozen_bridge_loses_its_task_and_recovers(project):
     worker = project.worker("--concurrency=1")
     project.send("hold", "twice")
@@ -189,7 +177,6 @@ def test_frozen_bridge_loses_its_task_and_recovers(project):
     assert project.await_notes(3) == ["twice", "twice", "last"]
 
 
-@pytest.mark.full_only
 def test_events_and_commands_survive_dead_bridge(project):
     events = []
     with project.app.connection() as connection:
@@ -205,7 +192,6 @@ def test_events_and_commands_survive_dead_bridge(project):
     assert project.app.control.ping(limit=1, timeout=TIMEOUT_S) == [{"w1@test": {"ok": "pong"}}]
 
 
-@pytest.mark.full_only
 def test_login_with_the_documented_rules(tmp_path):
     pki = tmp_path / "pki"
     subprocess.run([sys.executable, "-m", "distlog", "certs", pki], check=True)

@@ -18,8 +18,6 @@ from tests.system.deploy.confined import Network, at, command, confined
 from tests.system.deploy.containers import Run, pod_runs, read_image
 from tests.system.file_systems import require_root
 
-pytestmark = pytest.mark.full_only
-
 IMAGE = read_image()
 NODES = "distlog-nodes.default.svc"
 # The number of pods that form the cluster.

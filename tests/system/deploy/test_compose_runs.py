@@ -19,8 +19,6 @@ from tests.system.deploy.containers import (
 )
 from tests.system.file_systems import require_root
 
-pytestmark = pytest.mark.full_only
-
 IMAGE = read_image()
 
 

@@ -90,7 +90,7 @@ def stop_of(said: str) -> str:
     "breaks",
     [
         pytest.param(Ext4.fail_writes, id="failing fsync"),
-        pytest.param(Ext4.fail, id="turned read-only", marks=pytest.mark.full_only),
+        pytest.param(Ext4.fail, id="turned read-only"),
     ],
 )
 async def test_disk_failure_stops_node_until_repair(

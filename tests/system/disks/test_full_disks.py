@@ -21,7 +21,6 @@ import pytest
 from distlog.client.client import Client
 from distlog.errors import NoLeader, OutcomeUnknown, StorageFull
 from tests.support.process_cluster import NODE_IDS, ProcessCluster, until
-from tests.support.sample import full_only
 from tests.system.commands import run
 from tests.system.conftest import MakeCluster
 from tests.system.file_systems import MIB, FileSystem, FileSystems
@@ -112,7 +111,7 @@ async def check_equal(cluster: ProcessCluster) -> None:
         assert compared.status == 0, compared
 
 
-@pytest.mark.parametrize("role", ["leader", full_only("follower")])
+@pytest.mark.parametrize("role", ["leader", "follower"])
 async def test_full_node_skips_writes_until_space_returns(
     disks: FileSystems, make_cluster: MakeCluster, figure: Callable[[str], None], role: str
 ) -> None:
@@ -153,7 +152,7 @@ async def test_full_node_skips_writes_until_space_returns(
     await check_equal(cluster)
 
 
-@pytest.mark.parametrize("which", ["journal", full_only("data")])
+@pytest.mark.parametrize("which", ["journal", "data"])
 def test_either_full_disk_stops_writes_until_space_returns(
     disks: FileSystems, make_cluster: MakeCluster, which: str
 ) -> None:
@@ -213,7 +212,6 @@ def test_either_full_disk_stops_writes_until_space_returns(
     asyncio.run(scenario())
 
 
-@pytest.mark.full_only
 async def test_full_cluster_reads_and_later_resumes_writes(
     disks: FileSystems, make_cluster: MakeCluster, figure: Callable[[str], None]
 ) -> None:
@@ -251,7 +249,6 @@ async def test_full_cluster_reads_and_later_resumes_writes(
     await check_equal(cluster)
 
 
-@pytest.mark.full_only
 def test_operator_frees_disks_of_different_sizes(
     disks: FileSystems, make_cluster: MakeCluster
 ) -> None:
@@ -301,7 +298,6 @@ def test_operator_frees_disks_of_different_sizes(
     asyncio.run(scenario())
 
 
-@pytest.mark.full_only
 def test_operator_frees_a_disk_without_inodes(
     disks: FileSystems, make_cluster: MakeCluster
 ) -> None:

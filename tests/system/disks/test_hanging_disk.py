@@ -6,8 +6,6 @@ import asyncio
 import time
 from itertools import count, pairwise
 
-import pytest
-
 from distlog.client.client import Client
 from tests.support.process_cluster import NODE_IDS, until
 from tests.system.commands import run
@@ -17,7 +15,6 @@ from tests.system.file_systems import MIB
 WRITE_TIMEOUT_S = 30
 
 
-@pytest.mark.full_only
 def test_writes_go_on_when_the_leaders_device_hangs(disks, make_cluster, figure):
     cluster = make_cluster(NODE_IDS)
     node = cluster["n1"]

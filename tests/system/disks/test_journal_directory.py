@@ -6,8 +6,6 @@ import re
 import shlex
 from pathlib import Path
 
-import pytest
-
 from distlog.client.client import Client
 from tests.support.paths import ROOT
 from tests.support.process_cluster import NODE_IDS, NodeProcess
@@ -41,7 +39,6 @@ async def refusal(node: NodeProcess) -> str:
     return node.says().splitlines()[-1]
 
 
-@pytest.mark.full_only
 async def test_journal_moves_out_and_back(disks: FileSystems, make_cluster: MakeCluster) -> None:
     cluster = make_cluster(NODE_IDS, *SETTINGS)
     node = cluster["n3"]
@@ -77,7 +74,6 @@ async def test_journal_moves_out_and_back(disks: FileSystems, make_cluster: Make
     assert await cluster.read_log("n3", len(records)) == list(enumerate(records))
 
 
-@pytest.mark.full_only
 async def test_single_node_survives_lost_journal(
     disks: FileSystems, make_cluster: MakeCluster
 ) -> None:

@@ -27,8 +27,6 @@ from tests.system.conftest import MakeCluster
 from tests.system.load import Load
 from tests.system.settled import check_files, check_over_grpc
 
-pytestmark = pytest.mark.full_only
-
 # Journal files of 256 KiB and a checkpoint twice a second: files are opened all the time.
 BUSY = (
     *("--checkpoint-interval-s", "0.5"),

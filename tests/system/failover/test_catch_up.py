@@ -40,7 +40,6 @@ async def left_behind(cluster: ProcessCluster) -> str:
     return away
 
 
-@pytest.mark.full_only
 async def test_transfer_survives_kills_and_lost_source(
     make_cluster: MakeCluster, figure: Callable[[str], None]
 ) -> None:
@@ -73,7 +72,6 @@ def missed_size(request: pytest.FixtureRequest) -> int:
     return int(request.config.getoption("--missed-mib")) * MIB
 
 
-@pytest.mark.full_only
 async def test_transfer_with_no_space_waits_and_resumes(
     disks: FileSystems, make_cluster: MakeCluster, missed_size: int, figure: Callable[[str], None]
 ) -> None:

@@ -11,7 +11,7 @@ from tests.system.load import Load
 from tests.system.settled import check_files, check_over_grpc
 
 ROUNDS = 3
-# The records between two kills, for each of `--rounds`: 1,200 in `make test`, 12,000 in
+# The records between two kills, for each of `--rounds`: 1,200 in CI, 12,000 in
 # `make torture`.
 RECORD_COUNT_FACTOR = 200
 # Frequent checkpoints, so that some kills interrupt one.

@@ -15,15 +15,11 @@ from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
 
-import pytest
-
 from distlog import Client
 from distlog.errors import GroupNotFound
 from tests.support.paths import ROOT
 from tests.support.process_cluster import environment, until
 from tests.system.conftest import MakeCluster
-
-pytestmark = pytest.mark.full_only
 
 PAGE = ROOT / "docs" / "use" / "groups.md"
 PARTITION_COUNT = 8

@@ -184,7 +184,6 @@ def create(address: str, topic: str) -> AdminClient:
     return admin
 
 
-@pytest.mark.full_only
 async def test_no_skips_and_only_uncommitted_repeats(
     address: str, running_cluster: ProcessCluster, make_members: Callable[[str], Members]
 ) -> None:
@@ -239,7 +238,7 @@ async def test_no_skips_and_only_uncommitted_repeats(
     "client",
     [
         "confluent-kafka consumer",
-        pytest.param("java consumer", marks=[needs_java, pytest.mark.full_only]),
+        pytest.param("java consumer", marks=needs_java),
     ],
 )
 def test_consumer_protocol_never_has_two_owners(
@@ -342,7 +341,6 @@ def offsets(address: str, group: str, topic: str) -> Sequence[TopicPartition]:
 
 
 @needs_java
-@pytest.mark.full_only
 async def test_kafka_consumer_and_group_tool_work(
     address: str, running_cluster: ProcessCluster
 ) -> None:

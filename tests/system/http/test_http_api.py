@@ -410,7 +410,6 @@ def test_key_and_tail_survive_the_leader(
     assert api.call("POST", "cluster/leader", {"node_id": own_id}) == {"leader_id": own_id}
 
 
-@pytest.mark.full_only
 def test_responses_match_the_description(
     api: Api, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:

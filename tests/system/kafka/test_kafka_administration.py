@@ -7,7 +7,6 @@ import json
 from pathlib import Path
 from typing import Any
 
-import pytest
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import (
     AdminClient,
@@ -107,7 +106,6 @@ def by_kafka_python(address: str, topic: str) -> None:
 
 
 @needs_java
-@pytest.mark.full_only
 def test_kafka_tools_administer_topics(make_cluster: MakeCluster, tmp_path: Path) -> None:
     async def story(cluster: ProcessCluster, address: str) -> None:
         to = ("--bootstrap-server", address)

@@ -8,8 +8,6 @@ from aiokafka import AIOKafkaConsumer
 from distlog import Client
 from tests.support.process_cluster import until
 
-pytestmark = pytest.mark.full_only
-
 
 @pytest.mark.parametrize("subscription", [{"topics": ["orders"]}, {"pattern": "ord.*"}])
 async def test_aiokafka_keeps_its_topic(make_cluster, subscription):

@@ -6,8 +6,6 @@ import asyncio
 from collections.abc import Sequence
 from pathlib import Path
 
-import pytest
-
 from tests.support.kafka_clients import confluent_write
 from tests.support.process_cluster import ProcessCluster
 from tests.system.certificates import Certified
@@ -19,7 +17,6 @@ LOGIN = "org.apache.kafka.common.security.scram.ScramLoginModule required"
 
 
 @needs_java
-@pytest.mark.full_only
 async def test_kafka_tools_manage_users_and_acls(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster = make_cluster()
     certified, address = await secured(cluster, tmp_path)

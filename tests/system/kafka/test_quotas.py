@@ -11,7 +11,6 @@ import time
 from collections.abc import Awaitable, Callable
 from urllib.request import urlopen
 
-import pytest
 from confluent_kafka import Consumer, ShareConsumer
 
 from distlog.client import Client, ClientQuota
@@ -100,7 +99,6 @@ def test_throttled_kafka_clients_lose_nothing(make_cluster: MakeCluster) -> None
 
 
 @needs_java
-@pytest.mark.full_only
 def test_kafka_configs_changes_quotas(make_cluster: MakeCluster) -> None:
     async def story(_cluster: object, client: Client, address: str) -> None:
         async def configs(*arguments: str) -> str:

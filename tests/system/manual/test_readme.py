@@ -25,7 +25,6 @@ from tests.support.paths import ROOT
 TIMEOUT_S = 600
 
 pytestmark = [
-    pytest.mark.full_only,
     pytest.mark.timeout(TIMEOUT_S),
     pytest.mark.skipif(KCAT is None, reason=NO_KCAT),
     needs_own_network,

@@ -17,8 +17,6 @@ from distlog import SyncClient
 from distlog.testing import Cluster, node
 from tests.support.paths import ROOT
 
-pytestmark = pytest.mark.full_only
-
 PAGE = ROOT / "docs" / "use" / "recipes.md"
 # Each program by the heading above it.
 PROGRAMS = dict(

@@ -14,8 +14,6 @@ from tests.system.manual.runbooks import FOLLOWED, Steps, books, filled, follows
 from tests.system.member_changes import all_vote
 from tests.system.short_journals import JOURNAL, check_equal, copies, flip, load
 
-pytestmark = pytest.mark.full_only
-
 ALONE = "Most voters are lost"
 # Sections that need a failing disk, a Kafka client or shards, and the tests that cover them.
 ELSEWHERE = {

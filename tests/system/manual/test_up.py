@@ -128,7 +128,6 @@ def test_last_line_shows_next_command(up: Up) -> None:
         assert any(f"{node} has a console at http://" in line for line in lines)
 
 
-@pytest.mark.full_only
 def test_tls_hint_includes_certificate_flags(up_tls: Up) -> None:
     with up_tls.start() as process:
         lines = lines_until(process, "Next, in another shell")
@@ -147,7 +146,6 @@ def test_tls_hint_includes_certificate_flags(up_tls: Up) -> None:
         assert lines_until(process, "Start it again")[-1].endswith("make n1-tls")
 
 
-@pytest.mark.full_only
 def test_two_shards_start(up: Up) -> None:
     with replace(up, procfile="deploy/Procfile.shards").start() as process:
         lines = lines_until(process, "Next, in another shell")
@@ -167,7 +165,6 @@ def test_stop_ends_every_node_cleanly(up: Up) -> None:
     assert "Traceback" not in printed
 
 
-@pytest.mark.full_only
 def test_killed_node_restarts_and_never_splits(
     up: Up,
 ) -> None:

@@ -17,8 +17,6 @@ from tests.system.commands import run
 from tests.system.member_changes import all_vote, come_by, members, same_records
 from tests.system.writers import Writers
 
-pytestmark = pytest.mark.full_only
-
 FOUR = ("n1", "n2", "n3", "n4")
 MakeAlike = Callable[..., ProcessCluster]
 

@@ -5,13 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-import pytest
-
 from distlog.client.client import Client
 from tests.support.process_cluster import until
 from tests.system.member_changes import SIX, MakeGrowing, all_vote, come_by, move, removed
-
-pytestmark = pytest.mark.full_only
 
 # The target is one second, but the machine may be busy.
 KNOWN_WITHIN_S = 3.0

@@ -11,7 +11,6 @@ import pytest
 
 from distlog.client.client import Client
 from tests.support.process_cluster import NodeProcess, ProcessCluster, until
-from tests.support.sample import full_only
 
 RECORDS = [b"record %d" % number for number in range(50)]
 # Election time-outs are 0.6 to 1.2 s.
@@ -33,7 +32,7 @@ def forget_the_cluster(node: NodeProcess) -> None:
     shutil.rmtree(node.data_dir / "groups")
 
 
-@pytest.mark.parametrize("third", [keep, full_only(forget_the_cluster)])
+@pytest.mark.parametrize("third", [keep, forget_the_cluster])
 async def test_wiped_and_stale_node_elect_nobody(
     cluster: ProcessCluster, third: Callable[[NodeProcess], None]
 ) -> None:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from distlog.client.client import Client
 from tests.support.process_cluster import NodeProcess, until
 from tests.system.file_systems import MIB
@@ -44,7 +42,6 @@ async def test_three_nodes_form_and_restart_with_same_flags(make_growing: MakeGr
     await cluster.leader()
 
 
-@pytest.mark.full_only
 async def test_grows_to_five_and_shrinks_to_one_under_load(make_growing: MakeGrowing) -> None:
     cluster = make_growing()
     cluster.start("n1")
@@ -121,7 +118,6 @@ async def test_fixed_set_accepts_joiner_and_join_flags(make_growing: MakeGrowing
     await cluster.reach(1)
 
 
-@pytest.mark.full_only
 async def test_late_joiner_gets_snapshot_and_replaces_voter(make_growing: MakeGrowing) -> None:
     cluster = make_growing(SIX[:4], *JOURNAL)
     cluster.start("n1", "n2", "n3")

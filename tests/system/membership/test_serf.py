@@ -7,8 +7,6 @@ import os
 import signal
 from pathlib import Path
 
-import pytest
-
 from tests.support.process_cluster import NodeProcess, ProcessCluster, until
 from tests.support.real_serf_agents import RealAgent, free_port, needs_serf, real_agent
 from tests.system.commands import run
@@ -16,8 +14,6 @@ from tests.system.member_changes import MakeGrowing, all_vote, come_by, move, sa
 from tests.system.membership.serf_agents import agent_of, key_file, with_agents
 from tests.system.refusals import EXIT_FAILED, EXIT_USAGE, complaint, taken_port
 from tests.system.writers import Writers
-
-pytestmark = pytest.mark.full_only
 
 THREE = ("n1", "n2", "n3")
 

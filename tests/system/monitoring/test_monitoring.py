@@ -150,7 +150,6 @@ async def test_prometheus_scrapes_tls_nodes_as_documented(
 
 
 @needs_prometheus
-@pytest.mark.full_only
 async def test_every_panel_of_the_dashboard_has_data(
     cluster: ProcessCluster, prometheus: Prometheus, request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
@@ -209,7 +208,6 @@ async def captured(prometheus: Prometheus, cluster: ProcessCluster) -> str:
 
 
 @needs_prometheus
-@pytest.mark.full_only
 async def test_drill_reports_dead_node_and_full_disk(
     disks: FileSystems, cluster: ProcessCluster, prometheus: Prometheus
 ) -> None:

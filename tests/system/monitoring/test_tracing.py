@@ -20,8 +20,6 @@ from tests.support.process_cluster import NODE_IDS, ProcessCluster, random_host,
 from tests.support.prometheus import get
 from tests.system.conftest import MakeCluster
 
-pytestmark = pytest.mark.full_only
-
 TRACE_ID = "4bf92f3577b34da6a3ce929d0e0e4736"
 SECRET = b"a value that nobody must see"
 # Shorter than the exporter's own timeout.

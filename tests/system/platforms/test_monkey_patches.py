@@ -21,8 +21,6 @@ from distlog.client.monkey_patches import real_wall_s
 from distlog.errors import InvalidRequest, Unreachable
 from distlog.testing import Cluster
 
-pytestmark = pytest.mark.full_only
-
 Patch = Callable[[], AbstractContextManager[object]]
 PAST_S = 1_500_000_000
 FUTURE_S = 4_000_000_000

@@ -15,8 +15,6 @@ import pytest
 
 from tests.support.paths import ROOT
 
-pytestmark = pytest.mark.full_only
-
 
 @dataclass(frozen=True, slots=True)
 class Installation:

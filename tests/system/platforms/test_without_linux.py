@@ -14,8 +14,6 @@ import pytest
 from distlog.base.programs import BEGIN
 from tests.support.paths import ROOT
 
-pytestmark = pytest.mark.full_only
-
 HIDING = (ROOT / "tests" / "support" / "without_linux.py").read_text()
 TIMEOUT_S = 100
 

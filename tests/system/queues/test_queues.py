@@ -90,7 +90,6 @@ def wait_for_runs(notes: Path, count: float) -> None:
     )
 
 
-@pytest.mark.full_only
 @pytest.mark.parametrize("fault", ["kill", "pause"])
 def test_worker_keeps_its_job_through_a_failover(fault: str, monkeypatch) -> None:
     # Giving up a silent leader sometimes beats its successor's hold-back, which would hide a fault.

@@ -69,7 +69,6 @@ def test_guard_stops_process_that_unpickles(guard: dict[str, str]) -> None:
     asyncio.run(main())
 
 
-@pytest.mark.full_only
 def test_cluster_never_unpickles(
     make_cluster: MakeCluster, guard: dict[str, str], tmp_path: Path
 ) -> None:

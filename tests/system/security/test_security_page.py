@@ -22,8 +22,6 @@ from tests.support.process_cluster import TIMEOUT_S, NodeProcess, environment, u
 from tests.system.conftest import MakeCluster
 from tests.system.kafka_tools import needs_java, tool
 
-pytestmark = pytest.mark.full_only
-
 PAGES = [
     ROOT / "docs" / "operate" / f"{name}.md"
     for name in ("security", "certificates", "passwords", "permissions")

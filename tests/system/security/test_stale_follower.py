@@ -16,7 +16,6 @@ from tests.support import released
 from tests.support.console import Api
 from tests.support.kafka_clients import CLIENTS
 from tests.support.process_cluster import NODE_IDS, ProcessCluster, until
-from tests.support.sample import full_only
 from tests.system.commands import run
 from tests.system.conftest import MakeCluster
 from tests.system.file_systems import MIB, FileSystem, FileSystems
@@ -68,7 +67,7 @@ async def stall(cluster: ProcessCluster, disk: FileSystem) -> None:
         await client.transfer_leadership("n1")
 
 
-@pytest.mark.parametrize("old", ["n3", full_only("n1"), full_only("")])
+@pytest.mark.parametrize("old", ["n3", "n1", ""])
 def test_relay_passes_only_present_logins(
     disks: FileSystems, make_cluster: MakeCluster, old: str
 ) -> None:
@@ -118,7 +117,6 @@ async def check_tools(cluster: ProcessCluster) -> None:
     assert [(each["check"], each["subject"]) for each in findings] == [("disk", "n3")]
 
 
-@pytest.mark.full_only
 async def test_clients_leave_a_stale_follower(
     disks: FileSystems, make_cluster: MakeCluster
 ) -> None:

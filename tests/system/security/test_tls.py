@@ -31,7 +31,6 @@ from tests.support.process_cluster import (
     tls_flags,
     until,
 )
-from tests.support.sample import full_only
 from tests.system import commands
 from tests.system.certificates import CLIENT, PROBE, certs, secured
 from tests.system.conftest import MakeCluster
@@ -171,7 +170,7 @@ async def test_no_port_accepts_old_tls(make_cluster: MakeCluster, tmp_path: Path
     await cluster.leader()
 
 
-@pytest.mark.parametrize("how", [full_only("by itself"), "at SIGHUP"])
+@pytest.mark.parametrize("how", ["by itself", "at SIGHUP"])
 async def test_certificates_are_renewed_under_load(
     how: str, cluster: ProcessCluster, tmp_path: Path
 ) -> None:

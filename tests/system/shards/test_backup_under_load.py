@@ -2,16 +2,12 @@
 
 import asyncio
 
-import pytest
-
 from distlog import Client
 from tests.support.backup_load import BackupLoad, flaws_in
 from tests.support.process_cluster import until
 from tests.support.released import RELEASES, variables
 from tests.system.commands import run, run_in_new_interpreter
 from tests.system.shards.backups import back_up, restore, transact
-
-pytestmark = pytest.mark.full_only
 
 
 def test_backup_under_load_restores(make_cluster, tmp_path):

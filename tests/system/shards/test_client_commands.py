@@ -15,7 +15,6 @@ from tests.support.commands import distlog, environment
 from tests.support.issuer import running_issuer
 from tests.support.released import RELEASES, variables
 
-pytestmark = pytest.mark.full_only
 LINES = [f"{number:02}" for number in range(40)]
 
 

@@ -5,13 +5,9 @@ from __future__ import annotations
 import asyncio
 import sys
 
-import pytest
-
 from tests.support import released
 from tests.support.process_cluster import environment
 from tests.system.commands import run
-
-pytestmark = pytest.mark.full_only
 
 # Writes until its input ends, and then checks the topic.  For each line, it prints its slowest
 # write since the line before.

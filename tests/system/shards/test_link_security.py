@@ -6,7 +6,6 @@ import asyncio
 import ssl
 
 import msgspec
-import pytest
 
 from distlog.api.shards import KNOWS_SHARDS
 from distlog.cluster.relay import Reply
@@ -101,7 +100,6 @@ async def test_only_members_of_bound_groups_may_call(make_cluster, tmp_path):
     assert unnamed == "closed"
 
 
-@pytest.mark.full_only
 async def test_caller_checks_the_certificate_of_shard_0(make_cluster, tmp_path):
     cluster = make_cluster(("n1",), shards=2)
     certificates = await make_certificates(tmp_path / "own", cluster)
@@ -125,7 +123,6 @@ async def test_caller_checks_the_certificate_of_shard_0(make_cluster, tmp_path):
     assert "does not belong to n0" in refusal.problem
 
 
-@pytest.mark.full_only
 async def test_shard_without_the_policy_file_serves_nobody(make_cluster, tmp_path):
     cluster = make_cluster(("n1",), shards=2)
     cluster.serve_kafka()

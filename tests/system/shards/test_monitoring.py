@@ -5,15 +5,13 @@ from __future__ import annotations
 import asyncio
 from contextlib import ExitStack
 
-import pytest
-
 from distlog.client import Client
 from tests.support.console import Api
 from tests.support.dashboard import queries
 from tests.support.process_cluster import free_ports, until
 from tests.support.prometheus import RULES, Prometheus, needs_prometheus
 
-pytestmark = [needs_prometheus, pytest.mark.full_only]
+pytestmark = needs_prometheus
 
 # These judge the machine that runs the test.
 NOISY = {"DistlogLoopStalls", "DistlogSlowSync", "DistlogDiskFillsUp", "DistlogJournalDiskFillsUp"}

@@ -2,13 +2,9 @@
 
 import json
 
-import pytest
-
 from tests.support.process_cluster import until
 from tests.system.commands import run
 from tests.system.member_changes import come_by
-
-pytestmark = pytest.mark.full_only
 
 
 async def test_commands_reach_every_shard(make_cluster):

@@ -3,13 +3,10 @@
 import asyncio
 from itertools import islice
 
-import pytest
 from confluent_kafka import ShareConsumer
 
 from distlog import SyncClient
 from tests.system.queues.share_groups import CONFIGS, confirmed_jobs
-
-pytestmark = pytest.mark.full_only
 
 JOBS = [b"%d" % each for each in range(300)]
 

@@ -3,7 +3,7 @@
 It writes 2 GiB to a tiered topic, takes a backup that lasts over a minute, prunes, and restores
 from S3 to S3.
 
-The drill needs 15 GiB of disk.  This file's name keeps it out of `make test`.
+The drill needs 15 GiB of disk.  This file's name keeps it out of CI.
 """
 
 from __future__ import annotations

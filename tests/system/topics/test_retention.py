@@ -92,7 +92,6 @@ async def produce_in_small_batches(cluster: ProcessCluster) -> None:
 
 
 @pytest.mark.timeout(240)
-@pytest.mark.full_only
 async def test_size_retention_leaves_identical_files(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(
         NODE_IDS, "--retention-interval-s", "0.5", "--checkpoint-interval-s", "0.5"

@@ -104,7 +104,6 @@ async def test_history_outlives_the_local_files_and_the_cluster(
     assert segments() == old
 
 
-@pytest.mark.full_only
 def test_runbook_saves_lost_history(make_cluster, store_url, tmp_path):
     (port,) = free_ports("127.0.0.1", 1)
     monitoring = f"127.0.0.1:{port}"

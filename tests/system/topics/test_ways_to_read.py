@@ -36,8 +36,6 @@ from tests.compat.kafka_parity.wire import decoded, encoded
 from tests.support.kafka_clients import TIMEOUT_S
 from tests.support.process_cluster import until
 
-pytestmark = pytest.mark.full_only
-
 COMPACT = {"cleanup.policy": "compact", "max.compaction.lag.ms": "1"}
 # The settings that move the records of each topic.
 MOVES = {

@@ -2,7 +2,7 @@
 
 Meanwhile workers, the leader and all nodes are killed.
 
-`make test` does each kind of kill once.  `--rounds 60` kills more often.
+CI does each kind of kill once.  `--rounds 60` kills more often.
 """
 
 from __future__ import annotations

@@ -121,7 +121,6 @@ async def test_inspect_tells_the_outcomes(make_cluster: MakeCluster) -> None:
 
 
 @needs_java
-@pytest.mark.full_only
 def test_kafkas_tool_shows_and_ends_a_transaction(make_cluster: MakeCluster) -> None:
     cluster = asyncio.run(started(make_cluster))
 
@@ -153,7 +152,6 @@ async def test_get_names_the_open_transaction(make_cluster: MakeCluster) -> None
     assert (named in warning, named in error, done.status) == (True, True, 1)
 
 
-@pytest.mark.full_only
 def test_open_transaction_commits_after_an_upgrade(make_cluster: MakeCluster) -> None:
     cluster = make_cluster()
     cluster.serve_kafka()

@@ -14,7 +14,6 @@ import pytest
 from distlog import SyncClient
 from tests.support.console import Api
 from tests.support.process_cluster import ProcessCluster
-from tests.support.sample import full_only
 
 # Functions of `ways`, each with a type of schema, or "" for plain JSON.
 WAYS_IN = [
@@ -27,8 +26,6 @@ WAYS_IN = [
     *product(["produce_int96"], ("", "JSON")),
     ("produce_csv", ""),
 ]
-QUICK = [("write_frame", ""), ("produce_lines", "AVRO"), ("encoder", "PROTOBUF")]
-OTHERS = [each for each in WAYS_IN if each not in QUICK]
 
 
 @pytest.fixture(scope="module")
@@ -43,9 +40,7 @@ def node(tmp_path_factory):
 
 
 @pytest.mark.seeds(20, sample=1)
-@pytest.mark.parametrize(
-    ("way_in", "schema_type"), [*QUICK, *(full_only(*each) for each in OTHERS)]
-)
+@pytest.mark.parametrize(("way_in", "schema_type"), WAYS_IN)
 def test_value_arrives_exactly_or_is_named(node, tmp_path, way_in, schema_type, seed):
     # These import Arrow, which takes long.
     from tests.system.values import ways

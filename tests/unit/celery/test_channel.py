@@ -214,7 +214,6 @@ def test_purge_spares_unacknowledged(connection):
     assert payloads(JOBS(connection)) == [0]
 
 
-@pytest.mark.full_only
 def test_only_finished_tasks_are_trimmed():
     with (
         node(default_retention_size=1 << 30) as server,
@@ -227,7 +226,6 @@ def test_only_finished_tasks_are_trimmed():
     assert found.configs["distlog.trim.finished.enable"] == "true"
 
 
-@pytest.mark.full_only
 def test_deleted_dead_letters_return_without_retention():
     with (
         node(default_retention_size=1 << 30) as server,
@@ -283,7 +281,6 @@ def test_dead_bridge_is_replaced(connection):
     assert payloads(JOBS(connection)) == [1, 2]
 
 
-@pytest.mark.full_only
 def test_outage_fails_senders_but_no_consumer(distlog_broker_url, distlog):
     with Connection(distlog_broker_url, transport_options={"timeout_s": 3}) as connection:
         jobs = Inbox(connection)
@@ -300,7 +297,6 @@ def test_outage_fails_senders_but_no_consumer(distlog_broker_url, distlog):
         assert (jobs.next().payload, commands.next().payload) == ("next", "command")
 
 
-@pytest.mark.full_only
 def test_late_token_counts_as_outage(tmp_path):
     token = tmp_path / "token"
     options = {"token_file": token, "insecure_passwords": True}
@@ -327,7 +323,6 @@ def test_late_token_counts_as_outage(tmp_path):
         assert payloads(JOBS(other)) == [2]
 
 
-@pytest.mark.full_only
 def test_sender_that_cannot_adopt_a_topic_names_the_command(tmp_path):
     policy = tmp_path / "policy.csv"
     rules = [f"p, oidc:shop, celery.*, {each}" for each in ("produce", "consume", "create")]

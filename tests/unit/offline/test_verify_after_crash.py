@@ -122,7 +122,6 @@ def test_power_cut_leaves_no_fault() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.full_only
 def test_power_cut_during_recovery_leaves_no_fault() -> None:
     disk = SimulatedDisk()
     random = Random(8)

@@ -228,7 +228,7 @@ def resolved_by_java(lines):
 
 
 @needs_java
-@pytest.mark.full_only
+@pytest.mark.slow
 def test_java_reads_old_records():
     found = list(records(1, 200))
     lines = [(writer.text, reader.text, payload.hex()) for reader, writer, _, payload in found]
@@ -239,7 +239,7 @@ def test_java_reads_old_records():
 
 
 @needs_java
-@pytest.mark.full_only
+@pytest.mark.slow
 def test_java_refuses_the_same_field_names():
     names = ["a", "_1", "größe", "名前", "a٣", "٣a", "1a", "a-b", "a b", "a.b", "$a", "", "a²"]
     names += ["e\u0301", "\U00020000", "\u2167"]

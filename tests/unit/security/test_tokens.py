@@ -366,7 +366,7 @@ def test_password_of_administrators_gives_no_subject_of_the_issuer(tmp_path):
     assert [each.name for each in local_administrators(load(flags, {}))] == ["rescue"]
 
 
-@pytest.mark.full_only
+@pytest.mark.slow
 def test_node_without_an_issuer_does_not_load_pyjwt():
     program = "import sys, distlog.node.serve, distlog.client; sys.exit('jwt' in sys.modules)"
     subprocess.run([sys.executable, "-c", program], check=True)

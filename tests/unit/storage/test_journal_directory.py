@@ -355,7 +355,6 @@ def test_survey_finds_the_journal() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.full_only
 @pytest.mark.parametrize("version", ["0.1.0", "0.2.0", "0.3.0"])
 def test_release_refuses_until_journal_is_back(version: str) -> None:
     disk = stopped_node()

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.paths import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.full_only]
+pytestmark = pytest.mark.slow
 
 PAGE = ROOT / "docs" / "use" / "recipes.md"
 SECTION = PAGE.read_text("utf-8").partition("\n## Tests with real nodes\n")[2]

@@ -57,7 +57,7 @@ def test_a_group_prints_each_record_once(distlog: Cluster, topic: str) -> None:
     assert consumed(distlog, topic, "--group", "late", "--from", "end") == []
 
 
-@pytest.mark.full_only
+@pytest.mark.slow
 @pytest.mark.parametrize("row", table("exit of the command"), ids=lambda row: row[0])
 @pytest.mark.slow
 def test_exit_of_the_command(distlog: Cluster, row: list[str]) -> None:

@@ -21,7 +21,7 @@ from distlog.errors import ConfigurationInvalid, InvalidRequest, RecordTooLarge,
 from tests.support.commands import distlog, finish, parsed, start
 from tests.support.fake_cluster import FakeCluster
 
-pytestmark = pytest.mark.full_only
+pytestmark = pytest.mark.slow
 
 FIGURES = {
     "bench",
@@ -373,7 +373,6 @@ async def test_default_output_is_a_table() -> None:
 # --- Plots ----------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_plot_is_drawn(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def measure(_client: Any, _load: Any, samples: LoadSamples) -> None:
         samples.take(5)

@@ -44,7 +44,7 @@ def cases() -> Iterator[Any]:
             yield pytest.param(way, in_work, *each, id="-".join((way, *each)))
 
 
-@pytest.mark.full_only
+@pytest.mark.slow
 @pytest.mark.parametrize(("way", "in_work", "kind", "style", "where"), list(cases()))
 @pytest.mark.slow
 def test_exit(

@@ -317,7 +317,6 @@ with distlog.SyncClient(place) if ":" in place else distlog.open(place) as log:
 """
 
 
-@pytest.mark.full_only
 @pytest.mark.parametrize("where", ["server", "directory"])
 def test_sudden_crash_ends_only_its_own_job(distlog, tmp_path, where):
     def opened():
@@ -342,7 +341,6 @@ def test_sudden_crash_ends_only_its_own_job(distlog, tmp_path, where):
         assert [each.value for each in letters] == [b"bad"]
 
 
-@pytest.mark.full_only
 def test_process_exits_if_its_main_thread_cannot_be_interrupted(distlog):
     with SyncClient(distlog.address) as log:
         log.produce(distlog.topic, b"bad")
@@ -369,7 +367,6 @@ asyncio.run(main(*sys.argv[1:]))
 """
 
 
-@pytest.mark.full_only
 def test_process_exits_if_orphans_keep_it_from_ending(log, distlog):
     command = [sys.executable, "-c", ORPHANING, distlog.address, distlog.topic]
     ended = subprocess.run(command, capture_output=True, timeout=TEST_TIMEOUT_S, check=False)

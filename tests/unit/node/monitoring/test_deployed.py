@@ -121,7 +121,7 @@ def test_promtool_accepts_rules_and_configuration() -> None:
         assert checked.returncode == 0, checked.stdout + checked.stderr
 
 
-@pytest.mark.full_only
+@pytest.mark.slow
 @needs_prometheus
 @pytest.mark.slow
 def test_every_rule_has_a_passing_unit_test() -> None:
@@ -132,7 +132,7 @@ def test_every_rule_has_a_passing_unit_test() -> None:
     assert list(dict.fromkeys(fired)) == ALERTS
 
 
-@pytest.mark.full_only
+@pytest.mark.slow
 @needs_prometheus
 @pytest.mark.slow
 def test_rule_that_never_fires_fails_unit_test(tmp_path: Path) -> None:

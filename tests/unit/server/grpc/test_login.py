@@ -28,7 +28,6 @@ from distlog.server.grpc.listen import Listener
 from tests.support.grpc_server import INCIDENT_BYTES, drain_calls, keeping_statuses, refusal
 from tests.support.one_node import OneNode, one_node
 from tests.support.running import run_by
-from tests.support.sample import full_only
 from tests.support.secured_server import AUTHORITY, END, NOW, RecordedAudit, Secured
 from tests.unit.server.grpc.matrix import ROWS, fill_anew, outcome
 
@@ -192,7 +191,8 @@ async def test_malformed_login_is_refused(server: Guarded, *, value: str) -> Non
 
 
 @pytest.mark.parametrize(
-    ("user", "column"), [("", "nobody"), ("keeper", "keeper"), full_only("root", "root")]
+    ("user", "column"),
+    [("", "nobody"), ("keeper", "keeper"), pytest.param("root", "root", marks=pytest.mark.slow)],
 )
 @pytest.mark.slow
 @run_by(run)

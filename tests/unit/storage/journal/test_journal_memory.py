@@ -91,7 +91,6 @@ def test_open_file_count_is_bounded() -> None:
     assert disk.open_count == 0
 
 
-@pytest.mark.full_only
 @pytest.mark.slow
 def test_memory_stays_flat_over_200_000_entries(tmp_path: Path) -> None:
     disk = RealDisk()
