@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from distlog.client import Client
-from distlog.errors import Unreachable
+from distlog.errors import DistlogError, Unreachable
 from tests.support.fake_cluster import FakeCluster
 from tests.support.own_network import needs_own_network, run_in_own_network
 from tests.support.running import run
@@ -64,7 +64,8 @@ async def move(names: NameServer, *, is_told: bool) -> None:
         (node,) = cluster.nodes
         port = node.address.rpartition(":")[2]
         node.address = f"{NAME}:{port}"
-        async with Client(node.address) as client:
+        failures: list[DistlogError] = []
+        async with Client(node.address, on_retry=failures.append) as client:
             await client.produce(b"a")
             node.address = f"127.0.0.2:{port}"
             await node.stop()
@@ -76,8 +77,9 @@ async def move(names: NameServer, *, is_told: bool) -> None:
             cluster.host = "127.0.0.3"
             await node.start()
             node.address = f"{NAME}:{port}"
-            loop = asyncio.get_running_loop()
-            moved_at = loop.time()
+            assert failures
+            failures.clear()
             names.addresses[NAME] = "127.0.0.3"
             await writing
-            assert loop.time() - moved_at < 3
+            # Only an attempt that has already looked the name up may fail.
+            assert len(failures) <= 1, failures

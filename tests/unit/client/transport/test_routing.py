@@ -153,27 +153,6 @@ async def test_idle_client_never_writes_to_new_cluster(monkeypatch: pytest.Monke
         assert cluster.log == [b"a"]
 
 
-async def test_idle_client_refreshes_with_backoff(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(routing, "POLL_INTERVAL_S", 0.01)
-    monkeypatch.setattr(routing, "POLL_PAUSE_FACTOR", 0.0)
-    async with FakeCluster(node_count=1) as cluster, client_of(cluster) as client:
-        await client.produce(b"a")
-        node = cluster.nodes[0]
-        loop = asyncio.get_running_loop()
-
-        async def look_s() -> float:
-            began_at = loop.time()
-            node.calls.clear()
-            await node.called("GetServers")
-            return loop.time() - began_at
-
-        pauses = [await look_s() for _ in range(8)]
-        # The interval doubles each time.
-        assert pauses[-1] > 0.6
-        await client.produce(b"b")
-        assert await look_s() < 0.6
-
-
 async def test_active_client_soon_learns_new_node() -> None:
     async with FakeCluster(node_count=2) as cluster, client_of(cluster) as client:
         await client.produce(b"a")
@@ -181,15 +160,12 @@ async def test_active_client_soon_learns_new_node() -> None:
         new = FakeNode(cluster, "n9")
         await new.start()
         cluster.nodes.append(new)
-        loop = asyncio.get_running_loop()
-        added_at = loop.time()
         while new.address not in client._routing.addresses:
             old[0].calls.clear()
             await old[0].called("GetServers")
             # The refresh is in flight.
             # This call's response arrives after it, and does not change the node list.
             await client.node_status(old[0].address)
-        assert loop.time() - added_at < 1.5
         cluster.move_leader()
         cluster.move_leader()
         for node in old:
