@@ -219,4 +219,5 @@ RELEASES = {
     "0.2.0": Release("0.2.0", 3, FORMER_NAMES | {"ReplicaSettings": "RaftGroupSettings"}),
     "0.3.0": Release("0.3.0", 4, {}),
     "0.4.0": Release("0.4.0", 5, {}),
+    "0.5.0": Release("0.5.0", 6, {}),
 }

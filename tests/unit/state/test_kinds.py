@@ -266,7 +266,18 @@ def test_every_kind_and_flag_has_a_sample() -> None:
 
 
 def test_kinds_that_no_release_knows_need_a_new_level() -> None:
-    released = {*range(1, 18), *range(20, 31), *range(33, 45)}
+    released = {
+        *range(1, 18),
+        *range(20, 31),
+        *range(33, 46),
+        *range(50, 55),
+        56,
+        57,
+        59,
+        61,
+        62,
+        63,
+    }
     level = max(each.level for each in RELEASES.values())
     assert not [row for row in SAMPLES if row[0] not in released and row[1] <= level]
 
@@ -278,8 +289,8 @@ def test_every_command_has_one_row() -> None:
 
 
 def test_leaders_of_releases_run_the_same_delegated_commands() -> None:
-    levels = {kind.number: kind.delegated_level for kind in KINDS if 0 < kind.delegated_level <= 5}
-    assert levels == {2: 4, 3: 4, 4: 4, 7: 1, 9: 4, 13: 4, 14: 4, 15: 1, 27: 5, 35: 5, 41: 5}
+    levels = {kind.number: kind.delegated_level for kind in KINDS if 0 < kind.delegated_level <= 6}
+    assert levels == {2: 4, 3: 4, 4: 4, 7: 1, 9: 4, 13: 4, 14: 4, 15: 1, 27: 5, 35: 5, 41: 5, 51: 6}
 
 
 def test_sections_keep_their_numbers_and_order() -> None:

@@ -1,4 +1,4 @@
-# By Helm from the chart with the digest 0a644345ff6f68913f5bcc9a0941b7ab5b9f8825203042cffce97c2f88c1b34e
+# By Helm from the chart with the digest 77474fba89165f9da50ae2f572c5062516d37e9f16d3f3c91b61a96010961ad8
 ---
 # Source: distlog/templates/disruption-budget.yaml
 apiVersion: policy/v1
@@ -8,9 +8,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
 spec:
   maxUnavailable: 1
   selector:
@@ -27,9 +27,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
 spec:
   clusterIP: None
   # Nodes must find each other before they can become ready.
@@ -58,9 +58,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
     app.kubernetes.io/component: client
 spec:
   selector:
@@ -83,9 +83,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
     app.kubernetes.io/component: http
 spec:
   clusterIP: None
@@ -106,9 +106,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
 spec:
   serviceName: distlog-nodes
   replicas: 3
@@ -127,9 +127,9 @@ spec:
       labels:
         app.kubernetes.io/name: distlog
         app.kubernetes.io/instance: distlog
-        app.kubernetes.io/version: "0.5.0"
+        app.kubernetes.io/version: "0.6.0"
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: distlog-0.5.0
+        helm.sh/chart: distlog-0.6.0
     spec:
       automountServiceAccountToken: false
       # Service variables would begin with DISTLOG_, and a node could mistake them for its settings.
@@ -156,7 +156,7 @@ spec:
               app.kubernetes.io/instance: distlog
       initContainers:
         - name: move-journal
-          image: "distlog:0.5.0"
+          image: "distlog:0.6.0"
           imagePullPolicy: IfNotPresent
           args:
             - move-journal
@@ -180,7 +180,7 @@ spec:
               mountPath: /var/lib/distlog-journal
       containers:
         - name: distlog
-          image: "distlog:0.5.0"
+          image: "distlog:0.6.0"
           imagePullPolicy: IfNotPresent
           args:
             - serve

@@ -1,3 +1,3 @@
-# By Helm from the chart with the digest 0a644345ff6f68913f5bcc9a0941b7ab5b9f8825203042cffce97c2f88c1b34e
+# By Helm from the chart with the digest 77474fba89165f9da50ae2f572c5062516d37e9f16d3f3c91b61a96010961ad8
 # Error: execution error at (distlog/templates/statefulset.yaml:2:4): tls.secretName and insecure are two ways to listen: give one of them
 # Use --debug flag to render out invalid YAML

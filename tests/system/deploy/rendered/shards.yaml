@@ -1,4 +1,4 @@
-# By Helm from the chart with the digest 0a644345ff6f68913f5bcc9a0941b7ab5b9f8825203042cffce97c2f88c1b34e
+# By Helm from the chart with the digest 77474fba89165f9da50ae2f572c5062516d37e9f16d3f3c91b61a96010961ad8
 ---
 # Source: distlog/templates/disruption-budget.yaml
 apiVersion: policy/v1
@@ -8,9 +8,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
 spec:
   maxUnavailable: 1
   selector:
@@ -26,9 +26,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog-s1
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
 spec:
   maxUnavailable: 1
   selector:
@@ -44,9 +44,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog-s2
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
 spec:
   maxUnavailable: 1
   selector:
@@ -63,9 +63,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
 spec:
   clusterIP: None
   # Nodes must find each other before they can become ready.
@@ -94,9 +94,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
     app.kubernetes.io/component: client
 spec:
   selector:
@@ -119,9 +119,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
     app.kubernetes.io/component: http
 spec:
   clusterIP: None
@@ -143,9 +143,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog-s1
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
 spec:
   clusterIP: None
   # Nodes must find each other before they can become ready.
@@ -174,9 +174,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
     app.kubernetes.io/component: http
 spec:
   clusterIP: None
@@ -198,9 +198,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog-s2
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
 spec:
   clusterIP: None
   # Nodes must find each other before they can become ready.
@@ -229,9 +229,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
     app.kubernetes.io/component: http
 spec:
   clusterIP: None
@@ -252,9 +252,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
 spec:
   serviceName: distlog-nodes
   replicas: 3
@@ -273,9 +273,9 @@ spec:
       labels:
         app.kubernetes.io/name: distlog
         app.kubernetes.io/instance: distlog
-        app.kubernetes.io/version: "0.5.0"
+        app.kubernetes.io/version: "0.6.0"
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: distlog-0.5.0
+        helm.sh/chart: distlog-0.6.0
     spec:
       automountServiceAccountToken: false
       # Service variables would begin with DISTLOG_, and a node could mistake them for its settings.
@@ -303,7 +303,7 @@ spec:
               app.kubernetes.io/instance: distlog
       containers:
         - name: distlog
-          image: "distlog:0.5.0"
+          image: "distlog:0.6.0"
           imagePullPolicy: IfNotPresent
           args:
             - serve
@@ -406,9 +406,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog-s1
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
 spec:
   serviceName: distlog-s1-nodes
   replicas: 3
@@ -427,9 +427,9 @@ spec:
       labels:
         app.kubernetes.io/name: distlog-s1
         app.kubernetes.io/instance: distlog
-        app.kubernetes.io/version: "0.5.0"
+        app.kubernetes.io/version: "0.6.0"
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: distlog-0.5.0
+        helm.sh/chart: distlog-0.6.0
     spec:
       automountServiceAccountToken: false
       # Service variables would begin with DISTLOG_, and a node could mistake them for its settings.
@@ -457,7 +457,7 @@ spec:
               app.kubernetes.io/instance: distlog
       containers:
         - name: distlog
-          image: "distlog:0.5.0"
+          image: "distlog:0.6.0"
           imagePullPolicy: IfNotPresent
           args:
             - serve
@@ -564,9 +564,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog-s2
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
 spec:
   serviceName: distlog-s2-nodes
   replicas: 3
@@ -585,9 +585,9 @@ spec:
       labels:
         app.kubernetes.io/name: distlog-s2
         app.kubernetes.io/instance: distlog
-        app.kubernetes.io/version: "0.5.0"
+        app.kubernetes.io/version: "0.6.0"
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: distlog-0.5.0
+        helm.sh/chart: distlog-0.6.0
     spec:
       automountServiceAccountToken: false
       # Service variables would begin with DISTLOG_, and a node could mistake them for its settings.
@@ -615,7 +615,7 @@ spec:
               app.kubernetes.io/instance: distlog
       containers:
         - name: distlog
-          image: "distlog:0.5.0"
+          image: "distlog:0.6.0"
           imagePullPolicy: IfNotPresent
           args:
             - serve
@@ -723,9 +723,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
 spec:
   schedule: "17 3 * * *"
   concurrencyPolicy: Forbid
@@ -762,7 +762,7 @@ spec:
                 - --tls-cert=/etc/distlog/tls/tls.crt
                 - --tls-key=/etc/distlog/tls/tls.key
                 - --tls-ca=/etc/distlog/tls/ca.crt
-              image: "distlog:0.5.0"
+              image: "distlog:0.6.0"
               imagePullPolicy: IfNotPresent
               envFrom:
                 - secretRef:
@@ -785,7 +785,7 @@ spec:
           containers:
             - name: prune
               args: [backup, prune, "s3://logs/backups?endpoint=https://s3.example.com&region=eu", --keep=30]
-              image: "distlog:0.5.0"
+              image: "distlog:0.6.0"
               imagePullPolicy: IfNotPresent
               envFrom:
                 - secretRef:
@@ -830,9 +830,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
 spec:
   # The alert rules select job="distlog".  By default the job would be the name of the service.
   jobLabel: app.kubernetes.io/name

@@ -1,4 +1,4 @@
-# By Helm from the chart with the digest 0a644345ff6f68913f5bcc9a0941b7ab5b9f8825203042cffce97c2f88c1b34e
+# By Helm from the chart with the digest 77474fba89165f9da50ae2f572c5062516d37e9f16d3f3c91b61a96010961ad8
 ---
 # Source: distlog/templates/disruption-budget.yaml
 apiVersion: policy/v1
@@ -8,9 +8,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
 spec:
   maxUnavailable: 1
   selector:
@@ -27,9 +27,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
 spec:
   clusterIP: None
   # Nodes must find each other before they can become ready.
@@ -58,9 +58,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
     app.kubernetes.io/component: client
 spec:
   selector:
@@ -83,9 +83,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
     app.kubernetes.io/component: http
 spec:
   clusterIP: None
@@ -106,9 +106,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
 spec:
   serviceName: distlog-nodes
   replicas: 3
@@ -127,9 +127,9 @@ spec:
       labels:
         app.kubernetes.io/name: distlog
         app.kubernetes.io/instance: distlog
-        app.kubernetes.io/version: "0.5.0"
+        app.kubernetes.io/version: "0.6.0"
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: distlog-0.5.0
+        helm.sh/chart: distlog-0.6.0
     spec:
       automountServiceAccountToken: false
       # Service variables would begin with DISTLOG_, and a node could mistake them for its settings.
@@ -157,7 +157,7 @@ spec:
               app.kubernetes.io/instance: distlog
       containers:
         - name: distlog
-          image: "distlog:0.5.0"
+          image: "distlog:0.6.0"
           imagePullPolicy: IfNotPresent
           args:
             - serve
@@ -262,9 +262,9 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
-    app.kubernetes.io/version: "0.5.0"
+    app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.5.0
+    helm.sh/chart: distlog-0.6.0
 spec:
   schedule: "17 3 * * *"
   concurrencyPolicy: Forbid
@@ -301,7 +301,7 @@ spec:
                 - --tls-cert=/etc/distlog/tls/tls.crt
                 - --tls-key=/etc/distlog/tls/tls.key
                 - --tls-ca=/etc/distlog/tls/ca.crt
-              image: "distlog:0.5.0"
+              image: "distlog:0.6.0"
               imagePullPolicy: IfNotPresent
               envFrom:
                 - secretRef:
@@ -324,7 +324,7 @@ spec:
           containers:
             - name: prune
               args: [backup, prune, "s3://logs/backups?endpoint=https://s3.example.com&region=eu", --keep=30]
-              image: "distlog:0.5.0"
+              image: "distlog:0.6.0"
               imagePullPolicy: IfNotPresent
               envFrom:
                 - secretRef:
