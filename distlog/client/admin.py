@@ -95,11 +95,13 @@ from distlog.client.values import (
     Member,
     Membership,
     NodeStatus,
+    Offset,
     PolicyChange,
     Rule,
     Server,
     TopicRange,
     User,
+    partition_of,
 )
 from distlog.errors import (
     InvalidRequest,
@@ -422,7 +424,9 @@ class AdminMethods:
         )
         await change_topic(request, send, self.describe_topic, self.add_partitions)
 
-    async def trim_topic(self, topic: str = "", *, start_offset: int, partition: int = 0) -> int:
+    async def trim_topic(
+        self, topic: str = "", *, start_offset: int, partition: int | None = None
+    ) -> int:
         """Remove the records before `start_offset`.
 
         The nodes delete the files later, in whole segments.
@@ -430,7 +434,7 @@ class AdminMethods:
         Args:
             topic: The name of the topic.
             start_offset: The first offset to keep.
-            partition: The partition to trim.
+            partition: The partition to trim; by default 0.
 
         Returns:
             The first offset that is left.
@@ -439,7 +443,13 @@ class AdminMethods:
             OffsetOutOfRange: `start_offset` is beyond the high watermark.
             TopicNotFound: The topic does not exist.
             PartitionNotFound: The topic has no such partition.
+            InvalidRequest: `partition` is missing, and `start_offset` belongs to another partition
+                than 0.
         """
+        if partition is None:
+            if partition_of(start_offset):
+                await self._refuse_guess(topic_name(topic), start_offset, "partition={}")
+            partition = 0
         request = log_pb2.TrimTopicRequest(
             topic=topic_name(topic),
             start_offset=whole_number("start_offset", start_offset),
@@ -524,8 +534,11 @@ class AdminMethods:
             OffsetOutOfRange: The offset is outside a partition.
             TopicNotFound: The topic does not exist.
             PartitionNotFound: A partition does not exist.
+            InvalidRequest: `partitions` is missing, and `to` belongs to one of several partitions.
         """
         request = reset_request(group, to, timestamp_ms, topic, partitions, dry_run=dry_run)
+        if isinstance(to, Offset) and not request.partitions:
+            await self._refuse_guess(topic or to.topic or None, to, "partitions=[{}]")
         return await self._groups.reset(request, self._deadline())
 
     async def delete_group(self, group: str) -> None:
@@ -629,8 +642,11 @@ class AdminMethods:
             OffsetOutOfRange: The offset is outside a partition.
             TopicNotFound: The topic does not exist.
             PartitionNotFound: A partition does not exist.
+            InvalidRequest: `partitions` is missing, and `to` belongs to one of several partitions.
         """
         request = reset_request(group, to, timestamp_ms, topic, partitions, dry_run=dry_run)
+        if isinstance(to, Offset) and not request.partitions:
+            await self._refuse_guess(topic or to.topic or None, to, "partitions=[{}]")
         return await self._queue_admin.reset(request, self._deadline())
 
     async def delete_queue(self, group: str) -> None:
@@ -1335,6 +1351,23 @@ class AdminMethods:
             NoLeader: Shard 0 has no leader.
         """
         return await list_shards(self._routing, self._deadline())
+
+    async def _refuse_guess(self, topic: str | None, offset: int, remedy: str) -> None:
+        """Raise InvalidRequest for a change that names no partition, unless there is only one.
+
+        Args:
+            topic: None if the call names no topic.
+            offset: An offset that knows its partition.
+            remedy: The missing argument, with {} in place of the partition.
+        """
+        if topic is not None and len((await self._placement(topic)).shards) == 1:
+            return
+        partition = partition_of(offset)
+        problem = (
+            f"offset {offset} belongs to partition {partition}, but the call would change other "
+            f"partitions: add {remedy.format(partition)}"
+        )
+        raise InvalidRequest("partition", problem)
 
     async def _require_partition(self, topic: str, partition: int) -> None:
         """Raise PartitionNotFound if there is no such partition.

@@ -8,11 +8,11 @@ from __future__ import annotations
 import operator
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import date, datetime, time, timedelta
-from typing import Any, SupportsInt, TypeVar
+from typing import Any, SupportsInt, TypeGuard, TypeVar
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.display import EPOCH
-from distlog.client.values import NULL, GivenHeaders
+from distlog.client.values import NULL, GivenHeaders, Offset
 from distlog.errors import InvalidRequest
 from distlog.records.kafka.packing import NO_TIME, TIME_MAX_MS
 
@@ -24,6 +24,8 @@ Duration = float | timedelta
 Instant = int | datetime | date
 # A time to search for.  A timedelta means that long ago.
 Moment = Instant | timedelta
+# A Moment for the arguments in which a number is an offset.
+Time = datetime | date | timedelta
 # Settings by Kafka's names.  A name that ends with ".ms" also takes a timedelta.
 Configs = Mapping[str, str | float | timedelta | None]
 
@@ -256,6 +258,25 @@ def optional_number(name: str, value: object) -> int | None:
     return None if value is None else whole_number(name, value)
 
 
+def partition_to_read(partition: object, **offsets: object) -> int | None:
+    """Return `partition` if it is given, or else the partition that the offsets know, if any.
+
+    Raises TypeError, and InvalidRequest if the other arguments may mean another partition.
+    """
+    if partition is not None:
+        return whole_number("partition", partition)
+    known = {each.partition for each in offsets.values() if isinstance(each, Offset)}
+    if not known:
+        return None
+    for each in offsets.values():
+        if isinstance(each, Mapping):
+            known.update(each)
+    if len(known) > 1:
+        problem = "they belong to different partitions: name one with partition="
+        raise InvalidRequest(" and ".join(offsets), problem)
+    return known.pop()
+
+
 def config_texts(
     cleanup_policy: object, configs: Mapping[str, object] | None
 ) -> dict[str, str | None]:
@@ -346,7 +367,7 @@ def duration_ms(name: str, value: object) -> int:
     return whole_number(name, _index(name, value, "a whole number or a timedelta"))
 
 
-def is_time(value: object) -> bool:
+def is_time(value: object) -> TypeGuard[Time]:
     return isinstance(value, date | timedelta)
 
 

@@ -70,6 +70,8 @@ class Batch:
     wanted: range
     partition: int = 0
     topic: str = ""
+    # Whether the consumer has chosen this partition, and not the program; see `offset_in`.
+    of_several: bool = False
 
     @property
     def next_offset(self) -> int:
@@ -125,7 +127,7 @@ class Batch:
             return self._kafka_records()
         first = self.wanted.start
         data = self._data()
-        offset_type = offset_in(self.partition, self.topic)
+        offset_type = offset_in(self.partition, self.topic, of_several=self.of_several)
         if self.attributes & ATTRIBUTE_STRUCTURED:
             return (
                 structured_record(offset_type(offset), each, self.timestamp_ms)
@@ -161,7 +163,7 @@ class Batch:
 
     def _kafka_records(self) -> Iterator[Record]:
         """Return the records of a Kafka batch, with the times that their producer set."""
-        offset_type = offset_in(self.partition, self.topic)
+        offset_type = offset_in(self.partition, self.topic, of_several=self.of_several)
         return iter(
             self._read_kafka(
                 lambda record: Record(

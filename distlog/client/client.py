@@ -23,6 +23,7 @@ from distlog.client.arguments import (
     Duration,
     Instant,
     Moment,
+    Time,
     address_texts,
     bytes_of,
     check_functions,
@@ -32,6 +33,7 @@ from distlog.client.arguments import (
     flag,
     header_pairs,
     optional_number,
+    partition_to_read,
     record_time,
     topic_and_position,
     topic_and_value,
@@ -42,8 +44,7 @@ from distlog.client.consuming.consumer import (
     LATEST,
     Consumer,
     Offsets,
-    check_named_ends,
-    consumer_of,
+    checked_ends,
 )
 from distlog.client.consuming.group_consumer import GroupConsumer, topics_of
 from distlog.client.consuming.group_session import GroupSession, run_callback
@@ -52,6 +53,7 @@ from distlog.client.consuming.job import QueueOptions, WorkerSettings
 from distlog.client.consuming.partition_reader import PREFETCH_SIZE, RECORD_TIMEOUT_S, ReadSettings
 from distlog.client.consuming.queue_session import QueueSession
 from distlog.client.consuming.queue_worker import QueueWorker
+from distlog.client.consuming.time_search import search_time
 from distlog.client.delays import delayed, moment_ms
 from distlog.client.environment import (
     FROM_ENVIRONMENT,
@@ -107,6 +109,7 @@ from distlog.client.values import (
     DEFAULT_TOPIC,
     GivenHeaders,
     NewRecord,
+    Offset,
     Record,
     TimePosition,
 )
@@ -635,8 +638,8 @@ class Client(AdminMethods):
         *,
         group: None = None,
         partition: int | None = None,
-        start: Offsets | Literal["earliest", "latest"] = "earliest",
-        end: Offsets | Literal["latest"] | None = None,
+        start: Offsets | Time | Literal["earliest", "latest"] = "earliest",
+        end: Offsets | Time | Literal["latest"] | None = None,
         local: bool = False,
         prefer: str = "",
         record_timeout_s: Duration = RECORD_TIMEOUT_S,
@@ -665,8 +668,8 @@ class Client(AdminMethods):
         *,
         group: str | None = None,
         partition: int | None = None,
-        start: Offsets | Literal["earliest", "latest"] = "earliest",
-        end: Offsets | Literal["latest"] | None = None,
+        start: Offsets | Time | Literal["earliest", "latest"] = "earliest",
+        end: Offsets | Time | Literal["latest"] | None = None,
         local: bool = False,
         prefer: str = "",
         record_timeout_s: Duration = RECORD_TIMEOUT_S,
@@ -684,13 +687,16 @@ class Client(AdminMethods):
             topic: The name of the topic.  A group may read several topics.
             group: The name of a consumer group.  Its members share the partitions, and continue at
                 the committed offsets.  `start` then applies only to topics without such an offset.
-            partition: The partition to read; by default all, each in its own order.
+            partition: The partition to read.  By default it is the partition that `start` or `end`
+                knows (see `partition_of`), or else all partitions, each in its own order.
             start: An offset that still exists, or "earliest" for the first record that is still
                 kept.  "latest" begins with the records that are written after `async with`, or
                 after the first request for a record.  With several partitions, a dict maps each
-                partition to its offset.  `offset_for_time` finds the offset for a time.
-            end: An offset up to the high watermark (see `describe_topic`), or a dict as for
-                `start`.  "latest" is the high watermark at the start.
+                partition to its offset.  A datetime or a date stands for the first record of each
+                partition with that time or a later one.  A timedelta means that long ago.
+            end: An offset up to the high watermark (see `describe_topic`), or a dict or a time as
+                for `start`.  "latest" is the high watermark at the start.  With a time in the
+                future, the iterator waits for new records until then.
             local: Whether to read what the node has.  The node then does not ask the leader whether
                 `start` exists, and the consumer stays there if the node is cut off.
             prefer: The address of the node to read from while it works.
@@ -731,7 +737,14 @@ class Client(AdminMethods):
                 what = "several topics" if not options else ", ".join(options)
                 raise InvalidRequest("group", f"name one: {what} need it")
             describe = partial(self.describe_topic, topic, prefer=prefer)
-            consumer = consumer_of(self._routing, settings, partition, start, end, describe)
+            consumer = Consumer(
+                self._routing,
+                settings,
+                start=start,
+                end=end,
+                partition=partition,
+                describe=describe,
+            )
             self._keep(consumer)
             return consumer
         topics = topics_of(topic, partition, start, end)
@@ -852,8 +865,8 @@ class Client(AdminMethods):
         until: Moment | None = None,
         in_time_order: bool = False,
         partition: int | None = None,
-        start: Offsets | Literal["earliest", "latest"] | None = None,
-        end: Offsets | Literal["latest"] | None = None,
+        start: Offsets | Time | Literal["earliest", "latest"] | None = None,
+        end: Offsets | Time | Literal["latest"] | None = None,
         limit: int | None = None,
         latest_by_key: bool = False,
         sample_count: int = SAMPLE_COUNT,
@@ -875,7 +888,7 @@ class Client(AdminMethods):
                 later.  Otherwise the scan looks for late records up to its end.
             partition: As for `consume`.
             start: As for `consume`.
-            end: As for `consume`; by default "latest".
+            end: As for `consume`, but a scan waits for no record; by default "latest".
             limit: Only this many of the first rows.
             latest_by_key: Whether to return only the latest record of each key, unless that is a
                 tombstone.  This call then reads all keys.
@@ -896,11 +909,11 @@ class Client(AdminMethods):
             raise InvalidRequest("schema", 'needs format="json" or format="registry"')
         since_ms = None if since is None else moment_ms("since", since)
         until_ms = None if until is None else moment_ms("until", until)
-        check_named_ends(start, end)
+        first, last = checked_ends(start, end)
         bounds = Bounds(
-            partition=optional_number("partition", partition),
-            start=start,
-            end=end,
+            partition=partition_to_read(partition, start=start, end=end),
+            start=first,
+            end=last,
             since_ms=since_ms,
             until_ms=until_ms,
             in_time_order=in_time_order,
@@ -909,7 +922,8 @@ class Client(AdminMethods):
         whole_number("sample_count", sample_count)
 
         async def offset_for_time(number: int, timestamp_ms: int) -> int:
-            return (await self.offset_for_time(timestamp_ms, topic=topic, partition=number)).offset
+            found = await search_time(self._routing, topic, number, timestamp_ms, self._deadline())
+            return int(found.offset)
 
         found = await describe_part(self, topic, bounds.partition)
         extents = await bounds.extents(found, offset_for_time)
@@ -932,7 +946,7 @@ class Client(AdminMethods):
         offset: int,
         *,
         topic: str = "",
-        partition: int = 0,
+        partition: int | None = None,
         local: bool = False,
         min_offset: int | None = None,
         prefer: str = "",
@@ -944,7 +958,7 @@ class Client(AdminMethods):
         topic: str,
         offset: int,
         *,
-        partition: int = 0,
+        partition: int | None = None,
         local: bool = False,
         min_offset: int | None = None,
         prefer: str = "",
@@ -955,7 +969,7 @@ class Client(AdminMethods):
         *given: str | int,
         offset: int | EllipsisType = ...,
         topic: str = "",
-        partition: int = 0,
+        partition: int | None = None,
         local: bool = False,
         min_offset: int | None = None,
         prefer: str = "",
@@ -967,7 +981,8 @@ class Client(AdminMethods):
         Args:
             offset: The offset of the record.
             topic: The name of the topic.
-            partition: The partition of the record.
+            partition: The partition of the record.  By default it is the partition that the offset
+                knows (see `partition_of`), and 0 for a plain number.
             local: Whether to answer from the node's own log alone.  Otherwise the node asks the
                 leader before it answers that the record does not exist.
             min_offset: Wait until the node has this offset, for example to read your own writes.
@@ -980,11 +995,12 @@ class Client(AdminMethods):
             PartitionNotFound: The topic has no such partition.
         """
         topic, position = topic_and_position(given, topic, "offset", offset)
+        partition = partition_to_read(partition, offset=position, min_offset=min_offset) or 0
         check_texts(prefer=prefer or None)
         consistency = log_pb2.CONSISTENCY_LOCAL if local else log_pb2.CONSISTENCY_LINEARIZABLE
         request = log_pb2.ConsumeRequest(
             topic=topic,
-            partition=whole_number("partition", partition),
+            partition=partition,
             offset=whole_number("offset", position),
             consistency=consistency,
             min_offset=optional_number("min_offset", min_offset),
@@ -997,7 +1013,9 @@ class Client(AdminMethods):
             self._deadline(),
             prefer,
         )
-        return record_of(of_partition(response, topic, partition))
+        return record_of(
+            of_partition(response, topic, partition), of_several=isinstance(position, Offset)
+        )
 
     @overload
     async def offset_for_time(
@@ -1052,22 +1070,15 @@ class Client(AdminMethods):
         """
         topic, position = topic_and_position(given, topic, "timestamp_ms", timestamp_ms)
         check_texts(prefer=prefer or None)
-        consistency = log_pb2.CONSISTENCY_LOCAL if local else log_pb2.CONSISTENCY_LINEARIZABLE
-        request = log_pb2.OffsetForTimeRequest(
-            topic=topic,
-            partition=whole_number("partition", partition),
-            timestamp_ms=moment_ms("timestamp_ms", position),
-            consistency=consistency,
-        )
-        found: log_pb2.OffsetForTimeResponse = await read_partition(
+        return await search_time(
             self._routing,
             topic,
-            partition,
-            lambda node, timeout_s: node.log.OffsetForTime(request, timeout=timeout_s),
+            whole_number("partition", partition),
+            moment_ms("timestamp_ms", position),
             self._deadline(),
-            prefer,
+            local=local,
+            prefer=prefer,
         )
-        return TimePosition(of_partition(found, topic, partition).offset, found.found)
 
     def _keep(self, opened: Producer | Consumer | Session | TableFollower) -> None:
         """Remember an object to close with the client, and forget those that are closed."""

@@ -41,14 +41,14 @@ PartitionResponse = TypeVar(
 )
 
 
-def record_of(response: log_pb2.ConsumeResponse) -> Record:
+def record_of(response: log_pb2.ConsumeResponse, *, of_several: bool = False) -> Record:
     key = response.key if response.HasField("key") else None
     headers = (
         tuple((each.name, NULL if each.is_null else each.value) for each in response.headers)
         if response.headers
         else ()
     )
-    offset = offset_in(response.partition)(response.offset)
+    offset = offset_in(response.partition, of_several=of_several)(response.offset)
     value = NULL if response.is_null else response.record
     return Record(offset, value, key, headers, response.timestamp_ms)
 

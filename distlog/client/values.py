@@ -21,6 +21,8 @@ class Offset(int):
     See `partition_of` and `Record.topic`.
     """
 
+    __slots__ = ()
+
     partition = 0
     topic = ""
 
@@ -29,22 +31,23 @@ class Offset(int):
 
 
 @cache
-def offset_in(partition: int, topic: str = "") -> type[int]:
+def offset_in(partition: int, topic: str = "", *, of_several: bool = False) -> type[int]:
     """Return the type for the offsets of a partition.
 
     Each partition has its own class, whose objects are created as fast as integers: there may be a
-    million in a second.  Partition 0, the only one of most topics, uses plain int.
+    million in a second.  The only partition of a topic uses plain int.
 
     Args:
         topic: "" unless the consumer may read several topics.
+        of_several: Whether the topic has other partitions.  This matters only for partition 0.
     """
-    if not (partition or topic):
+    if not (partition or topic or of_several):
         return int
-    return type("Offset", (Offset,), {"partition": partition, "topic": topic})
+    return type("Offset", (Offset,), {"__slots__": (), "partition": partition, "topic": topic})
 
 
 def _offset(partition: int, topic: str, offset: int) -> int:
-    return offset_in(partition, topic)(offset)
+    return offset_in(partition, topic, of_several=True)(offset)
 
 
 def partition_of(offset: int) -> int:

@@ -5,32 +5,54 @@ It returns each record once, and in order within each partition.
 The consumer starts with partition 0, since most topics have no other.  If the topic has more
 partitions, the node reports their number.  The consumer then reads all partitions concurrently,
 and returns their records one batch at a time.
+
+A start or an end may be a time, which the consumer replaces by an offset for each partition.
+The offsets of a time in the future are known only when this machine's clock has reached it.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from types import TracebackType
 from typing import Self
 
-from distlog.client.arguments import is_time, optional_number, whole_number
+from distlog.client.arguments import Time, is_time, partition_to_read, whole_number
 from distlog.client.batches import Batch, PartitionCount
 from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings
+from distlog.client.consuming.time_search import search_time
+from distlog.client.delays import moment_ms
+from distlog.client.environment import wall_time_s
 from distlog.client.forks import FORKS
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.placement import describe_partition
 from distlog.client.transport.routing import Routing
-from distlog.client.values import DEFAULT_TOPIC, Record, TopicRange
+from distlog.client.values import DEFAULT_TOPIC, PartitionRange, Record, TopicRange, offset_in
 from distlog.errors import DistlogError, InvalidRequest
 
 # Named positions in a log.
 EARLIEST = "earliest"
 LATEST = "latest"
+TIME_HINT = "give a time as a datetime, a date or a timedelta"
 # The smallest read-ahead of a partition, in bytes.
 PREFETCH_SIZE_MIN = 64 << 10
 # A single offset, or an offset for each partition.
 Offsets = int | Mapping[int, int]
+# While a consumer waits for a time, it reads the clock this often, because the clock may jump.
+CLOCK_INTERVAL_S = 10.0
+
+
+@dataclass(frozen=True, slots=True)
+class AtTime:
+    """The first record of each partition with this time or a later one."""
+
+    timestamp_ms: int
+
+
+# A checked start or end.
+Bound = Offsets | AtTime | str | None
 
 
 class Consumer:
@@ -47,31 +69,40 @@ class Consumer:
         routing: Routing,
         settings: ReadSettings,
         *,
-        start: Offsets | str,
-        end: Offsets | str | None,
+        start: Offsets | Time | str,
+        end: Offsets | Time | str | None,
         partition: int | None,
         describe: Callable[[], Awaitable[TopicRange]],
     ) -> None:
         """Prepare a consumer, which connects at its first use.
 
+        Raises TypeError and InvalidRequest for wrong arguments.
+
         Args:
-            start: Offsets, EARLIEST or LATEST.
-            end: Offsets, LATEST, or None for no end.
-            partition: The partition to read; None for all.
+            start: Offsets, a time, EARLIEST or LATEST.
+            end: Offsets, a time, LATEST, or None for no end.
+            partition: The partition to read; None for the one that the offsets know, or else all.
             describe: Returns the topic's range, which has the offsets for LATEST.
         """
+        if start is None:
+            raise TypeError("start must be a whole number, not None")
+        first, last = checked_ends(start, end)
         self._routing = routing
         self._settings = settings
         self._describe = describe
-        self._partition = partition
-        # The start and the end if they are named positions; "" once their offsets are known.
-        self._start = start if isinstance(start, str) else ""
-        self._end = end if isinstance(end, str) else ""
+        self._partition = partition_to_read(partition, start=start, end=end)
+        # Whether an offset has chosen the partition, so that later offsets must know it too.
+        self._is_partition_inferred = partition is None and self._partition is not None
+        # The start and the end if they are LATEST or a time; None once their offsets are final.
+        self._start = first if first == LATEST or isinstance(first, AtTime) else None
+        self._end = last if last == LATEST or isinstance(last, AtTime) else None
         # The known start and end offsets, by partition.
-        self._starts = _by_partition(start, partition or 0)
-        self._ends = _by_partition(end, partition or 0)
+        self._starts = _by_partition(first, self._partition or 0)
+        self._ends = _by_partition(last, self._partition or 0)
         # Whether a plain offset was given, which is valid only for a single partition.
-        self._has_plain_offset = isinstance(start, int) or isinstance(end, int)
+        self._has_plain_offset = isinstance(first, int) or isinstance(last, int)
+        # Ends the wait for a start in the future.
+        self._closed = asyncio.Event()
         self.is_closed = False
         # Whether the program has reached the end.
         self._has_ended = False
@@ -100,7 +131,8 @@ class Consumer:
         positions = self.positions
         if len(positions) > 1:
             raise InvalidRequest("next_offset", f"there are {len(positions)}: see `positions`")
-        return next(iter(positions.values()))
+        ((partition, offset),) = positions.items()
+        return offset_in(partition, of_several=self._is_partition_inferred)(offset)
 
     @property
     def positions(self) -> dict[int, int]:
@@ -203,7 +235,10 @@ class Consumer:
             if not self.is_closed:
                 await self._begin()
             while not self.is_closed:
-                found = await self._next_of_any()
+                if self._start or self._end:
+                    found = await self._next_in_time()
+                else:
+                    found = await self._next_of_any()
                 if self.is_closed:
                     break
                 if isinstance(found, PartitionCount):
@@ -212,6 +247,9 @@ class Consumer:
                     self._advance(found)
                 else:
                     self._has_ended = found is None
+                    of_several = self._is_partition_inferred or len(self._readers) > 1
+                    if of_several and found is not None and found.partition == 0:
+                        return replace(found, of_several=True)
                     return found
         except DistlogError:
             # Another task has closed the consumer, and that made this call fail.
@@ -230,8 +268,16 @@ class Consumer:
         """Open the first readers, unless they are open."""
         if self._readers:
             return
-        if LATEST in (self._start, self._end):
-            await self._find_latest()
+        if self._start or self._end:
+            await self._find_offsets()
+        self._open_first()
+        is_over = all(reader.is_at_end for reader in self._readers.values())
+        if self._has_plain_offset and self._partition is None and is_over:
+            # No reader will call a node, so no node will report further partitions with records.
+            self._check_plain_offset(len((await self._describe()).partitions))
+
+    def _open_first(self) -> None:
+        """Open the readers of the known partitions, at their starts."""
         if self._partition is not None:
             partitions = {self._partition}
         else:
@@ -240,30 +286,81 @@ class Consumer:
             partitions = set(self._ends) or {0, *self._starts}
         for partition in sorted(partitions):
             self._open(partition, len(partitions))
-        is_over = all(reader.is_at_end for reader in self._readers.values())
-        if self._has_plain_offset and self._partition is None and is_over:
-            # No reader will call a node, so no node will report further partitions with records.
-            self._check_plain_offset(len((await self._describe()).partitions))
 
-    async def _find_latest(self) -> None:
-        """Replace LATEST by offsets."""
+    async def _find_offsets(self) -> None:
+        """Replace LATEST and times by offsets.  A cancelled call changes nothing."""
+        # The clock comes first, so that the ranges have all records before a time that has passed.
+        is_end_ahead = _seconds_until(self._end) > 0
+        is_following = is_end_ahead or not (self._end or self._ends)
+        is_start_ahead = is_following and _seconds_until(self._start) > 0
+        ranges = await self._ranges()
+        starts = await self._offsets_at(self._start, ranges) if self._start else self._starts
+        if self._end and not is_end_ahead:
+            ends = await self._offsets_at(self._end, ranges)
+            self._ends = {
+                each.partition: min(ends[each.partition], each.stable_offset) for each in ranges
+            }
+            self._end = None
+        self._starts = starts
+        if not is_start_ahead:
+            self._start = None
+
+    async def _ranges(self) -> Sequence[PartitionRange]:
+        """Ask for the ranges of the partitions to read."""
         if self._partition is None:
             partitions = (await self._describe()).partitions
             self._check_plain_offset(len(partitions))
-        else:
-            settings = self._settings
-            deadline = Deadline(settings.timeout_s)
-            found = await describe_partition(
-                self._routing, settings.topic, self._partition, deadline, settings.prefer
+            return partitions
+        settings = self._settings
+        deadline = Deadline(settings.timeout_s)
+        found = await describe_partition(
+            self._routing, settings.topic, self._partition, deadline, settings.prefer
+        )
+        return found.partitions
+
+    async def _offsets_at(self, bound: Bound, ranges: Sequence[PartitionRange]) -> dict[int, int]:
+        """Return the offsets of LATEST or of a time, by partition."""
+        if not isinstance(bound, AtTime):
+            return {each.partition: each.stable_offset for each in ranges}
+        settings = self._settings
+        offsets = {}
+        for each in ranges:
+            found = await search_time(
+                self._routing,
+                settings.topic,
+                each.partition,
+                bound.timestamp_ms,
+                Deadline(settings.timeout_s),
+                local=settings.local,
+                prefer=settings.prefer,
             )
-            partitions = tuple(found.partitions)
-        latest = {each.partition: each.stable_offset for each in partitions}
-        if self._start == LATEST:
-            self._starts = latest
-        if self._end == LATEST:
-            self._ends = latest
-        self._start = ""
-        self._end = ""
+            offsets[each.partition] = max(int(found.offset), each.start_offset)
+        return offsets
+
+    async def _next_in_time(self) -> Batch | PartitionCount | None:
+        """Like `_next_of_any`, for a start or an end that was in the future."""
+        while (self._start or self._end) and not self.is_closed:
+            wait_s = _seconds_until(self._start or self._end)
+            if wait_s <= 0:
+                await self._find_offsets()
+                self._close_readers()
+                self._open_first()
+                continue
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(wait_s, CLOCK_INTERVAL_S)):
+                    if self._start:
+                        await self._closed.wait()
+                        continue
+                    found = await self._next_of_any()
+                if _seconds_until(self._end) > 0:
+                    if isinstance(found, Batch):
+                        # The readers that know the end will continue from here.
+                        self._starts[found.partition] = found.wanted.stop
+                    return found
+                # The batch may reach beyond the end, so new readers must fetch it again.
+                self._close_readers()
+                self._open_first()
+        return None if self.is_closed else await self._next_of_any()
 
     def _open_all(self, count: PartitionCount) -> None:
         """Open readers for all `count` partitions."""
@@ -337,6 +434,10 @@ class Consumer:
         self.is_closed = True
         self._advance(None)
         self._next_batch = None
+        self._closed.set()
+        self._close_readers()
+
+    def _close_readers(self) -> None:
         for task in self._tasks.values():
             if not task.cancel() and not task.cancelled():
                 # Marks the exception as retrieved.
@@ -344,9 +445,10 @@ class Consumer:
         self._tasks.clear()
         for reader in self._readers.values():
             reader.close()
+        self._readers = {}
 
     async def __aenter__(self) -> Self:
-        if LATEST in (self._start, self._end):
+        if (self._start or self._end) and not self.is_closed:
             await self._begin()
         return self
 
@@ -359,41 +461,21 @@ class Consumer:
         self.close()
 
 
-def consumer_of(
-    routing: Routing,
-    settings: ReadSettings,
-    partition: int | None,
-    start: Offsets | str,
-    end: Offsets | str | None,
-    describe: Callable[[], Awaitable[TopicRange]],
-) -> Consumer:
-    """Return a consumer without a group.
-
-    Raises TypeError and InvalidRequest for wrong arguments.
-    """
-    check_named_ends(start, end)
-    return Consumer(
-        routing,
-        settings,
-        start=start if isinstance(start, str) else checked_offsets("start", start),
-        end=end if end is None or isinstance(end, str) else checked_offsets("end", end),
-        partition=optional_number("partition", partition),
-        describe=describe,
-    )
-
-
-def check_named_ends(start: object, end: object) -> None:
-    """Raise InvalidRequest for a text that names no position."""
+def checked_ends(start: object, end: object) -> tuple[Bound, Bound]:
+    """Return a checked start and end.  Raises TypeError and InvalidRequest."""
     if isinstance(start, str) and start not in (EARLIEST, LATEST):
-        raise InvalidRequest("start", f'must be an offset, "earliest" or "latest", not {start!r}')
+        problem = f'must be an offset, "earliest" or "latest", not {start!r}; {TIME_HINT}'
+        raise InvalidRequest("start", problem)
     if isinstance(end, str) and end != LATEST:
-        raise InvalidRequest("end", f'must be an offset or "latest", not {end!r}')
+        raise InvalidRequest("end", f'must be an offset or "latest", not {end!r}; {TIME_HINT}')
+    return _checked_bound("start", start), _checked_bound("end", end)
 
 
-def checked_offsets(name: str, offsets: Offsets) -> Offsets:
-    """Check an offset, or the offsets by partition.  Raises TypeError and InvalidRequest."""
+def _checked_bound(name: str, offsets: object) -> Bound:
+    if offsets is None or isinstance(offsets, str):
+        return offsets
     if is_time(offsets):
-        raise TypeError(f"{name} must be an offset, not a time: use `offset_for_time(...).offset`")
+        return AtTime(max(0, moment_ms(name, offsets)))
     if not isinstance(offsets, Mapping):
         return whole_number(name, offsets)
     if not offsets:
@@ -411,7 +493,12 @@ def closed_before_end() -> InvalidRequest:
     return InvalidRequest("client", problem)
 
 
-def _by_partition(offsets: Offsets | str | None, partition: int) -> dict[int, int]:
+def _seconds_until(bound: Bound) -> float:
+    """Return how far a time is in the future; 0 for any other bound."""
+    return bound.timestamp_ms / 1000 - wall_time_s() if isinstance(bound, AtTime) else 0.0
+
+
+def _by_partition(offsets: Bound, partition: int) -> dict[int, int]:
     """Return offsets by partition; a plain offset belongs to `partition`."""
     if isinstance(offsets, Mapping):
         return dict(offsets)

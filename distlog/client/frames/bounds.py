@@ -6,8 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple, TypeGuard
 
-from distlog.client.arguments import SECONDS_OF_TODAY
-from distlog.client.consuming.consumer import LATEST, Offsets, checked_offsets
+from distlog.client.consuming.consumer import LATEST, AtTime, Bound
 from distlog.client.transport.placement import TopicPart
 from distlog.errors import InvalidRequest, OffsetOutOfRange, PartitionNotFound
 
@@ -27,8 +26,8 @@ class Bounds:
     """The checked arguments of `Client.scan`."""
 
     partition: int | None = None
-    start: Offsets | str | None = None
-    end: Offsets | str | None = None
+    start: Bound = None
+    end: Bound = None
     since_ms: int | None = None
     until_ms: int | None = None
     in_time_order: bool = False
@@ -54,6 +53,10 @@ class Bounds:
             end = min(ends.get(number, each.stable_offset), each.stable_offset)
             if not each.start_offset <= start <= each.high_watermark:
                 raise OffsetOutOfRange(start, each.start_offset, each.high_watermark)
+            if isinstance(self.start, AtTime):
+                start = max(start, await offset_for_time(number, self.start.timestamp_ms))
+            if isinstance(self.end, AtTime):
+                end = min(end, await offset_for_time(number, self.end.timestamp_ms))
             if start < end and _is_searchable(self.since_ms):
                 first = await offset_for_time(number, self.since_ms)
                 start = min(end, max(start, first))
@@ -63,29 +66,25 @@ class Bounds:
             found.append(Extent(number, start, max(start, end), follows_trim))
         return found
 
-    def _offsets(self, name: str, given: Offsets | str | None, topic: TopicPart) -> dict[int, int]:
+    def _offsets(self, name: str, given: Bound, topic: TopicPart) -> dict[int, int]:
         count = topic.partition_count
         if isinstance(given, str) and given == LATEST:
             return {each.partition: each.stable_offset for each in topic.partitions}
-        if given is None or isinstance(given, str):
+        if given is None or isinstance(given, str | AtTime):
             return {}
-        found = checked_offsets(name, given)
-        if not isinstance(found, Mapping):
+        if not isinstance(given, Mapping):
             if self.partition is None and count > 1:
                 problem = (
                     f"{topic.name} has {count} partitions, each with offsets of its own: name one, "
                     "or give offsets by partition"
                 )
                 raise InvalidRequest(name, problem)
-            return {self.partition or 0: found}
-        if max(found) >= count:
-            raise PartitionNotFound(topic.name, max(found))
-        return dict(found)
+            return {self.partition or 0: given}
+        if max(given) >= count:
+            raise PartitionNotFound(topic.name, max(given))
+        return dict(given)
 
 
 def _is_searchable(timestamp_ms: int | None) -> TypeGuard[int]:
-    """Tell whether there is a time that `Client.offset_for_time` accepts.
-
-    That method refuses times in early 1970, because they look like seconds.
-    """
-    return timestamp_ms is not None and timestamp_ms >= SECONDS_OF_TODAY.stop
+    """Tell whether there is a time that nodes can search for."""
+    return timestamp_ms is not None and timestamp_ms > 0

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Literal, Unpack, overload
 
 import grpc.aio
 
-from distlog.client.arguments import Configs, Duration, Instant, Moment
+from distlog.client.arguments import Configs, Duration, Instant, Moment, Time
 from distlog.client.client import DELIVERY_TIMEOUT_S, Client
 from distlog.client.consuming.consumer import Offsets
 from distlog.client.consuming.job import QueueOptions
@@ -440,8 +440,8 @@ class SyncClient(SyncBase):
         *,
         group: None = None,
         partition: int | None = None,
-        start: Offsets | Literal["earliest", "latest"] = "earliest",
-        end: Offsets | Literal["latest"] | None = None,
+        start: Offsets | Time | Literal["earliest", "latest"] = "earliest",
+        end: Offsets | Time | Literal["latest"] | None = None,
         local: bool = False,
         prefer: str = "",
         record_timeout_s: Duration = RECORD_TIMEOUT_S,
@@ -470,8 +470,8 @@ class SyncClient(SyncBase):
         *,
         group: str | None = None,
         partition: int | None = None,
-        start: Offsets | Literal["earliest", "latest"] = "earliest",
-        end: Offsets | Literal["latest"] | None = None,
+        start: Offsets | Time | Literal["earliest", "latest"] = "earliest",
+        end: Offsets | Time | Literal["latest"] | None = None,
         local: bool = False,
         prefer: str = "",
         record_timeout_s: Duration = RECORD_TIMEOUT_S,
@@ -489,13 +489,16 @@ class SyncClient(SyncBase):
             topic: The name of the topic.  A group may read several topics.
             group: The name of a consumer group.  Its members share the partitions, and continue at
                 the committed offsets.  `start` then applies only to topics without such an offset.
-            partition: The partition to read; by default all, each in its own order.
+            partition: The partition to read.  By default it is the partition that `start` or `end`
+                knows (see `partition_of`), or else all partitions, each in its own order.
             start: An offset that still exists, or "earliest" for the first record that is still
                 kept.  "latest" begins with the records that are written after `with`, or
                 after the first request for a record.  With several partitions, a dict maps each
-                partition to its offset.  `offset_for_time` finds the offset for a time.
-            end: An offset up to the high watermark (see `describe_topic`), or a dict as for
-                `start`.  "latest" is the high watermark at the start.
+                partition to its offset.  A datetime or a date stands for the first record of each
+                partition with that time or a later one.  A timedelta means that long ago.
+            end: An offset up to the high watermark (see `describe_topic`), or a dict or a time as
+                for `start`.  "latest" is the high watermark at the start.  With a time in the
+                future, the iterator waits for new records until then.
             local: Whether to read what the node has.  The node then does not ask the leader whether
                 `start` exists, and the consumer stays there if the node is cut off.
             prefer: The address of the node to read from while it works.
@@ -575,8 +578,8 @@ class SyncClient(SyncBase):
         until: Moment | None = None,
         in_time_order: bool = False,
         partition: int | None = None,
-        start: Offsets | Literal["earliest", "latest"] | None = None,
-        end: Offsets | Literal["latest"] | None = None,
+        start: Offsets | Time | Literal["earliest", "latest"] | None = None,
+        end: Offsets | Time | Literal["latest"] | None = None,
         limit: int | None = None,
         latest_by_key: bool = False,
         sample_count: int = SAMPLE_COUNT,
@@ -598,7 +601,7 @@ class SyncClient(SyncBase):
                 later.  Otherwise the scan looks for late records up to its end.
             partition: As for `consume`.
             start: As for `consume`.
-            end: As for `consume`; by default "latest".
+            end: As for `consume`, but a scan waits for no record; by default "latest".
             limit: Only this many of the first rows.
             latest_by_key: Whether to return only the latest record of each key, unless that is a
                 tombstone.  This call then reads all keys.
@@ -631,7 +634,7 @@ class SyncClient(SyncBase):
         offset: int,
         *,
         topic: str = "",
-        partition: int = 0,
+        partition: int | None = None,
         local: bool = False,
         min_offset: int | None = None,
         prefer: str = "",
@@ -643,7 +646,7 @@ class SyncClient(SyncBase):
         topic: str,
         offset: int,
         *,
-        partition: int = 0,
+        partition: int | None = None,
         local: bool = False,
         min_offset: int | None = None,
         prefer: str = "",
@@ -654,7 +657,7 @@ class SyncClient(SyncBase):
         *given: str | int,
         offset: int | EllipsisType = ...,
         topic: str = "",
-        partition: int = 0,
+        partition: int | None = None,
         local: bool = False,
         min_offset: int | None = None,
         prefer: str = "",
@@ -666,7 +669,8 @@ class SyncClient(SyncBase):
         Args:
             offset: The offset of the record.
             topic: The name of the topic.
-            partition: The partition of the record.
+            partition: The partition of the record.  By default it is the partition that the offset
+                knows (see `partition_of`), and 0 for a plain number.
             local: Whether to answer from the node's own log alone.  Otherwise the node asks the
                 leader before it answers that the record does not exist.
             min_offset: Wait until the node has this offset, for example to read your own writes.
@@ -931,7 +935,9 @@ class SyncClient(SyncBase):
             )
         )
 
-    def trim_topic(self, topic: str = "", *, start_offset: int, partition: int = 0) -> int:
+    def trim_topic(
+        self, topic: str = "", *, start_offset: int, partition: int | None = None
+    ) -> int:
         """Remove the records before `start_offset`.
 
         The nodes delete the files later, in whole segments.
@@ -939,7 +945,7 @@ class SyncClient(SyncBase):
         Args:
             topic: The name of the topic.
             start_offset: The first offset to keep.
-            partition: The partition to trim.
+            partition: The partition to trim; by default 0.
 
         Returns:
             The first offset that is left.
@@ -948,6 +954,8 @@ class SyncClient(SyncBase):
             OffsetOutOfRange: `start_offset` is beyond the high watermark.
             TopicNotFound: The topic does not exist.
             PartitionNotFound: The topic has no such partition.
+            InvalidRequest: `partition` is missing, and `start_offset` belongs to another partition
+                than 0.
         """
         return self._thread.run(
             self._client.trim_topic(topic, start_offset=start_offset, partition=partition)
@@ -1010,6 +1018,7 @@ class SyncClient(SyncBase):
             OffsetOutOfRange: The offset is outside a partition.
             TopicNotFound: The topic does not exist.
             PartitionNotFound: A partition does not exist.
+            InvalidRequest: `partitions` is missing, and `to` belongs to one of several partitions.
         """
         return self._thread.run(
             self._client.reset_group(
@@ -1115,6 +1124,7 @@ class SyncClient(SyncBase):
             OffsetOutOfRange: The offset is outside a partition.
             TopicNotFound: The topic does not exist.
             PartitionNotFound: A partition does not exist.
+            InvalidRequest: `partitions` is missing, and `to` belongs to one of several partitions.
         """
         return self._thread.run(
             self._client.reset_queue(

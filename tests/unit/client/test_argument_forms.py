@@ -195,8 +195,8 @@ def test_offsets_may_be_a_series(log: SyncClient) -> None:
 
 
 def test_time_as_offset_gets_a_hint(log: SyncClient) -> None:
-    with pytest.raises(TypeError, match="offset_for_time"):
-        log.consume(start=HOUR)
+    with pytest.raises(InvalidRequest, match="reset_group"):
+        log.consume(group="timed", start=HOUR)
     with pytest.raises(TypeError, match="timestamp_ms"):
         log.reset_group("absent", date(2001, 1, 1))
 

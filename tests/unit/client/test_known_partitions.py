@@ -1,0 +1,91 @@
+"""A call without `partition=` never uses an offset in another partition than its own."""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+import distlog
+from distlog import SyncClient, partition_of
+from distlog.errors import InvalidRequest
+
+
+@pytest.fixture
+def log(tmp_path: Path) -> Iterator[SyncClient]:
+    """A log whose topic `t` has three partitions, each with three records."""
+    with distlog.open(tmp_path, durability="os") as opened:
+        opened.create_topic("t", partition_count=3)
+        for partition in range(3):
+            for offset in range(3):
+                opened.produce("t", b"%d/%d" % (partition, offset), partition=partition)
+        yield opened
+
+
+def middle_offsets(log: SyncClient) -> list[int]:
+    """Return offset 1 of each partition, as a consumer without an end gets it."""
+    with log.consume("t") as records:
+        offsets = [next(records).offset for _ in range(9)]
+    return sorted((each for each in offsets if each == 1), key=partition_of)
+
+
+def test_reads_use_the_partition_of_the_offset(log: SyncClient) -> None:
+    offsets = pickle.loads(pickle.dumps(middle_offsets(log)))
+    for partition, offset in enumerate(offsets):
+        values = [b"%d/%d" % (partition, each) for each in range(3)]
+        record = log.read("t", offset)
+        assert record.value == values[1]
+        assert log.read("t", 0, min_offset=offset).value == values[0]
+        assert log.scan("t", start=offset).to_arrow()["_value"].to_pylist() == values[1:]
+        before = log.consume("t", end=record.offset)
+        assert [each.value for each in before] == values[:1]
+        after = log.consume("t", start=before.next_offset, end="latest")
+        assert [each.value for each in after] == values[1:]
+
+
+def test_plain_numbers_and_named_partitions_keep_their_meaning(log: SyncClient) -> None:
+    offset = middle_offsets(log)[2]
+    assert log.read("t", int(offset)).value == b"0/1"
+    assert log.read("t", offset, partition=0).value == b"0/1"
+    with pytest.raises(InvalidRequest, match="3 partitions"):
+        next(log.consume("t", start=int(offset)))
+    assert log.trim_topic("t", start_offset=int(offset)) == 1
+
+
+def test_offsets_of_a_single_partition_stay_plain(log: SyncClient) -> None:
+    assert type(log.produce(b"a")) is int
+    assert type(next(log.consume()).offset) is int
+
+
+def test_offsets_of_two_partitions_are_refused(log: SyncClient) -> None:
+    first, second, _ = middle_offsets(log)
+    for end in second, {0: 3, 1: 3}:
+        with pytest.raises(InvalidRequest, match="different partitions"):
+            log.consume("t", start=first, end=end)
+
+
+def test_changes_ask_for_the_partition(log: SyncClient) -> None:
+    offset = middle_offsets(log)[2]
+    list(log.consume("t", group="g", end="latest"))
+    for start in offset, log.offset_for_time("t", 0, partition=2).offset:
+        with pytest.raises(InvalidRequest, match="add partition=2"):
+            log.trim_topic("t", start_offset=start)
+    for reset in log.reset_group, log.reset_queue:
+        for topic in "", "t":
+            with pytest.raises(InvalidRequest, match=r"add partitions=\[2\]"):
+                reset("g", offset, topic=topic)
+    with pytest.raises(InvalidRequest, match="name one"):
+        log.produce("t", b"", expected_offset=offset)
+    with pytest.raises(InvalidRequest, match="name one"), log.transaction() as transaction:
+        transaction.produce("t", b"", expected_offset=offset)
+    assert log.describe_topic("t").record_count == 9
+    assert len(log.reset_group("g", offset, topic="t", partitions=[2])) == 1
+    assert log.trim_topic("t", start_offset=offset, partition=2) == 1
+
+
+def test_group_of_a_single_partition_is_reset_to_its_record(log: SyncClient) -> None:
+    log.produce(b"a")
+    (record,) = log.consume(group="g", end="latest")
+    assert [each.new_offset for each in log.reset_group("g", record.offset)] == [0]
