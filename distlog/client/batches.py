@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from itertools import count
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from google.protobuf.message import DecodeError
 
@@ -72,6 +72,12 @@ class Batch:
     topic: str = ""
     # Whether the consumer has chosen this partition, and not the program; see `offset_in`.
     of_several: bool = False
+
+    def __reduce__(self) -> tuple[Callable[..., Batch], tuple[object, ...]]:
+        # A memoryview cannot be pickled.
+        others = {each.name: getattr(self, each.name) for each in fields(self)}
+        frames = bytes(others.pop("frames"))
+        return _batch, (frames, others)
 
     @property
     def next_offset(self) -> int:
@@ -207,6 +213,10 @@ class Batch:
             f"sent frames that are not the {self.record_count} records from {self.base_offset} on"
         )
         return AnswerInvalid(self.source, problem)
+
+
+def _batch(frames: bytes, others: dict[str, Any]) -> Batch:
+    return Batch(frames=memoryview(frames), **others)
 
 
 def _without_null(headers: KafkaHeaders) -> Headers:

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Any, Protocol
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from google.protobuf.message import DecodeError
 
@@ -24,6 +25,9 @@ from distlog.schemas.formats import parse
 from distlog.schemas.json_values import with_long_numbers_as
 from distlog.schemas.source import JSON, PROTOBUF, ReferencedSource, Schema, SchemaSource
 from distlog.schemas.wire import Framed, frame, read_indexes, unframe
+
+if TYPE_CHECKING:
+    from distlog.schemas.protobuf.schema import ProtobufSchema
 
 # The most schemas that a client caches.  It drops the oldest schema first.
 CACHED_MAX = 1000
@@ -62,6 +66,9 @@ class Encoder:
         self.schema = parsed(version)
         self._message = message
         self._start = frame(version.schema_id, b"")
+
+    def __reduce__(self) -> tuple[type[Encoder], tuple[SchemaVersion, str]]:
+        return Encoder, (self.version, self._message)
 
     def __call__(self, value: Any) -> bytes:
         """Return the bytes of a value, or of a Protobuf message.
@@ -115,7 +122,30 @@ def parsed(version: SchemaVersion) -> Schema:
             if target is not None:
                 references.append(ReferencedSource(reference.name, target.text, target.descriptor))
     source = SchemaSource(version.schema_type, version.text, tuple(references), version.descriptor)
+    if version.schema_type == PROTOBUF:
+        return _protobuf_schema(source)
     return parse(source, lenient=True)
+
+
+@lru_cache(CACHED_MAX)
+def _protobuf_schema(source: SchemaSource) -> ProtobufSchema:
+    """Return a schema whose messages can be pickled.
+
+    No module has their classes, so a pickled message carries its schema.  The cache gives a copy
+    the class of its original; otherwise the two would not be equal.
+    """
+
+    def reduce(message: Any) -> tuple[object, ...]:
+        return _message, (source, message.DESCRIPTOR.full_name, message.SerializePartialToString())
+
+    schema = cast("ProtobufSchema", parse(source, lenient=True))
+    for message_class in schema.message_classes.values():
+        message_class.__reduce__ = reduce
+    return schema
+
+
+def _message(source: SchemaSource, name: str, data: bytes) -> Any:
+    return _protobuf_schema(source).message_classes[name].FromString(data)
 
 
 def framed_of(record: Encoded, key: bool) -> Framed | None:

@@ -21,6 +21,10 @@ class DistlogError(Exception):
     # A format string over the fields: first the problem, then the remedy.
     text: ClassVar[str] = "distlog failed"
 
+    def __post_init__(self) -> None:
+        # Pickle and Celery rebuild an error from `args`, which would lack the keyword arguments.
+        self.args = tuple(self.fields().values())
+
     def __str__(self) -> str:
         return self.text.format_map(self.fields())
 

@@ -93,6 +93,19 @@ class ProtobufSchema:
             self._classes[name] = GetMessageClass(self._pool.FindMessageTypeByName(name))
         return self._classes[name]
 
+    @cached_property
+    def message_classes(self) -> dict[str, Any]:
+        """The classes of the file's messages and of all their fields, by their full names."""
+        classes: dict[str, Any] = {}
+        names = list(self._prefixes)
+        while names:
+            name = names.pop()
+            if name not in classes:
+                classes[name] = self._class(name)
+                fields = classes[name].DESCRIPTOR.fields
+                names += [each.message_type.full_name for each in fields if each.message_type]
+        return classes
+
     def read(self, payload: bytes) -> Any:
         indexes, start = read_indexes(payload)
         name = self._names.get(indexes)
