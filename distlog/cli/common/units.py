@@ -12,6 +12,8 @@ from distlog.node.config import ALL, KEPT_MAX, age_text, parse_bytes, parse_kept
 OFFSET_MAX = (1 << 63) - 1
 # The year 2000.
 OLDEST_MS = 946_684_800_000
+# The end of the year 9999.
+NEWEST_MS = 253_402_300_799_999
 MOMENT_WORDS = "a time with its zone like 2026-01-31T12:00:00Z"
 
 
@@ -58,6 +60,23 @@ def moment_ms(text: str) -> int | None:
     if moment.tzinfo is None:
         return None
     return -(-(moment - EPOCH) // timedelta(milliseconds=1))
+
+
+def moment_or_ago(text: str, now: datetime) -> datetime | None:
+    """Parse a time as `moment_ms` does, or an age such as 15m, which means that long before `now`.
+
+    Returns None for any other text.
+    """
+    timestamp_ms = moment_ms(text)
+    if timestamp_ms is None:
+        try:
+            age_ms = parse_kept_age(text)
+        except ValueError:
+            return None
+        if not age_ms:
+            return None
+        timestamp_ms = (now - EPOCH) // timedelta(milliseconds=1) - age_ms
+    return EPOCH + timedelta(milliseconds=min(max(timestamp_ms, 0), NEWEST_MS))
 
 
 def searched_ms(timestamp_ms: int) -> int:

@@ -26,6 +26,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import aclosing, contextmanager
 from dataclasses import replace
+from datetime import UTC, datetime
 from functools import cache
 from itertools import islice
 from typing import TYPE_CHECKING, BinaryIO, Literal
@@ -41,7 +42,7 @@ from distlog.cli.common.arguments import (
 from distlog.cli.common.connecting import connected
 from distlog.cli.common.streams import while_somebody_reads
 from distlog.cli.common.terminal import print_error, print_remark
-from distlog.cli.common.units import MOMENT_WORDS, is_offset, moment_ms, searched_ms
+from distlog.cli.common.units import MOMENT_WORDS, is_offset, moment_or_ago
 from distlog.cli.records.json_records import json_bytes, json_line
 from distlog.cli.records.schema_records import Decoding
 from distlog.errors import ConfigurationInvalid, InvalidRequest, OffsetOutOfRange
@@ -53,7 +54,9 @@ EXAMPLES = (
     "distlog consume --topic logs",
     "distlog consume -t logs --last 10 --follow",
     "distlog consume -t logs --from 2026-01-31T12:00:00Z -n 100 --json",
+    "distlog consume -t logs --from 2h --until 1h",
 )
+TIME_WORDS = f"{MOMENT_WORDS}, or an age like 15m"
 TIMEOUT_S = 60.0
 # The words of --from for the names that Kafka and `Client.consume` use.
 OTHER_WORDS = {"earliest": "start", "latest": "end"}
@@ -95,7 +98,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help=(
             "where to start (default start, the first record; earliest and latest mean start and "
             "end). A time such as 2026-01-31T12:00:00Z selects the first record of that time or "
-            "later. An offset needs --partition if the topic has several"
+            "later; 90s, 15m, 2h or 7d mean that long ago. An offset needs --partition if the "
+            "topic has several"
+        ),
+    )
+    parser.add_argument(
+        "--until",
+        type=until_time,
+        metavar="TIME",
+        help=(
+            "in each partition, stop before the first record of this time or later; the forms are "
+            "those of --from. With --follow, wait for new records until then"
         ),
     )
     parser.add_argument("--last", type=count, metavar="N", help="start with the last N records")
@@ -128,14 +141,27 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
 
 
+def time_of(text: str) -> datetime | None:
+    """Parse a time or an age; None for any other text."""
+    return moment_or_ago(text, datetime.now(UTC))
+
+
+def until_time(text: str) -> datetime:
+    """Parse the value of --until."""
+    moment = time_of(text)
+    if moment is None:
+        raise argparse.ArgumentTypeError(f"must be {TIME_WORDS}, not {text!r}")
+    return moment
+
+
 def run(namespace: argparse.Namespace) -> int:
     if namespace.named and namespace.topic:
         raise ConfigurationInvalid("--topic", "the topic was already named: leave this one out")
     start = namespace.start
     if namespace.last is not None and start != "start":
         raise ConfigurationInvalid("--last", "does not go with --from")
-    if start not in ("start", "end") and not is_offset(start) and moment_ms(start) is None:
-        problem = f"must be an offset, start, end or {MOMENT_WORDS}, not {start!r}"
+    if start not in ("start", "end") and not is_offset(start) and time_of(start) is None:
+        problem = f"must be an offset, start, end or {TIME_WORDS}, not {start!r}"
         raise ConfigurationInvalid("--from", problem)
     if namespace.group is not None:
         check_group_arguments(namespace)
@@ -245,30 +271,28 @@ async def print_records(
             output.flush()
 
 
-# The first offset to read and the offset to stop before, each by partition.
-Extent = tuple[Mapping[int, int] | int | Literal["earliest"], Mapping[int, int] | None]
+# The first record to read and the record to stop before.  Offsets are by partition.
+Start = Mapping[int, int] | int | datetime | Literal["earliest"]
+End = Mapping[int, int] | datetime | None
 
 
-async def range_of(client: Client, namespace: argparse.Namespace) -> Extent:
-    """Return the start and the end of the records to print.  With --follow, the end is None."""
+async def range_of(client: Client, namespace: argparse.Namespace) -> tuple[Start, End]:
+    """Return the start and the end of the records to print."""
     if namespace.follow and namespace.start.isdecimal():
-        return int(namespace.start), None
+        return int(namespace.start), namespace.until
     if namespace.follow and namespace.start == "start" and namespace.partition is None:
         # Without a description, a shard that is down holds up only its own partitions.
-        return "earliest", None
+        return "earliest", namespace.until
     topic = await chosen(client, namespace.topic, namespace.partition)
     partitions = topic.partitions
-    ends = {each.partition: each.stable_offset for each in partitions}
+    ends = {each.partition: await end_of(client, namespace, each) for each in partitions}
     if namespace.start == "start":
         # Not the offsets themselves, because retention may move them meanwhile.
-        starts: Mapping[int, int] | Literal["earliest"] = "earliest"
+        starts: Start = "earliest"
     elif namespace.start == "end":
         starts = ends
-    elif (timestamp_ms := moment_ms(namespace.start)) is not None:
-        starts = {
-            each.partition: await first_of(client, topic.name, each, searched_ms(timestamp_ms))
-            for each in partitions
-        }
+    elif (moment := time_of(namespace.start)) is not None:
+        starts = moment
     else:
         require_one(topic, "--from")
         (only,) = partitions
@@ -276,21 +300,21 @@ async def range_of(client: Client, namespace: argparse.Namespace) -> Extent:
         if not only.start_offset <= start <= only.high_watermark:
             raise OffsetOutOfRange(start, only.start_offset, only.high_watermark)
         starts = {only.partition: start}
-    return starts, None if namespace.follow else ends
+    return starts, namespace.until if namespace.follow else ends
 
 
 async def last_of(
     client: Client, namespace: argparse.Namespace, lines_of: LinesOf
-) -> tuple[list[bytes], Mapping[int, int], Mapping[int, int] | None]:
+) -> tuple[list[bytes], Mapping[int, int], End]:
     """Return the lines of the last records, and the start and the end of the records after them.
 
     With several partitions, the lines are in the order of their times.
     """
     topic = await chosen(client, namespace.topic, namespace.partition)
     partitions = topic.partitions
-    ends = {each.partition: each.stable_offset for each in partitions}
+    ends = {each.partition: await end_of(client, namespace, each) for each in partitions}
     found = await asyncio.gather(
-        *(last_in(client, namespace, each, lines_of) for each in partitions)
+        *(last_in(client, namespace, each, ends[each.partition], lines_of) for each in partitions)
     )
     # Producers choose the times, so they may be out of order.
     # Unlike a sort, a merge keeps the order of each partition.
@@ -298,21 +322,21 @@ async def last_of(
     merged = heapq.merge(*newest_first, key=lambda timed: timed[0], reverse=True)
     lines = [line for _, line in merged][: namespace.last]
     lines.reverse()
-    return lines, ends, None if namespace.follow else ends
+    return lines, ends, namespace.until if namespace.follow else ends
 
 
 async def last_in(
     client: Client,
     namespace: argparse.Namespace,
     partition: PartitionRange,
+    end: int,
     lines_of: LinesOf,
 ) -> list[tuple[int, bytes]]:
-    """Return the time and the line of each of the last records of a partition.
+    """Return the time and the line of each of the last records of a partition before `end`.
 
     Offsets may have gaps, so this reads further and further back until it has enough records.
     """
     found: list[tuple[int, bytes]] = []
-    end = partition.stable_offset
     step = namespace.last
     while len(found) < namespace.last and end > partition.start_offset:
         start = max(partition.start_offset, end - step)
@@ -331,12 +355,14 @@ async def last_in(
     return found
 
 
-async def first_of(client: Client, topic: str, partition: PartitionRange, timestamp_ms: int) -> int:
-    """Return the first offset from a time on; the end of the partition if there is none."""
+async def end_of(client: Client, namespace: argparse.Namespace, partition: PartitionRange) -> int:
+    """Return the present end of a partition, or the offset of --until if that comes first."""
+    if namespace.until is None:
+        return partition.stable_offset
     position = await client.offset_for_time(
-        timestamp_ms, topic=topic, partition=partition.partition
+        namespace.topic, namespace.until, partition=partition.partition
     )
-    return max(position.offset, partition.start_offset)
+    return min(position.offset, partition.stable_offset)
 
 
 def raw_values(values: list[bytes]) -> list[bytes]:
@@ -373,6 +399,8 @@ def check_group_arguments(namespace: argparse.Namespace) -> None:
         raise ConfigurationInvalid("--from", problem)
     if namespace.last is not None:
         raise ConfigurationInvalid("--last", "does not go with --group, which knows its offset")
+    if namespace.until is not None:
+        raise ConfigurationInvalid("--until", "does not go with --group")
     if namespace.partition is not None:
         raise ConfigurationInvalid("--partition", "leave it out: the group assigns the partitions")
 

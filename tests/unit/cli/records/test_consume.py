@@ -79,6 +79,15 @@ async def test_start_and_end_flags_are_obeyed(arguments: tuple[str, ...], output
         (("--from", "2023-11-14T23:13:49.999+01:00"), b"3\n4\n"),
         (("--from", "2023-11-14T22:13:50.001Z", "--follow", "--count", "1"), b"4\n"),
         (("--from", "2023-11-14T22:14:01Z"), b""),
+        (("--from", "1h"), b""),
+        (("--from", "999999999d", "--until", "1h"), b"2\n3\n4\n"),
+        (("--until", "99999d"), b""),
+        (("--until", "9999-12-31T23:59:59-12:00"), b"2\n3\n4\n"),
+        (("--until", "2023-11-14T22:14:00Z"), b"2\n3\n"),
+        (("--until", "2023-11-14T22:14:00Z", "--follow"), b"2\n3\n"),
+        (("--until", "2023-11-14T22:14:00Z", "--from", "3", "--follow"), b"3\n"),
+        (("--until", "2023-11-14T22:14:00Z", "--last", "1"), b"3\n"),
+        (("--until", "2023-11-14T22:14:00Z", "--last", "1", "--follow"), b"3\n"),
         (("--from", "1969-12-31T00:00:00Z"), b"2\n3\n4\n"),
     ],
     ids=lambda value: " ".join(value) if isinstance(value, tuple) else "",
@@ -94,7 +103,16 @@ async def test_time_starts_at_first_record_not_before_it(
 
 
 @pytest.mark.parametrize(
-    "start", ["yesterday", "-1", "2023-11-14", "2023-11-14T22:13:50", "9" * 30, "2023-13-14T00:00Z"]
+    "start",
+    [
+        "yesterday",
+        "forever",
+        "-1",
+        "2023-11-14",
+        "2023-11-14T22:13:50",
+        "9" * 30,
+        "2023-13-14T00:00Z",
+    ],
 )
 def test_invalid_start_fails_before_connecting(start: str) -> None:
     with pytest.raises(ConfigurationInvalid, match="must be an offset, start, end or a time"):
@@ -233,3 +251,8 @@ async def test_error_leaves_stdout_empty() -> None:
             finished.error
             == "distlog: error: offset 7 is not in [0, 0): choose one in that range\n"
         )
+
+
+def test_until_does_not_go_with_a_group() -> None:
+    with pytest.raises(ConfigurationInvalid, match="--until"):
+        consume.run(parsed(consume, None, "--until", "1h", "--group", "g"))
