@@ -2,6 +2,7 @@
 
 A record is a line without its newline.  All other bytes belong to the record, unless a
 `TextConversion` is given.  The bytes after the last newline are a record too, if there are any.
+With a conversion, the input also goes through `unpacking`.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import os
 from collections.abc import AsyncGenerator, Callable
 
 from distlog.base.texts import ENCODINGS_BY_MARK
+from distlog.cli.records.unpacking import unpacked
 from distlog.errors import InvalidRequest, RecordTooLarge
 
 CHUNK_SIZE = 256 << 10
@@ -27,7 +29,7 @@ async def read_lines(
     """Yield the lines of an open file in lists as they arrive, and [] when a pause begins.
 
     Raises RecordTooLarge for a line over 32 MiB, after yielding the lines before that line.
-    Also raises the errors of `conversion`.
+    Also raises the errors of `conversion` and of `unpacked`.
     """
     # The parts of a line whose end has not arrived yet.
     parts: list[bytes] = []
@@ -55,7 +57,8 @@ async def read_lines(
 async def read_text(
     file: int, conversion: TextConversion | None
 ) -> AsyncGenerator[bytes | None, None]:
-    async for chunk in read_chunks(file):
+    chunks = read_chunks(file)
+    async for chunk in chunks if conversion is None else unpacked(file, chunks):
         yield chunk if conversion is None or chunk is None else conversion.text(chunk)
     if conversion is not None:
         yield conversion.text(b"", is_last=True)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
 from distlog.cli.common.terminal import print_remark
+from distlog.cli.records.file_kinds import BEGINNING_SIZE, binary_problem
 from distlog.cli.records.input_records import InputRecord
 from distlog.errors import InvalidRequest
 
@@ -142,6 +143,10 @@ def _sources(file: int, path: str) -> list[tuple[str, int | Path, Constants]]:
     """Return for each file: its name for errors, what to open, and its directories' columns."""
     mode = os.fstat(file).st_mode
     if stat.S_ISREG(mode):
+        beginning = os.pread(file, BEGINNING_SIZE, 0)
+        problem = binary_problem(beginning)
+        if problem and not beginning.startswith((MAGIC, ENCRYPTED_MAGIC)):
+            raise InvalidRequest("the input", f"cannot be read as Parquet. It is {problem}")
         return [("", file, {})]
     if not stat.S_ISDIR(mode):
         raise InvalidRequest(

@@ -7,6 +7,8 @@ are converted: UTF-16 becomes UTF-8, a byte-order mark is removed, and so is the
 the first line has one. If the command fails or is interrupted, it names the first line that is not
 acknowledged; all lines before it are in the log.
 
+The command unpacks gzip. It refuses other binary files that it recognises, such as zstd or Avro.
+
 If a topic has several partitions, the lines are spread over them, and each partition keeps their
 order. Lines with the same key go to the same partition.
 
@@ -52,6 +54,7 @@ from distlog.cli.common.signals import EXIT_INTERRUPTED
 from distlog.cli.common.terminal import print_error, print_note, print_remark, progress
 from distlog.cli.records.csv_layout import SEPARATOR_WORDS
 from distlog.cli.records.csv_records import CsvReader
+from distlog.cli.records.file_kinds import DocumentCheck
 from distlog.cli.records.input_records import (
     KEPT_FIELDS,
     InputRecord,
@@ -191,7 +194,7 @@ def add_format_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--exact",
         action="store_true",
-        help="change no bytes: do not convert text files of Windows",
+        help="change no bytes: do not convert Windows text, unpack gzip or refuse binary files",
     )
     parser.add_argument(
         "--null-marker",
@@ -307,11 +310,16 @@ def format_reader_of(namespace: argparse.Namespace) -> RecordReader | None:
     return LineReader(given, os.fsencode(separator or ""), headers, null)
 
 
-def lines_of(file: int, namespace: argparse.Namespace) -> AsyncGenerator[list[bytes], None]:
-    """Return the lines of the input."""
+async def lines_of(file: int, namespace: argparse.Namespace) -> AsyncGenerator[list[bytes], None]:
+    """Yield the lines of the input."""
     # In a CSV file, a line end within quotes belongs to the value.
     conversion = TextConversion(print_remark, keeps_returns=namespace.format == "csv")
-    return read_lines(file, None if namespace.exact else conversion)
+    check = DocumentCheck(print_remark)
+    async with aclosing(read_lines(file, None if namespace.exact else conversion)) as read:
+        async for lines in read:
+            if not namespace.exact:
+                check.see(lines)
+            yield lines
 
 
 def run(namespace: argparse.Namespace) -> int:
