@@ -387,3 +387,15 @@ def test_read_only_port_offers_no_change(desk: Desk) -> None:
     finally:
         arguments.pop()
         desk.run(desk.restart())
+
+
+def test_escaped_text_is_found_and_marked(desk: Desk) -> None:
+    desk.api.call("POST", "topics", {"name": "escaped"})
+    text = json.dumps({"a": "😀 Müller", "b": json.dumps("é MÜLLER")})
+    desk.api.call("POST", "topics/escaped/records", data=text.encode())
+
+    async def story(page: Any) -> None:
+        await page.goto("/search?topic=escaped&q=müller&ignore_case=true")
+        await expect(page.locator("mark")).to_have_text([r"M\u00fcller", r"M\\u00dcLLER"])
+
+    desk.run(story(desk.page))

@@ -23,7 +23,7 @@ from msgspec import UNSET
 from distlog.errors import InvalidRequest
 from distlog.records.kafka import KafkaRecord
 from distlog.server.http.schemas import INT64_MAX, FilterQuery
-from distlog.server.http.shown_texts import plain_tests, shown_tests, without_quotes
+from distlog.server.http.shown_texts import escaped_tests, plain_tests, shown_tests, without_quotes
 
 NUMBER = re.compile(r"-?[0-9]{1,400}(\.[0-9]{1,400})?([eE][-+]?[0-9]{1,9})?")
 INDEX = re.compile(r"[0-9]{1,9}")
@@ -99,6 +99,7 @@ def filter_of(query: FilterQuery) -> Filter:
                 exact=query.exact,
                 ignore_case=query.ignore_case,
                 as_shown=as_shown,
+                with_escapes=query.encoding == "text",
             )
         )
     if query.field is not UNSET:
@@ -131,14 +132,23 @@ def bytes_of(field: str, text: str, encoding: str) -> bytes:
 
 
 def text_filter(
-    needle: bytes, within: str, *, exact: bool, ignore_case: bool = False, as_shown: bool = False
+    needle: bytes,
+    within: str,
+    *,
+    exact: bool,
+    ignore_case: bool = False,
+    as_shown: bool = False,
+    with_escapes: bool = False,
 ) -> Filter:
     """Return the filter for bytes within "any", "key", "value" or "headers".
 
-    With `ignore_case` or `as_shown`, the needle must be UTF-8.
+    With `ignore_case`, `as_shown` or `with_escapes` (those of JSON), the needle must be UTF-8.
     """
-    tests_of = shown_tests if as_shown else plain_tests
-    tests = tests_of(needle, exact=exact, ignore_case=ignore_case)
+    tests_of = escaped_tests if with_escapes else plain_tests
+    if as_shown:
+        tests = shown_tests(needle, exact=exact, ignore_case=ignore_case, tests_of=tests_of)
+    else:
+        tests = tests_of(needle, exact=exact, ignore_case=ignore_case)
     test = tests.field
     in_key = within in ("any", "key")
     in_value = within in ("any", "value")

@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from distlog.schemas.json_values import json_text, load_json
+from distlog.server.http.json_escapes import BACKSLASH, spelling_test, unescaped_forms
 
 BLANKS = b" \t\r\n"
 JSON_SIGN = re.compile(r"[{}\[\],:]")
@@ -48,6 +49,10 @@ class Tests(NamedTuple):
     batch: Test
 
 
+# `plain_tests` or `escaped_tests`.
+TestsOf = Callable[..., Tests]
+
+
 def plain_tests(needle: bytes, *, exact: bool, ignore_case: bool = False) -> Tests:
     """Return the tests for these bytes.  With `ignore_case`, they must be UTF-8."""
     contains: Test = lambda data: needle in data  # noqa: E731
@@ -68,13 +73,28 @@ def plain_tests(needle: bytes, *, exact: bool, ignore_case: bool = False) -> Tes
     return Tests(equals if exact else contains, contains)
 
 
-def shown_tests(needle: bytes, *, exact: bool, ignore_case: bool = False) -> Tests:
+def escaped_tests(needle: bytes, *, exact: bool, ignore_case: bool = False) -> Tests:
+    """Return the tests for a UTF-8 text, as it is or with JSON's escapes."""
+    in_field, in_batch = plain_tests(needle, exact=exact, ignore_case=ignore_case)
+    may_spell = spelling_test(needle.decode(), ignore_case)
+
+    def matches(data: bytes) -> Any:
+        if in_field(data):
+            return True
+        return BACKSLASH in data and may_spell(data) and any(map(in_field, unescaped_forms(data)))
+
+    return Tests(matches, lambda data: may_spell(data) if BACKSLASH in data else in_batch(data))
+
+
+def shown_tests(
+    needle: bytes, *, exact: bool, ignore_case: bool = False, tests_of: TestsOf = plain_tests
+) -> Tests:
     """Return the tests for a UTF-8 text, and for all data that the console shows as that text."""
     text = needle.decode()
     spellings = dict.fromkeys([text, *(each.sub(_unescaped, text) for each in ESCAPES)])
-    tests = [plain_tests(each.encode(), exact=exact, ignore_case=ignore_case) for each in spellings]
+    tests = [tests_of(each.encode(), exact=exact, ignore_case=ignore_case) for each in spellings]
     if JSON_SIGN.search(text):
-        tests += [_layout_tests(each, exact, ignore_case) for each in spellings]
+        tests += [_layout_tests(each, exact, ignore_case, tests_of) for each in spellings]
     # A single byte in hexadecimal counts only in an exact search: most binary data would contain
     # it.
     if HEX.fullmatch(text) and (exact or " " in text):
@@ -113,12 +133,12 @@ def _is_binary(data: bytes) -> bool:
         return True
 
 
-def _layout_tests(text: str, exact: bool, ignore_case: bool) -> Tests:
+def _layout_tests(text: str, exact: bool, ignore_case: bool, tests_of: TestsOf) -> Tests:
     """Return the tests for JSON that contains the text when compact, on one line, or indented."""
     line = BRACKET_BLANKS.sub("", LINE_START.sub(" ", text.strip()))
-    in_layout = plain_tests(line.encode(), exact=exact, ignore_case=ignore_case).field
+    in_layout = tests_of(line.encode(), exact=exact, ignore_case=ignore_case).field
     tight = text.encode().translate(None, BLANKS)
-    in_tight = plain_tests(tight, exact=False, ignore_case=ignore_case).batch
+    in_tight = tests_of(tight, exact=False, ignore_case=ignore_case).batch
 
     def may_match(data: bytes) -> Any:
         return in_tight(data.translate(None, BLANKS))

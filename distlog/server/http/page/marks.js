@@ -10,6 +10,9 @@ const SHIFT_MAX = 801;
 const JSON_SIGN = /([{}[\],:])/;
 const CODE_ESCAPE = String.raw`\\x[0-9a-f]{2}|\\u(?!d[89a-f])[0-9a-f]{4}|\\U00(?:0[1-9a-f]|10)[0-9a-f]{4}`;
 const ESCAPES = [new RegExp(CODE_ESCAPE, "g"), new RegExp(String.raw`${CODE_ESCAPE}|\\[tnr]`, "g")];
+// As in `json_escapes.py`.
+const JSON_ESCAPE = /\\(?:u[0-9a-fA-F]{4}|["\\/bfnrt])/g;
+const DEPTH_MAX = 3;
 const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"?|[{}[\],:]|[^\s"{}[\],:]+/g;
 
 /**
@@ -23,7 +26,8 @@ export function matchesIn(filters, part, text, isHex) {
     filters.q && [part, "any"].includes(filters.in || "any") ? sourcesOf(filters.q, filters.encoding === "hex", text, isHex) : [];
   if (sources.length) {
     const pattern = new RegExp(sources.join("|"), filters.ignore_case ? "giu" : "g");
-    for (const { index, 0: found } of text.matchAll(pattern)) if (spans.push([index, index + found.length]) > SPAN_COUNT_MAX) break;
+    const depth = isHex || filters.encoding === "hex" ? 0 : DEPTH_MAX;
+    spans.push(...spansOf(pattern, text, depth).slice(0, SPAN_COUNT_MAX + 1 - spans.length));
   }
   let end = 0;
   return spans
@@ -33,6 +37,33 @@ export function matchesIn(filters, part, text, isHex) {
       end = span[1];
       return true;
     });
+}
+
+/**
+ * Return the matches in a text, in order, and those that appear when JSON's escapes are decoded up to `depth` times.
+ * @param {RegExp} pattern @param {string} text @param {number} depth @returns {Span[]}
+ */
+function spansOf(pattern, text, depth) {
+  /** The end of each match, by its start. @type {Map<number, number>} */
+  const ends = new Map();
+  for (const { index, 0: found } of text.matchAll(pattern)) if (ends.set(index, index + found.length).size > SPAN_COUNT_MAX) break;
+  const decoded = depth ? text.replace(JSON_ESCAPE, unescaped) : text;
+  if (decoded === text) return [...ends];
+  const escapes = text.matchAll(JSON_ESCAPE);
+  let next = escapes.next().value;
+  let shift = 0;
+  // Turns a position in `decoded` into one in `text`.  The positions must not decrease.
+  const stored = (/** @type {number} */ position) => {
+    for (; next && next.index < position + shift; next = escapes.next().value) shift += next[0].length - 1;
+    return position + shift;
+  };
+  let reached = 0;
+  for (const [start, end] of spansOf(pattern, decoded, depth - 1)) {
+    if (start < reached) continue;
+    ends.set(stored(start), stored(end));
+    reached = end;
+  }
+  return [...ends].sort(([a], [b]) => a - b);
 }
 
 /**

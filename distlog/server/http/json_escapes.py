@@ -1,0 +1,68 @@
+"""Finds a text that JSON has stored with escapes, as Python's `json.dumps` does outside ASCII.
+
+Decoding all data would be slow.  So a pattern first looks for the beginning of the text in every
+spelling, and only the keys, values and headers with a hit are decoded.  They need not be JSON as a
+whole: a line of a log often ends with JSON.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterator
+from typing import Any
+
+# The pattern has at most this many characters of the text, which limits its work for each byte.
+PATTERN_LENGTH_MAX = 48
+PATTERN_MEMORY_SIZE = 1 << 20
+# JSON inside a JSON string is escaped again.  This many levels are decoded.
+DEPTH_MAX = 3
+BACKSLASH = ord("\\")
+SHORT_ESCAPES = dict(zip('"\\/\b\f\n\r\t', '"\\/bfnrt', strict=True))
+# The letters that neither `lower` nor `upper` makes of their other forms.
+RARE_CASES = "\N{GREEK SMALL LETTER FINAL SIGMA}\N{MICRO SIGN}\N{LATIN CAPITAL LETTER SHARP S}"
+ESCAPE = rb'\\(?:u[dD][89abAB][0-9a-fA-F]{2}\\u[0-9a-fA-F]{4}|u[0-9a-fA-F]{4}|["\\/bfnrt])'
+# The first escape stands alone, because `re` finds a fixed first byte much faster.
+ESCAPE_RUN = re.compile(rb"%b(?:%b){0,999}" % (ESCAPE, ESCAPE))
+
+
+def spelling_test(text: str, ignore_case: bool) -> Callable[[bytes], Any]:
+    """Return a quick test that passes all data that has the text, with or without escapes."""
+    import re2
+
+    options = re2.Options()
+    options.case_sensitive = not ignore_case
+    options.max_mem = PATTERN_MEMORY_SIZE
+    options.log_errors = False
+    source = "".join(_spellings(each, ignore_case) for each in text[:PATTERN_LENGTH_MAX])
+    search: Callable[[bytes], Any] = re2.compile(source.encode(), options).search
+    return search
+
+
+def _spellings(character: str, ignore_case: bool) -> str:
+    """Return the pattern of one character: itself, or an escape at any depth."""
+    cases = {character}
+    if ignore_case:
+        others = (character.lower(), character.upper(), character.casefold(), *RARE_CASES)
+        cases.update(each for each in others if each.casefold() == character.casefold())
+    forms = [rf"\x{{{ord(character):x}}}"]
+    for each in sorted(cases):
+        units = each.encode("utf-16-be").hex(" ", 2).split()
+        forms.append("".join(rf"\\+u(?i:{unit})" for unit in units))
+    if character in SHORT_ESCAPES:
+        forms.append(rf"\\+{re.escape(SHORT_ESCAPES[character])}")
+    return f"(?:{'|'.join(forms)})"
+
+
+def unescaped_forms(data: bytes) -> Iterator[bytes]:
+    """Yield the data with its escapes decoded once, twice and so on, while it has any."""
+    for _ in range(DEPTH_MAX):
+        data, count = ESCAPE_RUN.subn(_decoded, data)
+        if not count:
+            return
+        yield data
+
+
+def _decoded(run: re.Match[bytes]) -> bytes:
+    text: str = json.loads(f'"{run[0].decode()}"')
+    return text.encode(errors="surrogatepass")
