@@ -82,7 +82,9 @@ async def _ask(routing: Routing, topic: str, deadline: Deadline) -> Placement:
     shards = tuple(response.placement.shards)
     if any(shards):
         routing.shards.expect(shards)
-    return Placement(response.placement.topic_id, shards, asked_at)
+    return Placement(
+        response.placement.topic_id, shards, asked_at, response.placement.record_size_max
+    )
 
 
 async def shards_to_call(

@@ -22,6 +22,8 @@ class Placement(NamedTuple):
     shards: tuple[int, ...]
     # When the client asked for it, on the loop's clock.
     asked_at: float = 0.0
+    # The limit for a record at that time; 0 if the node has not named it.
+    record_size_max: int = 0
 
 
 class KnownShard(NamedTuple):

@@ -68,6 +68,7 @@ from distlog.server.grpc.requests import (
     not_a_message,
     parse,
     partition_of,
+    record_size_max_of,
     several_partitions,
 )
 from distlog.server.grpc.shard_routes import ShardRoutes, is_older_client
@@ -144,10 +145,7 @@ class ProduceCalls:
         await ProduceBatchCall(self, access, context).run()
 
     def record_size_max(self, topic: str) -> int:
-        """Return the size limit for a record of this topic: the topic's own, or else the node's."""
-        own = self.log.reads.settings(topic).record_size_max
-        limits = self.limits
-        return min(own, limits.topic_record_size_max) if own else limits.record_size_max
+        return record_size_max_of(self.log, self.limits, topic)
 
     def time(self, topic: str) -> LeaderTime:
         settings = self.log.reads.settings(topic)

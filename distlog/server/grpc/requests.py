@@ -19,6 +19,7 @@ from distlog.errors import (
 )
 from distlog.records.partitions import SEPARATOR, TopicPartition
 from distlog.server.common.gate import DEFAULT_TOPIC
+from distlog.server.common.limits import ServerLimits
 from distlog.state.groups.limits import SESSIONS
 from distlog.state.transactions.limits import LIMITS
 
@@ -143,6 +144,12 @@ def check_partition_count(
         partition_count = log.reads.partition_count(request.topic)
         if partition_count != request.partition_count:
             raise PartitionCountChanged(request.topic or DEFAULT_TOPIC, partition_count)
+
+
+def record_size_max_of(log: ReplicatedLog, limits: ServerLimits, topic: str) -> int:
+    """Return the size limit for a record of this topic: the topic's own, or else the node's."""
+    own = log.reads.settings(topic).record_size_max
+    return min(own, limits.topic_record_size_max) if own else limits.record_size_max
 
 
 def several_partitions(log: ReplicatedLog, topic: str) -> int:

@@ -17,7 +17,7 @@ from distlog.server.common.deadlines import read_deadline
 from distlog.server.common.gate import QUESTIONS_PER_STEP, Access
 from distlog.server.common.limits import ServerLimits
 from distlog.server.common.topic_configs import further_configs
-from distlog.server.grpc.requests import check_topic
+from distlog.server.grpc.requests import check_topic, record_size_max_of
 from distlog.server.grpc.shard_routes import ShardRoutes
 
 # Topics that are described in one step of the event loop.
@@ -49,6 +49,7 @@ class TopicDescriptions:
                 topic_id=topic.topic_id,
                 shards=[each.shard for each in topic.partitions],
                 own=map(_partition_message, topic.described),
+                record_size_max=record_size_max_of(self._log, self._limits, request.topic),
             )
             return log_pb2.DescribeTopicResponse(placement=placement)
         if shards.is_sharded:

@@ -160,20 +160,22 @@ class OpenProducerRequest(_message.Message):
     def __init__(self, producer_id: _Optional[int] = ..., topic: _Optional[str] = ..., epoch: _Optional[int] = ...) -> None: ...
 
 class OpenProducerResponse(_message.Message):
-    __slots__ = ("producer_id", "epoch", "partition_count", "attributes_known", "producer_byte_rate", "has_shards")
+    __slots__ = ("producer_id", "epoch", "partition_count", "attributes_known", "producer_byte_rate", "has_shards", "record_size_max")
     PRODUCER_ID_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     PARTITION_COUNT_FIELD_NUMBER: _ClassVar[int]
     ATTRIBUTES_KNOWN_FIELD_NUMBER: _ClassVar[int]
     PRODUCER_BYTE_RATE_FIELD_NUMBER: _ClassVar[int]
     HAS_SHARDS_FIELD_NUMBER: _ClassVar[int]
+    RECORD_SIZE_MAX_FIELD_NUMBER: _ClassVar[int]
     producer_id: int
     epoch: int
     partition_count: int
     attributes_known: int
     producer_byte_rate: int
     has_shards: bool
-    def __init__(self, producer_id: _Optional[int] = ..., epoch: _Optional[int] = ..., partition_count: _Optional[int] = ..., attributes_known: _Optional[int] = ..., producer_byte_rate: _Optional[int] = ..., has_shards: _Optional[bool] = ...) -> None: ...
+    record_size_max: int
+    def __init__(self, producer_id: _Optional[int] = ..., epoch: _Optional[int] = ..., partition_count: _Optional[int] = ..., attributes_known: _Optional[int] = ..., producer_byte_rate: _Optional[int] = ..., has_shards: _Optional[bool] = ..., record_size_max: _Optional[int] = ...) -> None: ...
 
 class GetServersRequest(_message.Message):
     __slots__ = ()
@@ -906,14 +908,16 @@ class DescribeTopicResponse(_message.Message):
     def __init__(self, topic: _Optional[_Union[TopicStatus, _Mapping]] = ..., placement: _Optional[_Union[TopicPlacement, _Mapping]] = ...) -> None: ...
 
 class TopicPlacement(_message.Message):
-    __slots__ = ("topic_id", "shards", "own")
+    __slots__ = ("topic_id", "shards", "own", "record_size_max")
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     SHARDS_FIELD_NUMBER: _ClassVar[int]
     OWN_FIELD_NUMBER: _ClassVar[int]
+    RECORD_SIZE_MAX_FIELD_NUMBER: _ClassVar[int]
     topic_id: int
     shards: _containers.RepeatedScalarFieldContainer[int]
     own: _containers.RepeatedCompositeFieldContainer[PartitionStatus]
-    def __init__(self, topic_id: _Optional[int] = ..., shards: _Optional[_Iterable[int]] = ..., own: _Optional[_Iterable[_Union[PartitionStatus, _Mapping]]] = ...) -> None: ...
+    record_size_max: int
+    def __init__(self, topic_id: _Optional[int] = ..., shards: _Optional[_Iterable[int]] = ..., own: _Optional[_Iterable[_Union[PartitionStatus, _Mapping]]] = ..., record_size_max: _Optional[int] = ...) -> None: ...
 
 class ListTopicsRequest(_message.Message):
     __slots__ = ("partial",)
