@@ -13,13 +13,13 @@ It finds the leader, retries what is safe to retry, and reports the outcome of e
 Each package imports only those below it: `sync`, then `tables` and `frames`, then `producing` and
 `consuming`, then `transport`.
 
-    SyncClient (the same API without `async`) -> LoopThread
+    SyncClient (the same API without `async`) -> LoopThread, CallbackThread
        |
     Client -> SingleRecords -- IdentityPool (exactly-once delivery of one request)
            |      +------ ProduceStream (one ProduceBatch call, shared by all callers)
            -> Transaction -- AtomicWrites -- IdentityPool (one Transact call)
-           -> Producer -- Sender -- Window (unacknowledged blocks; no I/O)
-           |                 +----- ProduceStream (one ProduceBatch call)
+           -> Producer -- Pipeline -- Sender -- Window (unacknowledged blocks; no I/O)
+           |                             +----- ProduceStream (one ProduceBatch call)
            -> GroupConsumer -- GroupSession -- GroupMembership (heartbeats, commits) -- Groups
            |      +------ PartitionReader of each assigned partition
            -> QueueWorker -- QueueSession (one Work call: jobs, outcomes, renewals)
@@ -33,15 +33,16 @@ Invariants
 - The log holds each record at most once.  Records of one producer keep their order in each
   partition, however often a node dies or a stream breaks.  The cluster recognises a repeated block
   by producer id, epoch and sequence.  The client only has to use each sequence once, for one block,
-  and never cut a block again.  gRPC's own retries are off.
+  and to cut a block again only in a new epoch.  gRPC's own retries are off.
 - An error states the outcome of the record: after OutcomeUnknown the log may hold it; after any
   other error it does not.
-- The acknowledged records of a Producer are always a prefix of the records that it took for a
-  partition.  It stops for good at the first record that it cannot deliver, and writes no
-  later record.
+- A record that a Producer has taken is acknowledged, or a call raises, or a warning counts it.
+  By default the producer stops at a record that it cannot deliver, unless that is only too large.
+- No automatic commit or accept overtakes a record of the same client's producers (`Backlog`).
+- The event loop of a SyncClient runs no callback and no logging handler of the program.
 - A Consumer returns every record of each partition once, or raises.  It skips only offsets that a
   batch shows to have no record.
-- A GroupConsumer gives up a partition only after the current record is processed and committed.
+- A GroupConsumer gives up a partition only after the current record is processed.
 - Callers can ignore partitions: a record with a key goes where Kafka's clients would send it, and a
   consumer reads all partitions. Nodes without partitions answer for partition 0, so the client
   checks the partition of every response.

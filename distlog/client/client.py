@@ -6,7 +6,6 @@ The administrative methods are in admin.py.
 from __future__ import annotations
 
 import asyncio
-import logging
 import math
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
@@ -14,6 +13,7 @@ from numbers import Number, Real
 from random import Random
 from types import EllipsisType, TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
+from weakref import finalize
 
 import grpc.aio
 
@@ -40,6 +40,7 @@ from distlog.client.arguments import (
     topic_name,
     whole_number,
 )
+from distlog.client.callback_thread import report
 from distlog.client.consuming.consumer import (
     LATEST,
     Consumer,
@@ -71,7 +72,9 @@ from distlog.client.group_values import (
     settings_of,
 )
 from distlog.client.producing.atomic_writes import AtomicWrites
+from distlog.client.producing.backlog import Backlog, warn_of_losses
 from distlog.client.producing.opening import open_for_topic
+from distlog.client.producing.pipeline import RECORD_SIZE_MAX
 from distlog.client.producing.producer import (
     RESPONSE_TIMEOUT_S,
     Producer,
@@ -122,12 +125,6 @@ from distlog.records.block import ATTRIBUTE_KAFKA
 
 if TYPE_CHECKING:
     from opentelemetry.trace import TracerProvider
-
-logger = logging.getLogger(__name__)
-
-# The largest record that any cluster accepts, in bytes.
-RECORD_SIZE_MAX = 32 << 20
-
 
 # How long a call waits for a cluster that does not answer.
 # An election takes about a second, and a restart a few seconds.
@@ -228,7 +225,9 @@ class Client(AdminMethods):
         may_send_secret = credentials is not None or insecure_passwords
         login = login_of(user, password, token, token_file, may_send_secret=may_send_secret)
         login.client_id = client_id_metadata(client_id)
-        self._on_retry = on_retry or Waiting(hint, is_embedded=carrier is not None).failed
+        self._on_retry: OnRetry = Waiting(hint, is_embedded=carrier is not None).failed
+        if on_retry:
+            self._on_retry = partial(report, on_retry)
         routing = Routing(
             address_texts(addresses),
             retry_pause_s=duration_s("retry_pause_s", retry_pause_s),
@@ -249,6 +248,9 @@ class Client(AdminMethods):
         # Producers and consumers of this client that may still be open: their tasks and streams
         # must not outlive the connections.
         self._open: list[Producer | Consumer | Session | TableFollower] = []
+        self._backlog = Backlog()
+        # For a program that ends without closing the client, or running its event loop to the end.
+        finalize(self._backlog, warn_of_losses, self._backlog.producers)
         # Whether the sessions of groups and queues need a thread of their own.
         self.needs_group_thread = carrier is None
         # That thread; None before the first session.
@@ -279,16 +281,15 @@ class Client(AdminMethods):
         """Wait until all records of open producers are acknowledged, then close every connection.
 
         Raises:
-            DistlogError: The error of a producer that stopped meanwhile.  The log lacks some of its
-                records.
+            DistlogError: Records of a producer have failed, and no call has raised that yet.
         """
         try:
-            producers = [each for each in self._open if isinstance(each, Producer)]
-            working = [each for each in producers if not each.is_closed and each.failure is None]
-            closings = (each.close() for each in working)
+            closings = [
+                each.close()
+                for each in self._producers()
+                if not (each.is_closed or each.pipeline.is_stop_known)
+            ]
             errors = await asyncio.gather(*closings, return_exceptions=True)
-            for each in producers:
-                _log_failure(each)
         finally:
             await self._abort()
         for error in errors:
@@ -296,7 +297,20 @@ class Client(AdminMethods):
                 raise error
 
     async def _abort(self) -> None:
-        """Close every connection without waiting for acknowledgements."""
+        """Give the producers their last flush, and close every connection."""
+        producers = self._producers()
+        try:
+            await asyncio.gather(*(each.give_up() for each in producers))
+        finally:
+            for each in producers:
+                each.drop()
+            await self._disconnect()
+
+    def _producers(self) -> list[Producer]:
+        opened = self._open if self._routing.is_of_this_loop else []
+        return [each for each in opened if isinstance(each, Producer)]
+
+    async def _disconnect(self) -> None:
         # Tasks and streams of another event loop ended with that loop.
         opened = self._open if self._routing.is_of_this_loop else []
         # Close the sessions concurrently, because each may wait for a cluster that does not answer.
@@ -307,7 +321,8 @@ class Client(AdminMethods):
             await self._group_thread.close()
         for each in opened:
             if isinstance(each, Producer):
-                await each.give_up()
+                each.drop()
+                await each.abort()
             elif isinstance(each, Consumer):
                 each.cut_off()
             elif isinstance(each, TableFollower):
@@ -434,6 +449,7 @@ class Client(AdminMethods):
         batch_record_count: int = BATCH_RECORD_COUNT,
         memory_size: int = MEMORY_SIZE,
         compression: Literal["zstd", "gzip", "snappy"] | None = None,
+        stop_on_failure: bool = True,
     ) -> ProducerOpening:
         """Return a producer for many records: batched, pipelined, in order, each exactly once.
 
@@ -461,6 +477,9 @@ class Client(AdminMethods):
                 earlier if the cluster is busy.  The limit holds for each shard of the topic.
             compression: The codec, which is used only for batches that it makes smaller.  "zstd"
                 saves most.  No codec is used while a member runs version 0.1.
+            stop_on_failure: Whether to stop after an outage or a refusal, so that no record comes
+                behind a missing one.  With False, only the records that the producer holds at that
+                time fail, and it goes on under a new id.  False does not go with `producer_id`.
 
         Raises:
             PartitionNotFound: The topic has no such partition.
@@ -478,6 +497,7 @@ class Client(AdminMethods):
             batch_record_count=batch_record_count,
             memory_size=memory_size,
             compression=compression,
+            stop_on_failure=stop_on_failure,
         )
         return ProducerOpening(opening)
 
@@ -494,6 +514,7 @@ class Client(AdminMethods):
         batch_record_count: int = BATCH_RECORD_COUNT,
         memory_size: int = MEMORY_SIZE,
         compression: Literal["zstd", "gzip", "snappy"] | None = None,
+        stop_on_failure: bool = True,
     ) -> Producer:
         """Return an open producer, like `producer`.  Close it to wait for its acknowledgements.
 
@@ -516,6 +537,9 @@ class Client(AdminMethods):
                 earlier if the cluster is busy.  The limit holds for each shard of the topic.
             compression: The codec, which is used only for batches that it makes smaller.  "zstd"
                 saves most.  No codec is used while a member runs version 0.1.
+            stop_on_failure: Whether to stop after an outage or a refusal, so that no record comes
+                behind a missing one.  With False, only the records that the producer holds at that
+                time fail, and it goes on under a new id.  False does not go with `producer_id`.
 
         Raises:
             PartitionNotFound: The topic has no such partition.
@@ -527,14 +551,17 @@ class Client(AdminMethods):
         linger_s = duration_s("linger_s", linger_s)
         limits = batch_limits(batch_size, batch_record_count, memory_size)
         whole_number("producer_id", producer_id)
-        pack = packer(compression)
+        if not flag("stop_on_failure", stop_on_failure) and producer_id:
+            problem = "a producer goes on under a new id, which nobody fences: omit producer_id"
+            raise InvalidRequest("stop_on_failure", problem)
+        pack = None if compression is None else packer(compression)
         identity, shards = await open_for_topic(
             self._routing, topic_name(topic), number, producer_id, self._deadline()
         )
         if number is not None and number not in range(len(shards)):
             raise PartitionNotFound(topic or DEFAULT_TOPIC, partition or 0)
         if not identity.attributes_known & ATTRIBUTE_KAFKA:
-            pack = packer(None)
+            pack = None
         producer = Producer(
             self._routing,
             topic,
@@ -549,6 +576,9 @@ class Client(AdminMethods):
             shards=shards,
             pack=pack,
             rate_max=identity.rate_max,
+            record_size_max=identity.record_size_max,
+            stop_on_failure=stop_on_failure,
+            backlog=self._backlog,
         )
         self._keep(producer)
         return producer
@@ -601,6 +631,7 @@ class Client(AdminMethods):
             values = registered.RegisteredValues(self._routing, topic, self._timeout_s)
             encoding = registered_writing.schema_encoding(*await values.latest())
         async with self.producer(topic, compression=compression) as producer:
+            producer.pipeline.stops_at_large_record = True
             roles = writing.Roles(key, timestamp, partition)
             return await calls.write_frame(producer, frame, roles, encoding)
 
@@ -773,6 +804,7 @@ class Client(AdminMethods):
             describe=partial(self._describe, routing),
             run_callback=run_callback if thread is None else thread.run_callback,
             owner=self._atomic,
+            backlog=self._backlog,
         )
         self._register(session, thread)
         return GroupConsumer(session, thread)
@@ -834,7 +866,7 @@ class Client(AdminMethods):
         thread, routing = self._session_thread()
         if thread is not None:
             on_change = partial(thread.call_in_program, on_change)
-        session = QueueSession(routing, settings, process_name(), on_change)
+        session = QueueSession(routing, settings, process_name(), on_change, self._backlog)
         self._register(session, thread)
         return session, thread
 
@@ -1086,17 +1118,7 @@ class Client(AdminMethods):
             each
             for each in self._open
             if not (each.has_left if isinstance(each, Session) else each.is_closed)
+            # A closed producer may still flush.
+            or each in self._backlog.producers
         ]
         self._open.append(opened)
-
-
-def _log_failure(producer: Producer) -> None:
-    """Log the failure of a producer, unless the program already knows it."""
-    if producer.failure is not None and not (producer.is_closed or producer.is_failure_told):
-        logger.warning(
-            "a producer failed and lost its unacknowledged records: call flush() or close(), and "
-            "handle the error topic=%s acknowledged=%d problem=%s",
-            producer.topic or DEFAULT_TOPIC,
-            producer.acknowledged_count,
-            producer.failure,
-        )

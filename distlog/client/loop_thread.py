@@ -4,6 +4,7 @@
 
 The thread starts with the first call.
 If a caller is interrupted, for example by Ctrl-C, it cancels its coroutine and waits for its end.
+A second interruption cancels the coroutine again, and hardly waits.
 """
 
 from __future__ import annotations
@@ -12,10 +13,11 @@ import asyncio
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any, Generic, TypeVar
 
 from distlog.base.runtime import SystemClock
+from distlog.client.callback_thread import FLUSH_PATIENCE_S, CallbackThread
 from distlog.client.forks import FORKS
 from distlog.client.monkey_patches import green_threads, patcher_of
 from distlog.errors import InvalidRequest, OutcomeUnknown
@@ -36,8 +38,11 @@ SIGNAL_INTERVAL_S = 0.5
 class LoopThread:
     """Runs coroutines for any number of threads."""
 
-    def __init__(self) -> None:
-        self._lock = threading.Lock()
+    def __init__(self, callbacks: CallbackThread | None = None) -> None:
+        """Prepare the thread.  With `callbacks`, the loop runs no code of the program."""
+        self._callbacks = callbacks
+        # Reentrant, because a signal handler may make a call while it interrupts another one.
+        self._lock = threading.RLock()
         # None before the first call.
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
@@ -56,16 +61,26 @@ class LoopThread:
         """
         call = self.submit(work)
         try:
-            while not call.outcome.done():
+            return self._result_of(call)
+        finally:
+            if self._callbacks is not None:
+                self._callbacks.catch_up()
+
+    def _result_of(self, call: _Call[Result]) -> Result:
+        try:
+            call.wait()
+        except BaseException:
+            self.call_soon(call.cancel)
+            try:
+                # The coroutine must release its resources before the program continues.
+                call.wait()
+            except BaseException:
+                self.call_soon(call.cancel)
                 with suppress(TimeoutError):
                     call.outcome.exception(SIGNAL_INTERVAL_S)
-            return call.outcome.result()
-        except BaseException:
-            if not call.outcome.done():
-                self.call_soon(call.cancel)
-                # The coroutine must release its resources before the program continues.
-                call.outcome.exception()
+                raise
             raise
+        return call.outcome.result()
 
     async def run_async(self, work: Work[Result]) -> Result:
         """Like `run`, for a caller in another event loop.
@@ -95,8 +110,7 @@ class LoopThread:
         Does nothing after `end`.
         """
         if self._loop is not None and not self._is_forked:
-            with suppress(RuntimeError):
-                self._loop.call_soon_threadsafe(callback)
+            call_soon(self._loop, callback)
 
     def end(self, last: Callable[[], Work[None]]) -> None:
         """Run a last coroutine, then end the thread.
@@ -119,8 +133,10 @@ class LoopThread:
         # itself.
         if threading.current_thread() is not thread:
             try:
-                call.outcome.result()
+                self._result_of(call)
             finally:
+                if self._callbacks is not None:
+                    self._callbacks.catch_up(FLUSH_PATIENCE_S)
                 # A greenlet's loop counts as running in the whole real thread.  Until that loop has
                 # stopped, no other loop can start.
                 if green_threads():
@@ -138,7 +154,7 @@ class LoopThread:
         """Note that this is a forked child process, which lacks the thread and must not wait."""
         self._is_forked = True
         # A thread that does not exist in the child may have held the lock.
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
 
     def _begin(self, call: _Call[Any]) -> None:
         """Start a call in the loop.  The first call creates the loop."""
@@ -153,16 +169,28 @@ class LoopThread:
             if self.is_ended:
                 raise InvalidRequest("client", "it is closed: make another one")
             if self._loop is None:
-                self._loop = _new_loop()
+                with self._diverted_logs():
+                    self._loop = _new_loop()
                 FORKS.opened(self)
                 # A daemon thread: at exit, Python joins all other threads before it runs the
                 # finalizer that ends this thread.
                 self._thread = threading.Thread(
-                    target=_serve, args=(self._loop,), name="distlog client", daemon=True
+                    target=self._serve, args=(self._loop,), name="distlog client", daemon=True
                 )
                 self._thread.start()
+                if self._callbacks is not None:
+                    self._callbacks.start()
             # Under the lock, so that `end` waits for this call.
             self._loop.call_soon_threadsafe(call.begin)
+
+    def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
+        with self._diverted_logs(), asyncio.Runner(loop_factory=lambda: loop) as runner:
+            runner.get_loop().run_forever()
+        if self._callbacks is not None:
+            self._callbacks.end()
+
+    def _diverted_logs(self) -> AbstractContextManager[None]:
+        return nullcontext() if self._callbacks is None else self._callbacks.taking_logs()
 
 
 class _Call(Generic[Result]):
@@ -181,6 +209,12 @@ class _Call(Generic[Result]):
         self._calls.add(self)
         self.task = asyncio.get_running_loop().create_task(self._work)
         self.task.add_done_callback(self._ended)
+
+    def wait(self) -> None:
+        """Block until the coroutine has ended."""
+        while not self.outcome.done():
+            with suppress(TimeoutError):
+                self.outcome.exception(SIGNAL_INTERVAL_S)
 
     def cancel(self) -> None:
         self.task.cancel()
@@ -219,6 +253,9 @@ def _new_loop() -> asyncio.AbstractEventLoop:
     return loop
 
 
-def _serve(loop: asyncio.AbstractEventLoop) -> None:
-    with asyncio.Runner(loop_factory=lambda: loop) as runner:
-        runner.get_loop().run_forever()
+def call_soon(
+    loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *arguments: object
+) -> None:
+    """Schedule a callback from any thread, unless the loop is closed."""
+    with suppress(RuntimeError):
+        loop.call_soon_threadsafe(callback, *arguments)

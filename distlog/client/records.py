@@ -120,12 +120,10 @@ def refusal_of(message: log_pb2.Error) -> DistlogError:
 
 
 def packer(compression: object) -> Callable[[Block], Block]:
-    """Return a function that compresses a block, or leaves it unchanged if `compression` is None.
+    """Return a function that compresses a block.
 
     Raises InvalidRequest for an unknown codec.
     """
-    if compression is None:
-        return lambda block: block
     if not isinstance(compression, str) or compression not in PACKERS:
         problem = f"must be None or one of {', '.join(PACKERS)}, not {compression!r}"
         raise InvalidRequest("compression", problem)

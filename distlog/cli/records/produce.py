@@ -373,6 +373,7 @@ async def produce(namespace: argparse.Namespace, summary: ProduceSummary) -> Non
         producer = await client.open_producer(
             namespace.topic, partition=namespace.partition, delivery_timeout_s=namespace.timeout
         )
+        producer.pipeline.stops_at_large_record = True
         summary.error = advice_without_count(counted_as(namespace))
         started = loop.time()
 

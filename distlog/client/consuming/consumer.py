@@ -13,19 +13,32 @@ The offsets of a time in the future are known only when this machine's clock has
 from __future__ import annotations
 
 import asyncio
+import math
+from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from itertools import islice
+from operator import length_hint
 from types import TracebackType
 from typing import Self
 
-from distlog.client.arguments import Time, is_time, partition_to_read, whole_number
+from distlog.client.arguments import (
+    Duration,
+    Time,
+    duration_s,
+    is_time,
+    partition_to_read,
+    whole_number,
+)
 from distlog.client.batches import Batch, PartitionCount
+from distlog.client.consuming.loops import AsyncLoop
 from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings
 from distlog.client.consuming.time_search import search_time
 from distlog.client.delays import moment_ms
 from distlog.client.environment import wall_time_s
 from distlog.client.forks import FORKS
+from distlog.client.loop_thread import call_soon
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.placement import describe_partition
 from distlog.client.transport.routing import Routing
@@ -116,8 +129,12 @@ class Consumer:
         self._batch: Batch | None = None
         self._records: Iterator[Record] = iter(())
         self._last: Record | None = None
-        # A batch that has arrived, and of which no record was returned yet.
-        self._next_batch: Batch | None = None
+        # Batches that have arrived, and of which no record was returned yet.  Some are only gaps.
+        self._arrived: deque[Batch] = deque()
+        # Whether the program has called `stop`.
+        self._is_stopped = False
+        # The event loop and the time limit of the running `wait`.
+        self._waiting: tuple[asyncio.AbstractEventLoop, asyncio.Timeout] | None = None
         # By partition: the offset after the last returned record of finished batches.
         self._positions: dict[int, int] = {}
 
@@ -146,6 +163,11 @@ class Consumer:
             return dict(self._positions)
         return {**self._positions, self._last.partition: int(self._last.offset) + 1}
 
+    @property
+    def has_ended(self) -> bool:
+        """Whether the consumer is closed, or a request for records has found `end` or `stop`."""
+        return self._has_ended or self.is_closed
+
     def __aiter__(self) -> Self:
         return self
 
@@ -162,49 +184,40 @@ class Consumer:
                 before `end`.
         """
         # These lines run for every record, so they call no Python function.
-        record = next(self._records, None)
+        record = None if self._is_stopped else next(self._records, None)
         if record is None:
             record = await self._first_of_next()
         self._last = record
         return record
 
-    async def wait(self) -> bool:
-        """Wait until there is a record to take; return False at the end.
+    async def take(self, count_max: int, *, timeout_s: Duration | None = None) -> list[Record]:
+        """Wait for `count_max` records or for the timeout, whichever comes first.
 
-        Raises the errors of `__anext__`.  Cancelling this call loses no record.
+        The call returns early at the end, and after `stop`.  An interrupted call loses no record.
+
+        Also raises the errors of `__anext__`.
+
+        Args:
+            count_max: The most records to return.
+            timeout_s: How long to wait; by default without limit.
+
+        Returns:
+            The records.  There may be none after the timeout, and there are none if `has_ended`.
         """
-        if self._next_batch is None:
-            self._next_batch = await self._take()
-        return self._next_batch is not None
+        wait_s = portion_timeout_s(count_max, timeout_s)
+        await self.wait(count_max, wait_s)
+        return self.take_records(count_max)
 
-    def take(self) -> Record | None:
-        """Return the next record if it has arrived.  Otherwise return None: call `wait`."""
-        record = next(self._records, None)
-        if record is None:
-            if self._next_batch is None:
-                return None
-            batch = self._next_batch
-            self._next_batch = None
-            self._records = batch.records()
-            self._batch = batch
-            record = next(self._records)
-        self._last = record
-        return record
+    def stop(self) -> None:
+        """End the loop at its next request for records.
 
-    def take_batch(self) -> Batch | None:
-        """Return the next batch, or the rest of the current one.  If it is None, call `wait`."""
-        batch = self._next_batch
-        self._next_batch = None
-        if batch is None and self._batch is not None:
-            batch = self._batch.from_offset(self.positions[self._batch.partition])
-            if batch.is_gap:
-                self._advance(batch)
-                return None
-        if batch is not None:
-            self._advance(batch)
-        return batch
+        Works in any thread and in signal handlers.
+        """
+        self._is_stopped = True
+        if (waiting := self._waiting) is not None:
+            call_soon(waiting[0], self._end_wait)
 
-    async def batches(self) -> AsyncGenerator[Batch, None]:
+    def batches(self) -> AsyncGenerator[Batch, None]:
         """Yield undecoded batches from the current position on.
 
         Ends and raises like the iteration over records.
@@ -212,25 +225,113 @@ class Consumer:
         The first batch may begin before the position, so use only the offsets in `Batch.wanted`.
         The position moves past each batch when that batch is yielded.
         """
-        while True:
-            batch = self.take_batch()
-            if batch is not None:
-                yield batch
-            elif not await self.wait():
-                return
+        return AsyncLoop(self._next_batch)
 
-    async def _first_of_next(self) -> Record:
-        record = self.take() if await self.wait() else None
-        if record is None:
-            raise StopAsyncIteration
+    async def wait(self, count: int = 1, timeout_s: float = math.inf) -> bool:
+        """Wait until `count` records have arrived, or the time is up; return False at the end.
+
+        Raises the errors of `__anext__`.  Cancelling this call loses no record.
+        """
+        FORKS.check()
+        found_count = self._count_arrived()
+        if not (self.is_closed or self._is_stopped) and timeout_s < math.inf:
+            # A short timeout would cancel the lookups of the start again and again.
+            await self._begin()
+        is_over = False
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None if timeout_s == math.inf else timeout_s) as limit:
+                self._waiting = asyncio.get_running_loop(), limit
+                try:
+                    while found_count < count and not (is_over or self._is_stopped):
+                        batch = await self._receive()
+                        if batch is None:
+                            is_over = True
+                        elif not (found_count or self._arrived) and batch.is_gap:
+                            self._advance(batch)
+                        else:
+                            self._arrived.append(batch)
+                            found_count += 1 if count == 1 else len(batch.offsets())
+                finally:
+                    self._waiting = None
+        if self._is_stopped or (is_over and not found_count):
+            self._has_ended = True
+        return not self.has_ended
+
+    def _end_wait(self) -> None:
+        if self._waiting is not None:
+            loop, limit = self._waiting
+            if not limit.expired():
+                limit.reschedule(loop.time())
+
+    def _count_arrived(self) -> int:
+        """Return the number of records that can be taken without waiting."""
+        if not length_hint(self._records):
+            self._records = iter(list(self._records))
+        count = length_hint(self._records)
+        if not count:
+            # After the last record of a batch, the position also passes the gap behind that record.
+            self._advance(self._batch)
+            while self._arrived and self._arrived[0].is_gap:
+                self._advance(self._arrived.popleft())
+        return count + sum(len(batch.offsets()) for batch in self._arrived)
+
+    def take_record(self) -> Record | None:
+        """Return the next record if it has arrived.  Otherwise return None: call `wait`."""
+        if self._is_stopped:
+            return None
+        while (record := next(self._records, None)) is None:
+            if not self._open_batch():
+                return None
+        self._last = record
         return record
 
-    async def _take(self) -> Batch | None:
-        """Return the batch with the next record; None at the end."""
-        FORKS.check()
-        # After the last record of a batch, the position also passes the gap behind that record.
-        is_batch_finished = next(self._records, None) is None
-        self._advance(self._batch if is_batch_finished else None)
+    def take_records(self, count_max: int) -> list[Record]:
+        """Return the records that have arrived, up to a limit."""
+        records: list[Record] = []
+        while len(records) < count_max and not self._is_stopped:
+            if part := list(islice(self._records, count_max - len(records))):
+                self._last = part[-1]
+                records += part
+            elif not self._open_batch():
+                break
+        return records
+
+    def _open_batch(self) -> bool:
+        """Go from the finished batch to the next one; return False if that has not arrived."""
+        if not self._arrived:
+            return False
+        self._advance(self._batch)
+        self._records = self._arrived[0].records()
+        self._batch = self._arrived.popleft()
+        return True
+
+    def take_batch(self) -> Batch | None:
+        """Return the next batch, or the rest of the current one.  If it is None, call `wait`."""
+        if self._is_stopped:
+            return None
+        if self._batch is not None:
+            batch = self._batch.from_offset(self.positions[self._batch.partition])
+        elif self._arrived:
+            batch = self._arrived.popleft()
+        else:
+            return None
+        self._advance(batch)
+        return None if batch.is_gap else batch
+
+    async def _first_of_next(self) -> Record:
+        while (record := self.take_record()) is None:
+            if not await self.wait():
+                raise StopAsyncIteration
+        return record
+
+    async def _next_batch(self) -> Batch:
+        while (batch := self.take_batch()) is None:
+            if not await self.wait():
+                raise StopAsyncIteration
+        return batch
+
+    async def _receive(self) -> Batch | None:
+        """Return the next batch of any partition; None at the end."""
         try:
             if not self.is_closed:
                 await self._begin()
@@ -243,10 +344,7 @@ class Consumer:
                     break
                 if isinstance(found, PartitionCount):
                     self._open_all(found)
-                elif found is not None and found.is_gap:
-                    self._advance(found)
                 else:
-                    self._has_ended = found is None
                     of_several = self._is_partition_inferred or len(self._readers) > 1
                     if of_several and found is not None and found.partition == 0:
                         return replace(found, of_several=True)
@@ -392,11 +490,15 @@ class Consumer:
             counts_partitions=self._partition is None and partition == 0,
         )
         self._readers[partition] = reader
-        self._positions[partition] = reader.next_offset
+        batches = (self._batch, *self._arrived)
+        if not any(batch and batch.partition == partition for batch in batches):
+            self._positions[partition] = reader.next_offset
 
     async def _next_of_any(self) -> Batch | PartitionCount | None:
         """Return the first batch that arrives from any partition; None when all have ended."""
-        if len(self._readers) == 1:
+        # A timeout of `take` must not cancel the reader, which may be connecting or pausing.
+        is_timed = self._waiting is not None and self._waiting[1].when() is not None
+        if len(self._readers) == 1 and not (is_timed or self._tasks):
             (reader,) = self._readers.values()
             return await reader.next()
         while True:
@@ -433,7 +535,7 @@ class Consumer:
         """Close all streams.  Further iteration ends at once."""
         self.is_closed = True
         self._advance(None)
-        self._next_batch = None
+        self._arrived.clear()
         self._closed.set()
         self._close_readers()
 
@@ -484,6 +586,13 @@ def _checked_bound(name: str, offsets: object) -> Bound:
         whole_number("partition", partition): whole_number(name, offset)
         for partition, offset in offsets.items()
     }
+
+
+def portion_timeout_s(count_max: int, timeout_s: Duration | None) -> float:
+    """Check the arguments of a consumer's `take`, and return its timeout in seconds."""
+    if not whole_number("count_max", count_max):
+        raise InvalidRequest("count_max", "must be above 0")
+    return math.inf if timeout_s is None else duration_s("timeout_s", timeout_s)
 
 
 def closed_before_end() -> InvalidRequest:

@@ -12,7 +12,6 @@ Between two records, the consumer lets the node and the session catch up.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import (
     AsyncGenerator,
     AsyncIterator,
@@ -27,15 +26,17 @@ from types import TracebackType
 from typing import Any, Self, TypeVar
 from weakref import finalize
 
-from distlog.client.arguments import check_texts, check_type
+from distlog.client.arguments import Duration, check_texts, check_type
 from distlog.client.batches import Batch
-from distlog.client.consuming.consumer import EARLIEST, LATEST
+from distlog.client.consuming.consumer import EARLIEST, LATEST, portion_timeout_s
 from distlog.client.consuming.group_session import GroupSession
 from distlog.client.consuming.group_thread import GroupThread
+from distlog.client.consuming.loops import AsyncLoop
 from distlog.client.group_values import (
     TopicPartition,
     check_record_count_max,
 )
+from distlog.client.loop_thread import call_soon
 from distlog.client.values import DEFAULT_TOPIC, Record
 from distlog.errors import InvalidRequest
 
@@ -82,6 +83,11 @@ class GroupConsumer:
         """Whether the consumer is closed."""
         return self._session.is_closed
 
+    @property
+    def has_ended(self) -> bool:
+        """Whether the consumer is closed, or a request for records has found `end` or `stop`."""
+        return self._session.has_ended or self.is_closed
+
     async def __aenter__(self) -> Self:
         self._is_in_block = True
         try:
@@ -96,8 +102,7 @@ class GroupConsumer:
 
         If an earlier loop ended by `break` or an exception, its last record is returned again.
         """
-        self._session.begin_loop()
-        return RecordLoop(self)
+        return self._begin_loop(partial(self.__anext__, True))
 
     async def __anext__(self, is_in_loop: bool = False) -> Record:
         """Mark the previous record as processed, then wait for the next one.
@@ -113,15 +118,17 @@ class GroupConsumer:
             GroupProtocolMismatch: The group uses another protocol.
             NotAuthorized: The client may not read a topic, or use the group.
             InvalidRequest: The client was closed before `end`.
+            DistlogError: A producer of this client has lost a record.  The consumer has gone back
+                to the first record whose results may be missing.
         """
         if self._loop is None or self._loop.time() >= self._yield_at:
             await self._yield()
-        while (record := self._session.take(is_in_loop)) is None:
-            if not await self.wait():
+        while (record := self._session.take_record(is_in_loop)) is None:
+            if not await self._wait():
                 raise StopAsyncIteration
         return record
 
-    async def batches(self, record_count_max: int | None = None) -> AsyncGenerator[Batch, None]:
+    def batches(self, record_count_max: int | None = None) -> AsyncGenerator[Batch, None]:
         """Yield batches, like `Consumer.batches`.
 
         The request for the next batch marks the previous batch as processed.
@@ -131,41 +138,47 @@ class GroupConsumer:
                 parts, the consumer can commit its progress and release partitions.
         """
         check_record_count_max(record_count_max)
-        self._session.begin_loop()
-        while True:
-            if self._loop is None or self._loop.time() >= self._yield_at:
-                await self._yield()
-            batch = self._session.take_batch(True, record_count_max)
-            if batch is not None:
-                yield batch
-            elif not await self.wait():
-                return
+        return self._begin_loop(partial(self._next_batch, record_count_max))
 
-    async def wait(self) -> bool:
-        """Mark the returned records as processed, and wait until there is a record to take.
+    async def take(self, count_max: int, *, timeout_s: Duration | None = None) -> list[Record]:
+        """Wait for `count_max` records or for the timeout, whichever comes first.
 
-        Returns False at the end.  Raises the errors of `__anext__`.
+        The records count as processed at the next call, so loop until `has_ended`.  The call
+        returns early at the end, after `stop`, and if one of its partitions must move.
+
+        Also raises the errors of `__anext__`.
+
+        Args:
+            count_max: The most records to return.
+            timeout_s: How long to wait; by default without limit.
+
+        Returns:
+            The records.  There may be none after the timeout, and there are none if `has_ended`.
         """
-        self._session.mark_processed()
-        if not self.is_closed and await self._run(self._session.wait()):
-            return True
-        self._session.check_complete()
-        await self._close_if_finished()
-        return False
+        wait_s = portion_timeout_s(count_max, timeout_s)
+        if self._loop is None or self._loop.time() >= self._yield_at:
+            await self._yield()
+        self._session.begin_portion()
+        if not self.is_closed:
+            await self._wait_for(self._session.collect(count_max, wait_s))
+        records = self._session.take_portion()
+        if not records:
+            await self._check_end()
+        return records
 
-    def take(self) -> Record | None:
-        """Return the next record if it has arrived.  Otherwise return None: call `wait`."""
-        return self._session.take()
+    def stop(self) -> None:
+        """End the loop at its next request for records, which counts the last ones as processed.
 
-    def take_batch(self) -> Batch | None:
-        """Return the next batch, or the rest of the current one.  If it is None, call `wait`."""
-        return self._session.take_batch()
+        Works in any thread and in signal handlers.
+        """
+        self._session.stop()
 
     async def commit(self) -> None:
         """Commit the offsets of all returned records, including the last record.
 
         Skips the partitions that have moved to other members.  Called from a callback, it does not
-        commit the record that the program is still processing.
+        commit the record that the program is still processing.  Unlike an automatic commit, it does
+        not wait for the records that producers hold.
 
         Raises:
             InvalidRequest: The consumer was closed with uncommitted records.
@@ -197,6 +210,44 @@ class GroupConsumer:
     ) -> None:
         await self.close()
 
+    def _begin_loop(
+        self, next_item: Callable[[], Coroutine[Any, Any, Result]]
+    ) -> AsyncLoop[Result]:
+        self._session.begin_loop()
+        loop = AsyncLoop(next_item)
+        if not self._is_in_block:
+            finalize(loop, self._session.note_loop_end).atexit = False
+        return loop
+
+    async def _next_batch(self, record_count_max: int | None) -> Batch:
+        if self._loop is None or self._loop.time() >= self._yield_at:
+            await self._yield()
+        while (batch := self._session.take_batch(True, record_count_max)) is None:
+            if not await self._wait():
+                raise StopAsyncIteration
+        return batch
+
+    async def _wait(self) -> bool:
+        """Mark the returned records as processed, and wait for more; return False at the end."""
+        self._session.mark_processed()
+        if not self.is_closed and await self._wait_for(self._session.wait()):
+            return True
+        await self._check_end()
+        return False
+
+    async def _wait_for(self, records: Coroutine[Any, Any, Result]) -> Result:
+        try:
+            return await self._run(records)
+        except asyncio.CancelledError:
+            # This may be only a timeout of the caller, so the member does not leave at once.
+            if not self._is_in_block:
+                self._session.note_loop_end(is_interrupted=True)
+            raise
+
+    async def _check_end(self) -> None:
+        self._session.check_complete()
+        await self._close_if_finished()
+
     async def _close_if_finished(self) -> None:
         if self._session.is_finished and not (self._is_in_block or self.is_closed):
             await self.close()
@@ -218,9 +269,9 @@ class GroupConsumer:
         if not self._is_started:
             self._is_started = True
             loop = asyncio.get_running_loop()
-            call_soon = partial(_call_soon, loop) if thread is None else thread.call_soon
+            schedule = partial(call_soon, loop) if thread is None else thread.call_soon
             # Releases the partitions if the program drops the consumer without closing it.
-            finalize(self, call_soon, session.abandon).atexit = False
+            finalize(self, schedule, session.abandon).atexit = False
         if thread is None or session.has_left:
             return await work
         return await thread.run(work)
@@ -234,19 +285,6 @@ def session_of(consumer: GroupConsumer) -> GroupSession:
 def run_in_session(consumer: GroupConsumer, work: Coroutine[Any, Any, Result]) -> Awaitable[Result]:
     """Run a coroutine in the event loop of a consumer's session."""
     return consumer._run(work)
-
-
-class RecordLoop:
-    """The iterator of one `async for` statement."""
-
-    def __init__(self, consumer: GroupConsumer) -> None:
-        self._consumer = consumer
-
-    def __aiter__(self) -> Self:
-        return self
-
-    def __anext__(self) -> Awaitable[Record]:
-        return self._consumer.__anext__(True)
 
 
 def topics_of(
@@ -271,9 +309,3 @@ def topics_of(
     for each in topics:
         check_texts(topic=each)
     return sorted({each or DEFAULT_TOPIC for each in topics})
-
-
-def _call_soon(loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:
-    # The loop may be closed.
-    with contextlib.suppress(RuntimeError):
-        loop.call_soon_threadsafe(callback)

@@ -8,12 +8,16 @@ A record counts as processed when the program asks for the next record.  Until t
 "in progress".  If a partition must move while one of its records is in progress, the session waits
 for that record, commits its offset, and only then releases the partition.
 
+An automatic commit covers a processed record only when its *results* are acknowledged: all records
+that the client's producers took before its end (`PendingInputs`).  If a result fails, the session
+goes back to the first record that it may not commit, and raises the failure.
+
 A transaction covers the partitions that the program takes records from while it is open.  Only the
 transaction commits these partitions.  If it fails, they go back to their committed offsets.
 
 The session runs in an event loop that the program cannot block, so heartbeats and commits continue
-whatever the program does.  Only the methods under "In the program's thread" run elsewhere.  No
-other method advances the offsets of the current batch.
+whatever the program does.  Only the methods under "In the program's thread" run elsewhere.  Only
+these methods, and `collect` while the program waits for it, advance in the current batch.
 """
 
 from __future__ import annotations
@@ -22,20 +26,26 @@ import asyncio
 import contextlib
 import inspect
 import logging
+import math
+import sys
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import islice
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client.batches import Batch, PartitionCount
 from distlog.client.consuming.consumer import LATEST, PREFETCH_SIZE_MIN, closed_before_end
 from distlog.client.consuming.group_member import LEAVE_TIMEOUT_S, OUTDATED, GroupMembership
 from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings
+from distlog.client.consuming.pending_inputs import PendingInputs
 from distlog.client.forks import FORKS
 from distlog.client.group_values import IS_CALLED_BACK, GroupSettings, OnChange, TopicPartition
+from distlog.client.loop_thread import call_soon
 from distlog.client.producing.atomic_writes import AtomicWrites, WithCommit
+from distlog.client.producing.backlog import Backlog
 from distlog.client.transport.attempts import RETRIED
 from distlog.client.transport.routing import Routing
 from distlog.client.values import Record, TopicRange
@@ -54,6 +64,8 @@ logger = logging.getLogger("distlog.client.group_session")
 HANDLER_CHECK_INTERVAL_S = 0.25
 # The pause before another attempt to open partitions.
 RETRY_INTERVAL_S = 1.0
+# A member leaves if the program asks for no record this long after an interrupted loop.
+INTERRUPTED_S = 1.0
 NO_RECORDS: Iterator[Record] = iter(())
 # Runs `on_assigned` or `on_revoked` with these partitions, and waits until it returns.
 RunCallback = Callable[[OnChange, frozenset[TopicPartition]], Awaitable[None]]
@@ -65,7 +77,7 @@ class HeldPartition:
 
     partition: TopicPartition
     reader: PartitionReader
-    # All records before this offset are processed.
+    # All records before this offset are processed, or belong to the portion.
     # None: the reader starts at the first existing record, which has not arrived yet.
     position: int | None
     # The committed offset.
@@ -79,6 +91,9 @@ class HeldPartition:
     # Another member may already read this partition.
     is_lost: bool = False
     is_at_end: bool = False
+    # Whether a reader was ever started.
+    has_begun: bool = False
+    pending: PendingInputs = field(default_factory=PendingInputs)
 
 
 @dataclass(slots=True, eq=False)
@@ -108,6 +123,31 @@ class CurrentBatch:
                 stop = self.offsets[end]
         return replace(self.batch, wanted=range(self.taken, stop))
 
+    def take_records(self, count_max: int) -> list[Record]:
+        """Return the next records, and move the partition's position past them."""
+        if self.records is NO_RECORDS:
+            self.records = self.batch.from_offset(self.taken).records()
+        records = list(islice(self.records, count_max))
+        self.taken = records[-1].offset + 1 if len(records) == count_max else self.batch.wanted.stop
+        self.held.position = self.taken
+        return records
+
+
+@dataclass(slots=True, eq=False)
+class Portion:
+    """The records of one call of `take`, which may come from several batches and partitions."""
+
+    records: list[Record] = field(default_factory=list)
+    # The first offset in each partition.  No commit passes it before the portion is processed.
+    starts: dict[HeldPartition, int] = field(default_factory=dict)
+    # Whether the program has the records.  After a cancelled call it does not.
+    is_returned: bool = False
+
+    @property
+    def is_leaving(self) -> bool:
+        """Whether one of the partitions waits to move."""
+        return any(held.is_leaving for held in self.starts)
+
 
 class GroupSession:
     """The state behind a GroupConsumer or a SyncGroupConsumer."""
@@ -126,6 +166,7 @@ class GroupSession:
         describe: Callable[[str], Awaitable[TopicRange]],
         run_callback: RunCallback,
         owner: object,
+        backlog: Backlog,
     ) -> None:
         """Prepare a session, which `join` starts.
 
@@ -172,6 +213,18 @@ class GroupSession:
         # Set when the first partitions are open.
         self._joined = asyncio.Event()
         self._current: CurrentBatch | None = None
+        self._portion: Portion | None = None
+        # Whether a partition may wait to be released.
+        self._has_revoked = False
+        self._backlog = backlog
+        # The session has dealt with the losses up to this serial.
+        self._losses_seen_at = backlog.failed_at
+        # The session's event loop; None before `join`.
+        self._loop: asyncio.AbstractEventLoop | None = None
+        # Whether the program has called `stop`.
+        self._is_stopped = False
+        # Leaves the group until the program's next request; None while the member is in it.
+        self._absence: asyncio.Task[None] | None = None
         # Lost partitions with processed records that are not committed; see `_resume`.
         self._lost: dict[TopicPartition, HeldPartition] = {}
         # The partitions of the open transaction; None if there is none.
@@ -215,15 +268,64 @@ class GroupSession:
     @property
     def is_finished(self) -> bool:
         """Whether the program has reached the end, and cannot have anything left to commit."""
-        is_idle = self.has_ended and self._in_transaction is None
-        return is_idle and (self._settings.auto_commit or not self._uncommitted())
+        return self.has_ended and self.may_step_out
+
+    @property
+    def may_step_out(self) -> bool:
+        """Whether the program cannot have anything left to commit."""
+        if self._in_transaction is not None:
+            return False
+        return self._settings.auto_commit or not self._uncommitted()
 
     def mark_processed(self) -> None:
         """Mark the records in progress as processed."""
         self._request_count += 1
+        if IS_CALLED_BACK.get():
+            return
+        portion = self._portion
+        if portion is not None and portion.is_returned:
+            for held, start in portion.starts.items():
+                self._await_results(held, start)
+            self._portion = None
         current = self._current
-        if current is not None and not IS_CALLED_BACK.get():
+        if portion is None and current is not None:
+            if current.held.position != current.taken:
+                self._await_results(current.held, current.held.position or 0)
             current.held.position = current.taken
+
+    def _await_results(self, held: HeldPartition, offset: int) -> None:
+        """Keep automatic commits before an input that ends now, until its results are written."""
+        if self._settings.auto_commit:
+            held.pending.add(self._backlog.next_serial(), offset, self._safe_serial)
+
+    def _safe_serial(self) -> float:
+        """Return a serial before which no result is unacknowledged or lost."""
+        serial = self._backlog.oldest_serial()
+        for loss in self._backlog.losses_since(self._losses_seen_at):
+            serial = min(serial, loss.first_serial)
+        return serial
+
+    def stop(self) -> None:
+        self._is_stopped = True
+        if self._loop is not None:
+            call_soon(self._loop, self._arrived.set)
+
+    def note_loop_end(self, *, is_interrupted: bool = False) -> None:
+        """Leave the group soon if a loop has ended for good, but its consumer lives on.
+
+        Python's prompt and notebooks keep the last exception, and with it the consumer.
+        """
+        request_count = self._request_count
+        last_error = id(getattr(sys, "last_value", None))
+
+        def check() -> None:
+            is_idle = request_count == self._request_count and not self._waiting_count
+            is_uncaught = id(getattr(sys, "last_value", None)) != last_error
+            if is_idle and (is_uncaught or (is_interrupted and self.may_step_out)):
+                self._begin_absence()
+
+        if self._loop is not None and not self.is_closed:
+            call_soon(self._loop, self._loop.call_later, INTERRUPTED_S, check)
 
     def begin_loop(self) -> None:
         """Rewind to the records that an earlier loop left in progress, by `break` or an error."""
@@ -244,20 +346,25 @@ class GroupSession:
             current.taken,
         )
 
-    def take(self, is_in_loop: bool = False) -> Record | None:
+    def take_record(self, is_in_loop: bool = False) -> Record | None:
         """Mark the records in progress as processed, and return the next record.
 
         Returns None if that record has not arrived: call `wait`.
         """
-        # These lines run for every record, so they call no Python function.
+        # These lines run for every record, so without producers they call no Python function.
         self._request_count += 1
         current = self._current
-        if current is None:
+        if self._portion is not None or current is None:
             return None
         held = current.held
         taken = current.taken
+        backlog = self._backlog
+        if backlog.producers and held.position != taken:
+            self._await_results(held, held.position or 0)
+        if backlog.failed_at > self._losses_seen_at:
+            return None
         held.position = taken
-        if held.is_leaving or self._failure is not None:
+        if held.is_leaving or self._failure is not None or self._is_stopped:
             return None
         # If Ctrl-C interrupts the next lines, the next call decodes the records again, and loses
         # none.
@@ -282,10 +389,12 @@ class GroupSession:
     def take_batch(
         self, is_in_loop: bool = False, record_count_max: int | None = None
     ) -> Batch | None:
-        """Like `take`, for the rest of the batch, or for its next `record_count_max` records."""
+        """Like `take_record`, for the rest of the batch, or for `record_count_max` records."""
         self.mark_processed()
         current = self._current
         if current is None or current.held.is_leaving or self._failure is not None:
+            return None
+        if self._portion is not None or self._is_stopped or self._has_new_losses:
             return None
         part = current.next_part(record_count_max)
         if part.is_gap:
@@ -297,6 +406,21 @@ class GroupSession:
         current.is_in_loop = is_in_loop
         return part
 
+    def begin_portion(self) -> None:
+        """Mark the records in progress as processed, before a call of `collect`."""
+        self.mark_processed()
+        self._portion = self._portion or Portion()
+
+    def take_portion(self) -> list[Record]:
+        """Return the records that `collect` has gathered.  They are then in progress."""
+        portion = self._portion
+        if portion is None or self.is_closed:
+            return []
+        portion.is_returned = True
+        if not portion.records:
+            self._portion = None
+        return portion.records
+
     def begin_transaction(self) -> None:
         """Begin a transaction that covers the records in progress.
 
@@ -307,6 +431,8 @@ class GroupSession:
             raise InvalidRequest("consumer", problem)
         current = self._current
         partitions = [] if current is None else [current.held]
+        if self._portion is not None:
+            partitions += self._portion.starts
         if not self._settings.auto_commit:
             for each in (self._dropped, *self._held.values()):
                 if each is not None and each.position != each.committed:
@@ -315,7 +441,8 @@ class GroupSession:
 
     def check_complete(self, *, is_client_closed: bool = False) -> None:
         """Raise InvalidRequest if the client was closed before the program reached `end`."""
-        if (self._is_cut_off or is_client_closed) and self._end and not self.has_ended:
+        is_over = self.has_ended or self._is_stopped
+        if (self._is_cut_off or is_client_closed) and self._end and not is_over:
             raise closed_before_end()
 
     # --- Progress ---
@@ -326,24 +453,98 @@ class GroupSession:
         Raises the errors of `GroupConsumer.__anext__`.
         """
         FORKS.check()
+        self._put_back_portion()
+        self._portion = None
         self._waiting_count += 1
         try:
             await self.join()
-            while not (self.is_closed or self.has_ended):
-                if self._failure is not None:
-                    raise self._failure
-                if self._is_current_batch_needed():
-                    return True
-                if self._ready:
-                    self._receive(self._ready.popleft())
-                elif self._is_at_end():
-                    self.has_ended = True
-                else:
-                    self._arrived.clear()
-                    await self._arrived.wait()
+            if await self._until_batch():
+                return True
+            await self._reach_end()
             return False
         finally:
             self._waiting_count -= 1
+
+    async def collect(self, count_max: int, timeout_s: float) -> None:
+        """Fill the portion until it is full, or the time is up.  Otherwise like `wait`."""
+        FORKS.check()
+        portion = self._portion
+        assert portion is not None, "`begin_portion` comes first"
+        # A cancelled call may have left records.
+        if portion.is_leaving or len(portion.records) > count_max or self._has_new_losses:
+            self._put_back_portion()
+        self._waiting_count += 1
+        try:
+            await self.join()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(None if timeout_s == math.inf else timeout_s):
+                    while len(portion.records) < count_max and await self._until_batch():
+                        current = self._current
+                        assert current is not None, "a batch has arrived"
+                        start = current.taken
+                        if records := current.take_records(count_max - len(portion.records)):
+                            portion.starts.setdefault(current.held, start)
+                            portion.records += records
+                if not portion.records:
+                    await self._reach_end()
+            if self._failure is not None:
+                raise self._failure
+        finally:
+            self._waiting_count -= 1
+
+    async def _until_batch(self) -> bool:
+        """Wait for a current batch; return False at the end, or if the portion must not grow."""
+        if self._has_revoked:
+            self._due.set()
+        while not (self.is_closed or self.has_ended):
+            if self._failure is not None:
+                raise self._failure
+            self._check_results()
+            if self._is_stopped or (self._portion is not None and self._portion.is_leaving):
+                break
+            self._end_absence()
+            if self._is_current_batch_needed():
+                return True
+            if self._ready:
+                self._receive(self._ready.popleft())
+            elif self._is_at_end():
+                break
+            else:
+                self._arrived.clear()
+                await self._arrived.wait()
+        return False
+
+    async def _reach_end(self) -> None:
+        """Wait for the last results, so that the loop raises their failure instead of ending."""
+        if self.is_closed or self.has_ended:
+            return
+        # Lets a partition move during the wait.
+        if self._current is not None and self._in_transaction is None:
+            self._current = None
+        if self._has_pending_inputs():
+            await self._backlog.flush(self._backlog.next_serial())
+            self._check_results()
+        self.has_ended = True
+
+    def _put_back_portion(self) -> None:
+        """Empty the portion, so that the program gets its records later."""
+        if self._portion is not None:
+            for held, start in self._portion.starts.items():
+                self._rewind(held, start)
+            self._portion.starts = {}
+            self._portion.records = []
+
+    def _rewind(self, held: HeldPartition, offset: int | None) -> None:
+        if self._current is not None and self._current.held is held:
+            self._current = None
+        held.position = offset
+        if not held.is_leaving:
+            _cancel_read(held)
+            self._move(held, offset)
+            held.is_at_end = False
+            self.has_ended = False
+            self._read_next(held)
+        self._due.set()
 
     def _is_current_batch_needed(self) -> bool:
         """Return whether the program still needs the current batch.  If not, drop the batch."""
@@ -377,7 +578,7 @@ class GroupSession:
     async def commit(self) -> None:
         """Commit the processed records.  Raises the errors of `GroupConsumer.commit`."""
         if self._leaving is None:
-            await self._commit()
+            await self._commit(is_automatic=False)
         elif self._uncommitted():
             problem = (
                 "it is closed, so the group reads its last records again: commit before the "
@@ -390,9 +591,15 @@ class GroupSession:
         async with self._committing:
             pass
 
-    def _uncommitted(self) -> Mapping[TopicPartition, int]:
-        """Return the position of each partition whose position is not committed yet."""
-        found = [(held, held.position) for held in tuple(self._held.values())]
+    def _processed(self, held: HeldPartition) -> int | None:
+        """Return the offset after the processed records of a partition."""
+        portion = self._portion
+        return held.position if portion is None else portion.starts.get(held, held.position)
+
+    def _uncommitted(self, *, is_automatic: bool = False) -> Mapping[TopicPartition, int]:
+        """Return the offset to commit for each partition that has a new one."""
+        offset_of = self._safe_offset if is_automatic else self._processed
+        found = [(held, offset_of(held)) for held in tuple(self._held.values())]
         # Read `_in_transaction` after the positions, because the program's thread may begin a
         # transaction at any moment.
         covered = self._in_transaction or ()
@@ -407,16 +614,61 @@ class GroupSession:
     async def _commit_periodically(self) -> None:
         while self._settings.auto_commit:
             await asyncio.sleep(self._settings.commit_interval_s)
+            if self._has_pending_inputs():
+                self._backlog.hurry()
+            if self._has_new_losses:
+                self._arrived.set()
             await self._commit_if_possible()
 
-    async def _commit(self) -> None:
+    async def _commit(self, *, is_automatic: bool = True) -> None:
         # One commit at a time, so that an older one cannot arrive last.
         async with self._committing:
-            settled = await self._member.commit(self._uncommitted)
+            serial = self._backlog.next_serial()
+            uncommitted = partial(self._uncommitted, is_automatic=is_automatic)
+            settled = await self._member.commit(uncommitted)
             for partition, offset in settled.items():
                 if partition in self._held:
                     self._held[partition].committed = offset
+                    if not is_automatic:
+                        self._held[partition].pending.released_at = serial
             self._dropped = None
+
+    # --- Results ---
+
+    @property
+    def _has_new_losses(self) -> bool:
+        return self._backlog.failed_at > self._losses_seen_at
+
+    def _safe_offset(self, held: HeldPartition) -> int | None:
+        """Return the offset after the processed records whose results are acknowledged."""
+        # Read the position first: the program's thread notes an input before it moves past it.
+        processed = self._processed(held)
+        pending = held.pending.first_offset(self._safe_serial)
+        return processed if pending is None else pending
+
+    def _has_pending_inputs(self) -> bool:
+        offsets = (held.pending.first_offset(self._safe_serial) for held in self._held.values())
+        return any(offset is not None for offset in offsets)
+
+    def _check_results(self) -> None:
+        """If a result has failed, go back to the inputs that depend on it, and raise its error."""
+        current = self._current
+        if not self._has_new_losses or (current and current.taken != current.held.position):
+            return
+        losses = self._backlog.losses_since(self._losses_seen_at)
+        first = min(losses, key=lambda loss: loss.first_serial)
+        partitions = [*self._held.values(), *self._lost.values()]
+        starts = [held.pending.first_offset(lambda: first.first_serial) for held in partitions]
+        is_affected = any(start is not None for start in starts)
+        if is_affected:
+            self._put_back_portion()
+            for held in partitions:
+                if (start := held.pending.first_offset(self._safe_serial)) is not None:
+                    self._rewind(held, start)
+                    held.pending = PendingInputs()
+        self._losses_seen_at = losses[-1].failed_at
+        if is_affected:
+            raise first.error
 
     # --- Transactions ---
 
@@ -439,6 +691,7 @@ class GroupSession:
                     result = []
                 for held, each in zip(partitions, offsets, strict=True):
                     held.committed = each.offset
+                    held.pending = PendingInputs()
         except BaseException as error:
             try:
                 if isinstance(error, PartitionNotAssigned):
@@ -456,7 +709,7 @@ class GroupSession:
         return log_pb2.GroupOffset(
             topic=topic,
             partition=partition,
-            offset=held.position,
+            offset=self._processed(held),
             # A transaction without records has no sequences.  The cluster cannot recognise its
             # retry, and would refuse that retry because of `previous_offset`.
             previous_offset=(held.committed or 0) if has_records else None,
@@ -477,16 +730,10 @@ class GroupSession:
 
         The program then gets the transaction's input again.
         """
+        self._put_back_portion()
         for held in self._in_transaction or ():
-            if self._current is not None and self._current.held is held:
-                self._current = None
-            held.position = held.committed
-            if not held.is_leaving:
-                _cancel_read(held)
-                self._move(held, held.committed)
-                held.is_at_end = False
-                self.has_ended = False
-                self._read_next(held)
+            self._rewind(held, held.committed)
+            held.pending = PendingInputs()
         self._in_transaction = None
         self._dropped = None
         self._due.set()
@@ -494,6 +741,7 @@ class GroupSession:
     # --- Reading ---
 
     def _read_next(self, held: HeldPartition) -> None:
+        held.has_begun = True
         held.task = asyncio.create_task(held.reader.next())
         held.task.add_done_callback(lambda _: self._on_read(held))
 
@@ -595,13 +843,17 @@ class GroupSession:
         if self.is_closed:
             return
         if not self._tasks:
+            self._loop = asyncio.get_running_loop()
             self._heartbeats = [self._start_task(self._run_membership)]
             works = (self._follow_assignment, self._commit_periodically, self._watch_handler)
             self._tasks = [self._start_task(work) for work in works]
+        if self._absence is not None:
+            await asyncio.wait([self._absence])
+            self._end_absence()
         if not self._joined.is_set():
             await self._joined.wait()
-            if self._failure is not None:
-                raise self._failure
+        if self._failure is not None and not self.has_ended:
+            raise self._failure
 
     def _start_task(self, work: Callable[[], Awaitable[None]]) -> asyncio.Task[None]:
         async def run() -> None:
@@ -615,7 +867,16 @@ class GroupSession:
         return task
 
     async def _run_membership(self) -> None:
-        """Find the offsets to stop at, if any.  Then join the group, and send heartbeats."""
+        """Join the group, and send heartbeats."""
+        await self.find_ends()
+        await self._member.run()
+
+    @property
+    def starts_at_end(self) -> bool:
+        return self._start == LATEST
+
+    async def find_ends(self) -> None:
+        """Find the offsets to stop at, if there is an end."""
         if self._end == LATEST and not self._ends:
             ranges = [await self._describe(topic) for topic in self.topics]
             self._ends = {
@@ -623,7 +884,6 @@ class GroupSession:
                 for topic, found in zip(self.topics, ranges, strict=True)
                 for each in found.partitions
             }
-        await self._member.run()
 
     async def _follow_assignment(self) -> None:
         """Open the assigned partitions, and release the revoked ones, until cancelled."""
@@ -652,10 +912,7 @@ class GroupSession:
             if request_count != self._request_count or (is_idle and not self._is_in_callback):
                 request_count = self._request_count
                 active_at = now()
-                if not self._heartbeats:
-                    # The member left after a timeout, and now joins again.
-                    self._heartbeats = [self._start_task(self._run_membership)]
-            elif self._heartbeats and now() - active_at >= timeout_s:
+            elif self._absence is None and now() - active_at >= timeout_s:
                 logger.warning(
                     "processing timed out, so the consumer leaves the group until the program "
                     "asks for the next record, and another consumer repeats this one: find where "
@@ -663,8 +920,29 @@ class GroupSession:
                     self.group,
                     timeout_s,
                 )
-                await self._leave()
-                self._member.reset()
+                self._begin_absence()
+
+    async def step_out(self) -> None:
+        """Commit, and leave the group until the program asks for the next record."""
+        await self._flush_results()
+        self._begin_absence()
+        if self._absence is not None:
+            await asyncio.wait([self._absence])
+
+    def _begin_absence(self) -> None:
+        async def leave() -> None:
+            await self._leave()
+            self._member.reset()
+
+        if self._absence is None and self._heartbeats and not self.is_closed:
+            self._absence = self._start_task(leave)
+            self._absence.add_done_callback(lambda _: self._arrived.set())
+
+    def _end_absence(self) -> None:
+        is_busy = self._is_in_callback or self.is_closed
+        if self._absence is not None and self._absence.done() and not is_busy:
+            self._absence = None
+            self._heartbeats = [self._start_task(self._run_membership)]
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         if task.cancelled() and not self.is_closed and task in (*self._heartbeats, *self._tasks):
@@ -696,17 +974,19 @@ class GroupSession:
 
     def _stop(self, held: HeldPartition) -> None:
         held.is_leaving = True
+        self._has_revoked = True
         _cancel_read(held)
         held.reader.close()
 
     async def _release_revoked(self) -> None:
         """Commit the partitions that move to other members, and release them."""
-        current_partition = None if self._current is None else self._current.held
-        leaving = [
-            each
-            for each in self._held.values()
-            if each.is_leaving and each is not current_partition
-        ]
+        portion = self._portion
+        in_progress = set() if portion is None else set(portion.starts)
+        if self._current is not None:
+            in_progress.add(self._current.held)
+        revoked = [each for each in self._held.values() if each.is_leaving]
+        self._has_revoked = bool(revoked)
+        leaving = [each for each in revoked if each not in in_progress]
         if not leaving:
             return
         await self._call_back(self._settings.on_revoked, [held.partition for held in leaving])
@@ -776,8 +1056,10 @@ class GroupSession:
         for each in partitions:
             held = self._held[each]
             if each in self._lost:
-                await self._resume(held, self._lost.pop(each))
-            if not held.is_leaving:
+                await self._resume(held, self._lost[each])
+                del self._lost[each]
+            # A failed result may have rewound the partition meanwhile, which starts its reader.
+            if not held.is_leaving and not held.has_begun:
                 self._read_next(held)
 
     async def _resume(self, held: HeldPartition, lost: HeldPartition) -> None:
@@ -796,6 +1078,7 @@ class GroupSession:
                 batch = await reader.next()
             if isinstance(batch, Batch) and _fingerprint(batch) == lost.fingerprint:
                 held.fingerprint = lost.fingerprint
+                held.pending = lost.pending
                 self._move(held, lost.position)
                 await self._commit_if_possible()
 
@@ -841,9 +1124,25 @@ class GroupSession:
                 await _end(self._tasks)
                 if self._held and calls_back:
                     await self._call_back(self._settings.on_revoked, self._held)
+                await self._flush_results()
         finally:
-            self._leaving = self._leaving or asyncio.create_task(self._leave())
+            self._leaving = self._leaving or asyncio.create_task(self._leave_for_good())
             await asyncio.shield(self._leaving)
+
+    async def _flush_results(self) -> None:
+        if self._has_pending_inputs():
+            await self._backlog.flush_briefly()
+
+    async def _leave_for_good(self) -> None:
+        if self._has_pending_inputs():
+            logger.warning(
+                "a consumer closes without committing its last records, because their results "
+                "are not acknowledged: the group reads them again group=%r",
+                self.group,
+            )
+        if self._absence is not None:
+            await asyncio.wait([self._absence])
+        await self._leave()
 
     async def cut_off(self) -> None:
         """Close, because the client closes."""

@@ -20,7 +20,7 @@ from weakref import finalize
 from distlog.client.consuming.group_session import GroupSession, run_callback
 from distlog.client.consuming.queue_session import QueueSession
 from distlog.client.group_values import OnChange, TopicPartition
-from distlog.client.loop_thread import LoopThread, Work
+from distlog.client.loop_thread import LoopThread, Work, call_soon
 from distlog.client.transport.attempts import OnRetry
 from distlog.client.transport.routing import Routing
 from distlog.errors import DistlogError, InvalidRequest
@@ -71,8 +71,7 @@ class GroupThread:
     def call_in_program(self, callback: Callable[[], object]) -> None:
         """Schedule a callback in the program's event loop, unless that loop is closed."""
         if self._loop is not None:
-            with contextlib.suppress(RuntimeError):
-                self._loop.call_soon_threadsafe(callback)
+            call_soon(self._loop, callback)
 
     async def run_callback(self, callback: OnChange, partitions: frozenset[TopicPartition]) -> None:
         """Run `on_assigned` or `on_revoked` in the program's event loop, and wait for its end."""

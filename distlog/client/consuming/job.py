@@ -27,7 +27,7 @@ from distlog.client.arguments import (
 )
 from distlog.client.delays import DELAY_MAX_S
 from distlog.client.loop_thread import SIGNAL_INTERVAL_S
-from distlog.client.values import DEFAULT_TOPIC, NULL, Headers
+from distlog.client.values import DEFAULT_TOPIC, NULL, Headers, offset_in
 from distlog.errors import DistlogError, InvalidRequest
 
 ACCEPT = log_pb2.JOB_ACTION_ACCEPT
@@ -201,6 +201,21 @@ class Settler(Protocol):
     def settle(self, job: Job, outcome: Outcome) -> Confirmation: ...
 
 
+class NoSession:
+    """Stands for the session in a copy of a job, such as a pickled one."""
+
+    @property
+    def settings(self) -> WorkerSettings:
+        raise _only_a_copy()
+
+    def settle(self, job: Job, outcome: Outcome) -> Confirmation:
+        raise _only_a_copy()
+
+
+def _only_a_copy() -> InvalidRequest:
+    return InvalidRequest("job", "this is a copy: give the outcome to the job of the worker")
+
+
 class Outcome(NamedTuple):
     action: log_pb2.JobAction
     delay_ms: int = 0
@@ -250,6 +265,7 @@ class Job:
         "offset",
         "partition",
         "seen",
+        "serial",
         "shard",
         "timestamp_ms",
         "topic",
@@ -268,7 +284,7 @@ class Job:
     ) -> None:
         self.topic = topic
         self.partition = partition
-        self.offset = message.offset
+        self.offset = offset_in(partition)(message.offset)
         self.value: bytes = NULL if message.is_null else message.value
         self.key = message.key if message.HasField("key") else None
         self.headers: Headers = (
@@ -280,7 +296,7 @@ class Job:
         self.attempt = message.delivery_count
         # The remaining attributes are for the session.
         self._session = session
-        self.id = partition_id, self.offset
+        self.id = partition_id, message.offset
         self.shard = shard
         # Whether a worker was lost while it had this job.  The session then announces the job.
         self.was_lost = message.was_lost
@@ -288,6 +304,8 @@ class Job:
         self.is_trial = self.was_lost and message.is_trial
         # Whether the program has received the job.
         self.is_taken = False
+        # The serial of that moment; see `PendingJobs`.
+        self.serial = 0
         # Whether the session has sent the job back, at its time limit or because it waited too
         # long.
         self.is_late = False
@@ -297,6 +315,11 @@ class Job:
         self.confirmation: Confirmation | None = None
         # Called in the session's thread at the time limit.
         self.interrupt: Callable[[], object] | None = None
+
+    def __getstate__(self) -> tuple[None, dict[str, object]]:
+        """Return the slots of a copy, which has the record but not its lock."""
+        slots = {name: getattr(self, name) for name in Job.__slots__}
+        return None, slots | {"_session": NoSession(), "confirmation": None, "interrupt": None}
 
     def __repr__(self) -> str:
         return (

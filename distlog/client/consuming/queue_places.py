@@ -48,6 +48,7 @@ from distlog.client.consuming.job_threads import (
     paused_gc,
 )
 from distlog.client.consuming.queue_session import QueueSession
+from distlog.client.loop_thread import call_soon
 from distlog.client.monkey_patches import green_threads
 from distlog.errors import WorkerStuck
 
@@ -125,6 +126,7 @@ class Places:
         self._error: WorkerStuck | None = None
 
     def __enter__(self) -> Self:
+        self._session.begin_run()
         is_main = threading.current_thread() is threading.main_thread() and not green_threads()
         self._blocks_main = self._blocks_caller and is_main
         if (
@@ -189,7 +191,9 @@ class Places:
         if parked is None or not self._session.is_open:
             return
         if is_accepted:
-            parked.accept()
+            # The parked delivery depends on the same results.
+            parked.serial = job.serial
+            self._session.finish(parked)
         else:
             self._session.give_back(parked)
 
@@ -341,7 +345,7 @@ def handler_ended(session: QueueSession, job: Job, error: BaseException | None) 
         )
     if job.confirmation is None and session.is_open:
         if error is None:
-            job.accept()
+            session.finish(job)
         elif not job.is_late:
             job.retry(reason=error)
 
@@ -403,11 +407,3 @@ def _is_from_signal_handler(error: BaseException) -> bool:
             if value is caller or (type(value) is tuple and value and value[-1] is caller):
                 return True
     return False
-
-
-def call_soon(
-    loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *arguments: object
-) -> None:
-    """Schedule a callback from any thread, unless the loop is closed."""
-    with contextlib.suppress(RuntimeError):
-        loop.call_soon_threadsafe(callback, *arguments)

@@ -10,6 +10,7 @@ Invariants
 - There is a stream for each shard (queue_streams.py).  Its `held` has every job whose lock the
   leader should renew.  A new call names these jobs, and repeats the unconfirmed outcomes.
 - Only the program accepts a job.  Every other end of a job gives the job back to the queue.
+- The job of a handler that has returned stays locked until its results are settled (`PendingJobs`).
 - If a worker crashes, the leader counts an attempt only for the jobs whose start it knows.  The
   session reports a start after the job has begun, which costs no time.
 - A job whose last worker was lost may crash this worker before that report.  So such a job is
@@ -30,6 +31,7 @@ import grpc.aio
 from distlog.api.log.v1 import log_pb2
 from distlog.client.consuming.job import (
     ACCEPT,
+    ACCEPTED,
     RETURN,
     RETURNED,
     Confirmation,
@@ -39,8 +41,11 @@ from distlog.client.consuming.job import (
     WorkerSettings,
     retry_of,
 )
+from distlog.client.consuming.pending_jobs import PendingJobs
 from distlog.client.consuming.queue_streams import QueueStream, Sent, Turns
 from distlog.client.delays import DELAY_MAX_S
+from distlog.client.loop_thread import call_soon
+from distlog.client.producing.backlog import Backlog, Source
 from distlog.client.responses import leader_of
 from distlog.client.transport.attempts import Deadline, is_retried, read_error
 from distlog.client.transport.placement import placement_of
@@ -98,8 +103,8 @@ REASON_COUNT_MAX = 200
 class QueueSession:
     """One worker's membership in a queue.
 
-    `take`, `settle`, `give_back`, `wake`, `stop` and `fail` work in any thread.  The coroutines run
-    in the session's event loop.
+    The methods of "the program's side" work in any thread.  The coroutines run in the session's
+    event loop.
     """
 
     def __init__(
@@ -108,6 +113,7 @@ class QueueSession:
         settings: WorkerSettings,
         member_id: str,
         on_change: Callable[[], object],
+        backlog: Backlog,
     ) -> None:
         """Prepare a session, which `join` starts.
 
@@ -118,6 +124,12 @@ class QueueSession:
         self._routing = routing
         self._member_id = member_id
         self._on_change = on_change
+        self._backlog = backlog
+        self._pending = PendingJobs(backlog)
+        # The producers that were open when `run` began.
+        self._shared_producers: Sequence[Source] = ()
+        # The error of a result that has stopped such a producer, for `run` to raise.
+        self._result_failure: DistlogError | None = None
         # Jobs that wait for the program.
         self._ready: deque[Job] = deque()
         # By shard.  Streams are added, and never removed.
@@ -177,6 +189,7 @@ class QueueSession:
             job = self._ready.popleft()
         except IndexError:
             return None
+        job.serial = self._backlog.next_serial()
         job.is_taken = True
         self._is_stalled = False
         if not job.was_lost:
@@ -230,6 +243,18 @@ class QueueSession:
         self.wake()
         return confirmation
 
+    def finish(self, job: Job) -> None:
+        """Accept a job whose handler has returned, as soon as its results are acknowledged."""
+        if self._pending.must_wait(job):
+            job.confirmation = Confirmation(ACCEPTED)
+            self._pending.add(job)
+            self.wake()
+        else:
+            job.accept()
+
+    def begin_run(self) -> None:
+        self._shared_producers = tuple(self._backlog.producers)
+
     def stop(self) -> None:
         self.is_stopped = True
         self._call_soon(self._changed)
@@ -254,6 +279,8 @@ class QueueSession:
 
     def _wake_senders(self) -> None:
         self._is_woken = False
+        if self._pending:
+            self._pending.added.set()
         for stream in self._streams.values():
             stream.work.set()
 
@@ -266,10 +293,8 @@ class QueueSession:
         self._is_abandoned = True
 
     def _call_soon(self, callback: Callable[[], object]) -> None:
-        # The loop may be closed.
-        with contextlib.suppress(RuntimeError):
-            if self._loop is not None:
-                self._loop.call_soon_threadsafe(callback)
+        if self._loop is not None:
+            call_soon(self._loop, callback)
 
     # --- The life of the session ---
 
@@ -287,7 +312,8 @@ class QueueSession:
 
         Raises OutcomeUnknown after the client's timeout, and the session's failure.
         """
-        waiting = self._unconfirmed()
+        pending = [job.confirmation for job in self._pending.jobs() if job.confirmation]
+        waiting = self._unconfirmed() + pending
         try:
             async with asyncio.timeout(self.settings.timeout_s):
                 await self._until(lambda: all(each.is_done for each in reversed(waiting)))
@@ -295,13 +321,28 @@ class QueueSession:
             cause = f"no leader confirmed the outcomes within {self.settings.timeout_s:g} s"
             raise OutcomeUnknown(cause) from None
 
+    async def end_run(self) -> None:
+        """Wait for the results of the last handlers.  Raises the error of a stopped producer."""
+        if self._pending and self.is_open:
+            await self._backlog.flush(self._backlog.next_serial())
+            self._release_pending()
+        if self._result_failure is not None:
+            error = self._result_failure
+            self._result_failure = None
+            raise error
+
     async def close(self, error: BaseException | None = None) -> None:
         """Give back the jobs without an outcome, store all outcomes, and leave.
 
         Args:
             error: The exception that made the jobs in progress fail.  They are then retried.
         """
-        self._begin_leaving(error)
+        self.is_stopped = True
+        try:
+            if self._pending and self.is_open:
+                await self._backlog.flush_briefly()
+        finally:
+            self._begin_leaving(error)
         if self._task is None:
             self._end()
         elif not self.has_left:
@@ -327,6 +368,9 @@ class QueueSession:
         self.is_stopped = True
         self._is_leaving = True
         self._ready.clear()
+        self._release_pending()
+        for job in self._pending.take_all():
+            self._decide(job, RETURNED)
         for job in self._held_jobs():
             if job.confirmation is None and not job.is_late:
                 if job.is_taken and error is not None:
@@ -361,6 +405,7 @@ class QueueSession:
 
     async def _run(self) -> None:
         ticking = asyncio.create_task(self._tick_for_ever())
+        releasing = asyncio.create_task(self._release_for_ever())
         try:
             async with self._further_tasks:
                 await self._run_stream(self._streams[0])
@@ -368,11 +413,14 @@ class QueueSession:
             self.failure = errors.exceptions[0]
         finally:
             ticking.cancel()
+            releasing.cancel()
             self._end()
 
     def _end(self) -> None:
         self.is_stopped = True
         self.has_left = True
+        for job in self._pending.take_all():
+            self._decide(job, RETURNED)
         unknown = self._unconfirmed()
         self._ready.clear()
         for stream in self._streams.values():
@@ -483,6 +531,42 @@ class QueueSession:
                 deadline,
                 done=TopicExists,
             )
+
+    # --- Results ---
+
+    async def _release_for_ever(self) -> None:
+        while True:
+            await self._pending.wait()
+            self._release_pending()
+
+    def _release_pending(self) -> None:
+        """Accept the jobs whose results are acknowledged, and retry those with a failed result."""
+        failed = []
+        for job, error in self._pending.take_settled():
+            if error is None:
+                self._decide(job, ACCEPTED)
+            else:
+                self._decide(job, retry_of(self.settings, job, None, error))
+                failed.append(error)
+        if failed:
+            logger.warning(
+                "a producer has lost records, so the jobs that were running are retried "
+                "group=%r jobs=%d problem=%s",
+                self.settings.group,
+                len(failed),
+                failed[0],
+            )
+            if any(producer.failure in failed for producer in self._shared_producers):
+                # Otherwise all further jobs would fail, and become dead letters.
+                self._result_failure = failed[0]
+                self.stop()
+        self._wake_senders()
+
+    def _decide(self, job: Job, outcome: Outcome) -> None:
+        """Queue the final outcome of a pending job."""
+        assert job.confirmation is not None, "`finish` gives the job a confirmation"
+        job.confirmation.outcome = outcome
+        self._streams[job.shard].outcomes.append((job, job.confirmation))
 
     # --- One call of a stream ---
 
@@ -846,6 +930,8 @@ class QueueSession:
                     self._is_stalled = True
                     self._return_early(job)
             self._check_silence(stream)
+        if self._pending:
+            self._backlog.hurry()
         if self._is_abandoned and not held:
             self._begin_leaving()
         self._wake_senders()

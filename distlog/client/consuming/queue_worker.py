@@ -37,13 +37,13 @@ from distlog.client.consuming.queue_places import (
     AsyncHandlers,
     HandlerInterrupted,
     Places,
-    call_soon,
     failure_in,
     handler_cancelled,
     handler_ended,
     handler_exited,
 )
 from distlog.client.consuming.queue_session import QueueSession
+from distlog.client.loop_thread import call_soon
 
 
 class QueueWorker:
@@ -103,6 +103,9 @@ class QueueWorker:
         applies if the handler has given the job an outcome itself.  Each job has its own task, with
         a copy of the caller's context variables.  The task is cancelled at the job's time limit.
 
+        A job is accepted only after the records that this client's producers have taken are
+        acknowledged.  If such a record fails, the jobs that were running at its call are retried.
+
         Also raises the errors of `__anext__`.
 
         Args:
@@ -112,6 +115,7 @@ class QueueWorker:
         Raises:
             WorkerStuck: All handlers ignore their time limit, or one handler blocks the event loop
                 beyond that limit.
+            DistlogError: Results have failed, and a producer from before this call has stopped.
         """
         check_type("handler", handler, Callable, "a function")
         check_concurrency(concurrency)
@@ -137,6 +141,7 @@ class QueueWorker:
                 finally:
                     cancel()
                     await asyncio.gather(*tasks, return_exceptions=True)
+            await self._in_session(self._session.end_run())
         finally:
             if not self._is_in_block:
                 await self.close()

@@ -95,9 +95,10 @@ class AtomicWrites:
                 if isinstance(error, ShardUnavailable) or not deadline.allows():
                     raise
         offsets = [0] * len(writes)
-        for ((_, partition), each), base in zip(places.items(), response.base_offsets, strict=True):
-            for offset, place in enumerate(each, base):
-                offsets[place] = offset_in(partition)(offset)
+        for (topic, partition), base in zip(places, response.base_offsets, strict=True):
+            offset_type = offset_in(partition, of_several=self._partitions.count(topic) > 1)
+            for offset, place in enumerate(places[topic, partition], base):
+                offsets[place] = offset_type(offset)
         return offsets
 
     async def _shard_of(

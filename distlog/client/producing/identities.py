@@ -60,6 +60,8 @@ class ProducerIdentity:
     attributes_known: int = 0
     # The client's `producer_byte_rate`; 0: it has none.
     rate_max: int = 0
+    # The limit for a record of that topic; 0: the node has not named it.
+    record_size_max: int = 0
     # The next sequence, by topic and partition.
     sequences: Counter[tuple[str, int]] = field(default_factory=Counter)
 
@@ -208,4 +210,5 @@ async def open_identity(
         answer.partition_count or 1,
         answer.attributes_known,
         answer.producer_byte_rate,
+        answer.record_size_max,
     )

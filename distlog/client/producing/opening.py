@@ -16,6 +16,7 @@ from distlog.client.producing.identities import ProducerIdentity, open_identity
 from distlog.client.transport.attempts import Deadline, is_retried
 from distlog.client.transport.placement import shards_to_call
 from distlog.client.transport.routing import Routing
+from distlog.client.values import DEFAULT_TOPIC
 from distlog.errors import (
     DistlogError,
     OutcomeUnknown,
@@ -51,8 +52,12 @@ async def open_for_topic(
     shards = await _shards_of(routing, topic, partition, deadline)
     used = sorted(set(shards))
     if producer_id:
-        return await _take_over(routing, producer_id, used, deadline), shards
-    return await _open_new(routing, used, deadline), shards
+        identity = await _take_over(routing, producer_id, used, deadline)
+    else:
+        identity = await _open_new(routing, used, deadline)
+    placement = routing.shards.placements.get(topic or DEFAULT_TOPIC)
+    identity.record_size_max = 0 if placement is None else placement.record_size_max
+    return identity, shards
 
 
 async def _shards_of(

@@ -2,37 +2,52 @@
 
 The log gets each record exactly once, and in order within each partition.
 
-    produce -> the Sender of the partition's shard -> that shard's leader -> the futures
+    produce --(the Intake)--> a window of the Pipeline --> the leader --> the futures
 
-One task runs as long as the producer.  Each shard of the topic has a sender with a window and a
-stream of its own, so a shard that is down holds up only the records for its partitions.
-After a final refusal, or `delivery_timeout_s` without progress on any shard, the producer stops for
-good, because it must not write a record behind a missing one.
+This file takes records, and flushes them at the producer's end.  The Pipeline delivers them, in one
+task that runs as long as the producer.
 
-The cluster forgets a producer that was idle for a week, and the sequences of a deleted topic.
-The producer then continues with a new identity, unless the log may hold an unacknowledged record.
-It does the same if the topic was created again on other shards.
+The producer refuses a record at its call if the topic lacks its partition, or if the record is too
+large.  It looks the topic up first, because both may have changed.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
-from collections.abc import Awaitable, Callable, Generator, Iterable, Sequence
+import math
+from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Sequence
+from concurrent.futures import Future
 from functools import partial
 from types import TracebackType
 from typing import Any, Self
 
-from distlog.api.log.v1 import log_pb2
 from distlog.base.tracing.spans import NO_TRACER, Tracer
-from distlog.client.arguments import Duration, Instant, check_type, key_of, record_time, several
+from distlog.client.arguments import (
+    Duration,
+    Instant,
+    bytes_of,
+    check_type,
+    header_pairs,
+    key_of,
+    optional_number,
+    record_time,
+    several,
+)
 from distlog.client.delays import delayed
 from distlog.client.forks import FORKS
-from distlog.client.producing.opening import admit, open_for_topic
+from distlog.client.loop_thread import call_soon
+from distlog.client.producing.backlog import LAST_FLUSH_S, Backlog
+from distlog.client.producing.intake import INTAKE_SIZE_MAX, Given, Intake, copy_outcome
 from distlog.client.producing.partitioning import Turns
-from distlog.client.producing.sender import Sender, deliver_all
-from distlog.client.producing.window import BATCH_SIZE_MAX, BatchLimits, PendingBlock, Window
+from distlog.client.producing.pipeline import FORM_SIZE_MAX, Pipeline
+from distlog.client.producing.sender import Sender
+from distlog.client.producing.window import (
+    BATCH_SIZE_MAX,
+    RECORD_COST,
+    BatchLimits,
+    Window,
+)
 from distlog.client.records import (
     NULLABLE,
     PLAIN,
@@ -43,55 +58,44 @@ from distlog.client.records import (
     stored_form,
     structured,
 )
-from distlog.client.transport.attempts import Deadline
-from distlog.client.transport.placement import placement_of
 from distlog.client.transport.routing import Routing
-from distlog.client.values import DEFAULT_TOPIC, GivenHeaders, NewRecord, offset_in
+from distlog.client.values import DEFAULT_TOPIC, GivenHeaders, NewRecord
 from distlog.errors import (
     ClientForked,
     DistlogError,
     InvalidRequest,
     OutcomeUnknown,
-    OutOfSequence,
     Overloaded,
-    PartitionCountChanged,
     PartitionNotFound,
     ProducerStopped,
-    ProducerUnknown,
     RecordTooLarge,
-    WrongShard,
 )
 from distlog.records.block import PREFIX_SIZE, Block
 from distlog.records.kafka.packing import NO_TIME
 from distlog.records.partitions import partition_of_key
-from distlog.records.producer_ids import home_of
 
 logger = logging.getLogger("distlog.client.producer")
 
 # How long a node may leave a block unanswered before the producer opens another stream.
 RESPONSE_TIMEOUT_S = 5.0
-# The node refuses the record itself, so no earlier attempt can have written it.
-NEVER_WRITTEN = (InvalidRequest, RecordTooLarge)
+# The topic may have changed since the producer learned the reason for these refusals.
+NEEDS_LOOKUP = (PartitionNotFound, RecordTooLarge)
+# A program may block its event loop between two records.  So the producer yields at this interval,
+# for enough turns to send a block.
+YIELD_INTERVAL_S = 0.05
+YIELD_TURN_COUNT = 10
+# `produce_many` reads the clock only while fewer records than this are unacknowledged.
+SLOW_COUNT_MAX = 1000
 
 
 class Producer:
     """Writes many records to one topic.  Returned by `Client.producer`.
 
-    As an async context manager, it waits for all acknowledgements on a normal exit.
+    As an async context manager, it waits for all acknowledgements on a normal exit.  After an
+    exception or a cancellation it waits for about 5 s, and logs how many records may be lost.
 
     Attributes:
         topic (str): The name of the topic.
-        producer_id (int): The id that the cluster gave the producer.
-        epoch (int): Grows each time that the id is opened again.
-        failure (DistlogError | None): The error that stopped the producer; None while it runs.
-        in_doubt_count (int): Unacknowledged records that the log may hold; set when the producer
-            stops.
-        duplicate_count (int): Records that were sent again, and that the cluster recognised as
-            already written.
-        first_offset (int | None): The offset of the first acknowledged record; None before there is
-            one.
-        last_offset (int | None): The offset of the last acknowledged record; None before there is
-            one.
         is_closed (bool): Whether the program closed the producer.
     """
 
@@ -109,71 +113,108 @@ class Producer:
         tracer: Tracer = NO_TRACER,
         partition: int | None = None,
         shards: Sequence[int] = (0,),
-        pack: Callable[[Block], Block] = lambda block: block,
+        pack: Callable[[Block], Block] | None = None,
         rate_max: int = 0,
+        record_size_max: int = 0,
+        stop_on_failure: bool = True,
+        backlog: Backlog | None = None,
     ) -> None:
         """Start the producer's task.  `Client.open_producer` explains the other arguments.
 
         Args:
             partition: The partition of all records; None to choose it for each record.
             shards: The shard of each partition of the topic.
-            pack: Compresses a block.
+            pack: Compresses a block; None for no compression.
             rate_max: The client's quota in bytes per second; 0 if it has none.
+            record_size_max: The topic's limit; 0 if the node has not named it.
+            backlog: The backlog of the client.
         """
         self.topic = topic
-        self.producer_id = producer_id
-        self.epoch = epoch
-        self.failure: DistlogError | None = None
-        # Whether the failure was raised to the program.
-        self.is_failure_told = False
-        self.in_doubt_count = 0
-        # See `complete_count`; None while the producer runs.
-        self._complete_count: int | None = None
-        self.duplicate_count = 0
-        self._routing = routing
-        self._delivery_timeout_s = delivery_timeout_s
-        self._response_timeout_s = min(answer_timeout_s, delivery_timeout_s)
-        self._limits = limits or BatchLimits()
-        self._loop = asyncio.get_running_loop()
-        self.first_offset: int | None = None
-        self.last_offset: int | None = None
         self.is_closed = False
-        # Set while all records are acknowledged.
-        self._idle = asyncio.Event()
-        self._idle.set()
-        self._new_window = partial(
-            Window, topic, 0, 0, self._limits, tracer, pack, rate_max, now=self._loop.time
-        )
+        self._limits = limits or BatchLimits()
+        self._is_compressed = pack is not None
         self._linger_s = linger_s
-        # By shard.  A sender stays when the topic leaves its shard, for its count of records.
-        self._senders: dict[int, Sender] = {}
-        # Their windows.  Other threads read this list.
-        self._windows: list[Window] = []
-        # The sender of each partition.  Invariant: it has `_partition_count` items, and only grows.
-        self._sender_of: list[Sender] = []
-        # The sender of all partitions; None if they are on several shards.
-        self._only: Sender | None = None
-        self._partition = partition
-        self._partition_count = 0
-        self._add_partitions(shards)
+        self._loop = asyncio.get_running_loop()
+        self._backlog = backlog or Backlog()
+        self._next_serial = self._backlog.next_serial
+        self.intake = Intake(self._take_from_intake)
+        self.pipeline = Pipeline(
+            routing,
+            topic,
+            producer_id,
+            epoch,
+            partition=partition,
+            shards=shards,
+            record_size_max=record_size_max,
+            new_window=partial(
+                Window, topic, 0, 0, self._limits, tracer, pack or (lambda block: block), rate_max
+            ),
+            delivery_timeout_s=delivery_timeout_s,
+            response_timeout_s=min(answer_timeout_s, delivery_timeout_s),
+            linger_s=linger_s,
+            stop_on_failure=stop_on_failure,
+            backlog=self._backlog,
+            on_stop=self._stopped,
+        )
         self._turns = Turns()
         self._has_nulls = False
-        # `acknowledged_count` at the last change of identity; None before the first change.
-        self._identity_renewed_at: int | None = None
+        # Whether a cancellation of the task ends it at once, without a last flush.
+        self._is_giving_up = False
+        # Whether the producer itself has cancelled its task.
+        self._is_dropped = False
+        # Records before this serial skip the batching delay when they leave the intake.
+        self._hurried_serial = 0
+        # When `produce` yields to the event loop next.
+        self._yield_at = self._loop.time() + YIELD_INTERVAL_S
+        self._backlog.producers.append(self)
         self._task = asyncio.create_task(self._run(), name=f"producer {producer_id}")
         self._task.add_done_callback(self._ended)
         FORKS.opened(self)
 
     @property
-    def acknowledged_count(self) -> int:
-        """How many records are acknowledged.
+    def producer_id(self) -> int:
+        """The id that the cluster gave the producer."""
+        return self.pipeline.producer_id
 
-        In each partition, these are the producer's first records, without a gap.
-        """
-        count = 0
-        for window in self._windows:
-            count += window.acknowledged_count
-        return count
+    @property
+    def epoch(self) -> int:
+        """Grows each time that the id is opened again."""
+        return self.pipeline.epoch
+
+    @property
+    def failure(self) -> DistlogError | None:
+        """The error that stopped the producer; None while it runs."""
+        return self.pipeline.failure
+
+    @property
+    def in_doubt_count(self) -> int:
+        """How many failed records the log may hold all the same."""
+        return self.pipeline.in_doubt_count
+
+    @property
+    def duplicate_count(self) -> int:
+        """How many records were sent again, and recognised by the cluster as already written."""
+        return self.pipeline.duplicate_count
+
+    @property
+    def first_offset(self) -> int | None:
+        """The offset of the first acknowledged record; None before there is one."""
+        return self.pipeline.first_offset
+
+    @property
+    def last_offset(self) -> int | None:
+        """The offset of the last acknowledged record; None before there is one."""
+        return self.pipeline.last_offset
+
+    @property
+    def is_spread(self) -> bool:
+        """Whether the producer's records may go to several partitions."""
+        return self.pipeline.is_spread
+
+    @property
+    def acknowledged_count(self) -> int:
+        """How many records are acknowledged."""
+        return self.pipeline.acknowledged_count
 
     @property
     def complete_count(self) -> int:
@@ -182,12 +223,13 @@ class Producer:
         The count is exact only once the producer has stopped.  With several partitions, later
         records may be acknowledged too.
         """
-        return self.acknowledged_count if self._complete_count is None else self._complete_count
+        return int(min(self.acknowledged_count, self.pipeline.first_failed_number))
 
     @property
-    def is_spread(self) -> bool:
-        """Whether the producer's records may go to several partitions."""
-        return self._partition is None and self._partition_count > 1
+    def oldest_serial(self) -> float:
+        """The serial of the oldest unacknowledged record; infinite if there is none."""
+        # The intake is read first, because records move from there to the windows.
+        return min(self.intake.oldest_serial, self.pipeline.serials.oldest)
 
     # --- What the caller does ---
 
@@ -224,21 +266,15 @@ class Producer:
         Raises:
             ProducerStopped: The producer has failed, or is closed.
             PartitionNotFound: The topic has no such partition.
+            RecordTooLarge: The record exceeds the topic's limit.  The producer goes on.
         """
         if delay_s is not None or deliver_at_ms is not None:
             headers = delayed(headers, delay_s, deliver_at_ms)
-        sender = self._only
-        if sender is None:
-            may_move = key is None and partition is None
-            partition = self._choose(key_of(key), partition)
-            if may_move and self._sender_of[partition].window.is_full:
-                partition = await self._find_room(partition)
-            sender = self._sender_of[partition]
-        if sender.window.is_full:
-            await self._wait_for_room(sender)
-        elif sender.window.next_sequence != sender.noticed_sequence:
-            await sender.let_send()
-        return self._take(value, key, headers, partition, timestamp_ms)
+        if self._loop.time() >= self._yield_at:
+            await self._yield()
+        if self.intake.items:
+            await self._empty_intake()
+        return await self._produce(value, key, headers, partition, timestamp_ms)
 
     def produce_nowait(
         self,
@@ -252,6 +288,9 @@ class Producer:
         deliver_at_ms: Instant | None = None,
     ) -> asyncio.Future[int]:
         """Take a record like `produce`, but never wait.
+
+        Only the cluster can confirm `PartitionNotFound` and `RecordTooLarge`.  So the future
+        raises these errors, and so does the next `flush` or `close`.
 
         Args:
             value: The record's value.  None, with a key, writes a tombstone.
@@ -269,21 +308,23 @@ class Producer:
         Raises:
             Overloaded: The memory is full.  The record was not taken.
             ProducerStopped: The producer has failed, or is closed.
-            PartitionNotFound: The topic has no such partition.
         """
         if delay_s is not None or deliver_at_ms is not None:
             headers = delayed(headers, delay_s, deliver_at_ms)
-        sender = self._only
-        if sender is None:
-            partition = self._choose(key_of(key), partition)
-            sender = self._sender_of[partition]
-        if sender.window.has_no_memory:
-            self.check_working()
-            raise Overloaded(
-                queue="bytes of this producer that are not acknowledged",
-                limit=self._limits.memory_size_max,
-            )
-        return self._take(value, key, headers, partition, timestamp_ms)
+        if headers:
+            headers = _repeatable(headers)
+        if not self.intake.items:
+            try:
+                return self._take_nowait(value, key, headers, partition, timestamp_ms)
+            except NEEDS_LOOKUP:
+                pass
+        self.check_room()
+        given = Future[int]()
+        self.give(checked(value, key, headers), partition, timestamp_ms, given)
+        offset = asyncio.wrap_future(given)
+        # Marks an exception as retrieved: `flush` and `close` raise the failure anyway.
+        offset.add_done_callback(lambda done: done.cancelled() or done.exception())
+        return offset
 
     async def produce_many(self, values: Iterable[bytes]) -> None:
         """Take records without keys and headers, in order.  Waits while the memory is full.
@@ -297,31 +338,15 @@ class Producer:
         Raises:
             ProducerStopped: The producer has failed, or is closed.  Closing still sends the records
                 that were already taken.
+            RecordTooLarge: A value exceeds the topic's limit.  Only the values before it are taken.
         """
         self.check_working()
-        for value in several("values", values):
-            # Saves a call for each record of a topic with one partition: there may be a million in
-            # a second.
-            partition = 0 if self._partition_count == 1 else self._choose(None, None)
-            sender = self._sender_of[partition]
-            if sender.window.is_full:
-                partition = await self._find_room(partition)
-                self.check_working()
-            elif sender.window.next_sequence != sender.noticed_sequence:
-                await sender.let_send()
-                self.check_working()
-            # The topic may have been created again on another shard during the wait.
-            sender = self._sender_of[partition]
-            window = sender.window
-            record = value
-            form = PLAIN
-            if type(value) is not bytes:
-                # Checked first, so that an invalid value changes no state.
-                (record,), form = stored_form((value,))
-            if window.record_count == window.acknowledged_count:
-                sender.begin()
-            if window.add(record, form, None, partition):
-                sender.begin_block()
+        await self._empty_intake()
+        serials = iter(self._next_serial, None)
+        # A generator may read a consumer, so each value gets its serial after it was computed.
+        await self._take_many(
+            zip(several("values", values), serials, strict=False), self.check_working
+        )
 
     async def produce_batch(
         self,
@@ -347,6 +372,7 @@ class Producer:
                 several records have more than 4 MiB in total, counting 8 extra bytes for each.
             ProducerStopped: The producer has failed, or is closed.
             PartitionNotFound: The topic has no such partition.
+            RecordTooLarge: A record exceeds the topic's limit.  The producer goes on.
         """
         records = tuple(several("records", records))
         times = []
@@ -364,21 +390,28 @@ class Producer:
                 f"most {BATCH_SIZE_MAX} bytes"
             )
             raise InvalidRequest("records", problem)
+        if self._loop.time() >= self._yield_at:
+            await self._yield()
+        await self._empty_intake()
+        largest_size = max(map(len, values))
+        if largest_size > self.pipeline.record_size_max or self._is_unknown(partition):
+            await self._look_up()
+            self._check_size(largest_size, form)
         is_named = partition is not None
-        if self._partition_count > 1 or partition:
+        if self.pipeline.partition_count > 1 or partition:
             partition = self._choose_for_all(records, partition)
         partition = partition or 0
-        if self._sender_of[partition].window.is_full:
+        if self.pipeline.sender_of[partition].window.is_full:
             if is_named or _keys_of(records):
-                await self._wait_for_room(self._sender_of[partition])
+                await self._wait_for_room(self.pipeline.sender_of[partition])
             else:
                 partition = await self._find_room(partition)
         self.check_working()
-        sender = self._sender_of[partition]
+        sender = self.pipeline.sender_of[partition]
         if not len(sender.window):
             sender.begin()
         offsets: asyncio.Future[range] = self._loop.create_future()
-        sender.window.add_batch(values, form, offsets, partition)
+        sender.window.add_batch(values, form, offsets, partition, self._next_serial())
         sender.begin_block()
         return offsets
 
@@ -386,37 +419,44 @@ class Producer:
         """Wait until all records are acknowledged.
 
         Raises:
-            OutcomeUnknown: The producer has stopped, and the log may hold unacknowledged records.
-            DistlogError: Another error stopped the producer, such as `TopicNotFound`,
-                `RecordTooLarge` or `ProducerFenced`.
+            OutcomeUnknown: Records have failed, and the log may hold them.
+            DistlogError: Another error of a record, such as `TopicNotFound` or `ProducerFenced`.
+                If the producer has gone on after the error, later calls do not raise it again.
         """
-        for sender in self._senders.values():
-            sender.end_linger()
-        await self._idle.wait()
-        if self.failure is not None:
-            self.is_failure_told = True
-            raise self.failure
+        error = self.pipeline.untold_failure
+        earlier = self.pipeline.last_failure
+        await self._until_idle()
+        error = self.pipeline.failure or error or self.pipeline.untold_failure
+        if error is None and self.pipeline.last_failure is not earlier:
+            # A concurrent call has raised this failure too.
+            error = self.pipeline.last_failure
+        self.pipeline.untold_failure = None
+        if error is not None:
+            raise error
 
     async def close(self) -> None:
-        """Flush, then stop.
+        """Flush, then stop.  If the call is cancelled, the flush still has about 5 s.
 
         Raises:
-            DistlogError: The error that stopped the producer; see `flush`.
+            DistlogError: The error of a record; see `flush`.
         """
         self.is_closed = True
+        self.pipeline.stop_on_failure = True
         try:
             await self.flush()
-        finally:
+        except asyncio.CancelledError:
+            await self.give_up()
+            raise
+        except DistlogError:
             await self.abort()
+            raise
+        await self.abort()
 
     async def abort(self) -> None:
         """Stop at once.  The log may or may not hold the unacknowledged records."""
-        FORKS.closed(self)
-        self.is_closed = True
-        for sender in self._senders.values():
-            sender.stop_linger()
-        self._task.cancel()
+        self._cancel()
         await asyncio.wait([self._task])
+        self.pipeline.untold_failure = None
 
     async def __aenter__(self) -> Self:
         return self
@@ -429,26 +469,283 @@ class Producer:
     ) -> None:
         await (self.close() if is_orderly(kind) else self.give_up())
 
-    async def give_up(self, untaken_count: int = 0) -> None:
-        """Stop at once after an exception in the program, and log how many records may be lost.
+    async def give_up(self) -> None:
+        """Close after an exception in the program: flush briefly, and log what may be lost.
 
-        Args:
-            untaken_count: Further records that still wait in a SyncProducer.
+        Some frameworks cancel every wait of a cancelled task.  The flush then goes on in the
+        background, until its time is up or the client closes.
         """
-        count = sum(map(len, self._windows)) + untaken_count
-        if count and self.failure is None and not self.is_closed:
+        self.is_closed = True
+        self._is_giving_up = True
+        timer = self._loop.call_later(LAST_FLUSH_S, self.drop)
+        await self._backlog.last_flush(self._until_idle(), self.oldest_serial)
+        timer.cancel()
+        self.drop()
+        await self.abort()
+
+    def drop(self) -> None:
+        """Stop at once, and log what may be lost."""
+        if not self._is_dropped:
+            self.warn_of_losses()
+            self._cancel()
+
+    def _cancel(self) -> None:
+        FORKS.closed(self)
+        self.is_closed = True
+        self._is_giving_up = True
+        self._is_dropped = True
+        for sender in self.pipeline.senders.values():
+            sender.stop_linger()
+        self._task.cancel()
+
+    def warn_of_losses(self) -> None:
+        """Log the failed and the unacknowledged records, because no call will raise for them."""
+        count = sum(map(len, self.pipeline.windows)) + len(self.intake.items)
+        if count and self.pipeline.failure is None:
             logger.warning(
-                "an exception or a signal stopped a producer, so its last records may be lost: "
+                "a producer ended before its last records were acknowledged, so they may be lost: "
                 "call flush() first if they matter topic=%s acknowledged=%d unacknowledged=%d",
                 self.topic or DEFAULT_TOPIC,
                 self.acknowledged_count,
                 count,
             )
-        await self.abort()
+        if self.pipeline.untold_failure is not None:
+            logger.warning(
+                "a producer failed and lost its unacknowledged records: call flush() or close(), "
+                "and handle the error topic=%s acknowledged=%d problem=%s",
+                self.topic or DEFAULT_TOPIC,
+                self.acknowledged_count,
+                self.pipeline.untold_failure,
+            )
+            self.pipeline.untold_failure = None
+
+    def hurry(self) -> None:
+        """End the batching delay of all records so far, from any thread."""
+        if self._linger_s:
+            self._hurried_serial = self._next_serial()
+            call_soon(self._loop, self.pipeline.end_linger)
+
+    async def _until_idle(self) -> None:
+        await self._empty_intake()
+        self.pipeline.end_linger()
+        await self.pipeline.idle.wait()
+
+    # --- The intake ---
+
+    def give(
+        self,
+        record: NewRecord,
+        partition: int | None,
+        timestamp_ms: Instant | None,
+        offset: Future[int],
+    ) -> None:
+        """Put a checked record into the intake, from any thread."""
+        self.check_working()
+        partition = optional_number("partition", partition)
+        if partition is not None and not self._is_unknown(partition):
+            self._choose(None, partition)
+        time_ms = None if timestamp_ms is None else record_time(timestamp_ms)
+        given = Given(record, partition, time_ms, offset)
+        self.intake.add(self._next_serial(), _size_bound(record) + RECORD_COST, given)
+        # Another thread may have closed the producer without seeing this record.
+        if self.is_closed and offset.cancel():
+            self.check_working()
+
+    def give_many(self, values: Iterator[bytes]) -> bytes | None:
+        """Put values into the intake, from any thread.
+
+        Returns the first value that must wait for room or for a lookup; None after the last one.
+        """
+        intake = self.intake
+        for value in values:
+            if type(value) is not bytes:
+                value = bytes_of(value)
+            if self.pipeline.failure is not None or self.is_closed:
+                self.check_working()
+            if len(value) > self.pipeline.record_size_max or intake.size >= INTAKE_SIZE_MAX:
+                return value
+            intake.add(self._next_serial(), len(value) + RECORD_COST, value)
+        self.check_working()
+        return None
+
+    def may_refuse(self, record: NewRecord, partition: int | None) -> bool:
+        """Tell whether `produce` may have to look the topic up, and to refuse a checked record."""
+        return _size_bound(record) > self.pipeline.record_size_max or self._is_unknown(partition)
+
+    def check_room(self) -> None:
+        """Raise Overloaded if the intake is full."""
+        if self.intake.size >= INTAKE_SIZE_MAX:
+            self.check_working()
+            raise Overloaded(queue="bytes given to this producer", limit=INTAKE_SIZE_MAX)
+
+    async def _empty_intake(self) -> None:
+        if self.pipeline.failure is None:
+            await self.intake.until_taken(self._next_serial())
+
+    async def _take_from_intake(self) -> None:
+        """Move the first record of the intake to a window, or fail that record."""
+        serial, _, given = self.intake.items[0]
+        try:
+            self._check_running()
+            if isinstance(given, bytes):
+                await self._take_many(self.intake.plain_values(), self._check_running)
+            elif given.claim():
+                value, key, headers = given.record
+                offset = await self._produce(
+                    value, key, headers, given.partition, given.timestamp_ms, serial
+                )
+                offset.add_done_callback(partial(copy_outcome, given.offset))
+                self.intake.pop()
+            else:
+                self.intake.pop()
+                self._backlog.changed()
+        except DistlogError as error:
+            self._fail_intake(error, 1)
+        except Exception as error:
+            self._fail_intake(InvalidRequest("record", str(error)), 1)
+        if serial < self._hurried_serial:
+            self.pipeline.end_linger()
+
+    def _stopped(self, error: DistlogError) -> None:
+        if self.intake.items:
+            self.intake.interrupt()
+            self._fail_intake(ProducerStopped(cause=str(error)), len(self.intake.items))
+
+    def _fail_intake(self, error: DistlogError, count: int) -> None:
+        """Fail the first `count` records of the intake."""
+        items = tuple(self.intake.items)[:count]
+        serials = [serial for serial, _, _ in items]
+        number = sum(window.record_count for window in self.pipeline.windows)
+        self.pipeline.note_loss(
+            [(min(serials), max(serials))], number, self.pipeline.failure or error
+        )
+        for _, _, given in items:
+            if isinstance(given, Given) and given.claim():
+                given.offset.set_exception(error)
+            self.intake.pop()
+        self._backlog.changed()
+
+    # --- Taking records ---
+
+    async def _produce(
+        self,
+        value: bytes | None,
+        key: bytes | None,
+        headers: GivenHeaders,
+        partition: int | None,
+        timestamp_ms: Instant | None,
+        serial: int = 0,
+    ) -> asyncio.Future[int]:
+        """Wait for room, and take a record.  Only a record from the intake has a serial."""
+        if partition is not None and self._is_unknown(partition):
+            await self._look_up()
+        sender = self.pipeline.only
+        if sender is None:
+            may_move = key is None and partition is None
+            partition = self._choose(key_of(key), partition)
+            if may_move and self.pipeline.sender_of[partition].window.is_full:
+                partition = await self._find_room(partition)
+            sender = self.pipeline.sender_of[partition]
+        if sender.window.is_full:
+            await self._wait_for_room(sender)
+        elif sender.window.next_sequence != sender.noticed_sequence:
+            await sender.let_send()
+        if headers:
+            headers = _repeatable(headers)
+        try:
+            return self._take(value, key, headers, partition, timestamp_ms, serial)
+        except RecordTooLarge:
+            await self._look_up()
+        return self._take(value, key, headers, partition, timestamp_ms, serial)
+
+    def _take_nowait(
+        self,
+        value: bytes | None,
+        key: bytes | None,
+        headers: GivenHeaders,
+        partition: int | None,
+        timestamp_ms: Instant | None,
+    ) -> asyncio.Future[int]:
+        sender = self.pipeline.only
+        if sender is None:
+            partition = self._choose(key_of(key), partition)
+            sender = self.pipeline.sender_of[partition]
+        if sender.window.has_no_memory:
+            self.check_working()
+            raise Overloaded(
+                queue="bytes of this producer that are not acknowledged",
+                limit=self._limits.memory_size_max,
+            )
+        return self._take(value, key, headers, partition, timestamp_ms, 0)
+
+    async def _take_many(
+        self, values: Iterable[tuple[bytes, int]], check: Callable[[], None]
+    ) -> None:
+        """Take values with their serials.  After each wait, `check` may raise ProducerStopped."""
+        pipeline = self.pipeline
+        check()
+        waiting_count = 0
+        for record, serial in values:
+            form = PLAIN
+            if type(record) is not bytes:
+                # Checked first, so that an invalid value changes no state.
+                (record,), form = stored_form((record,))
+            if len(record) > pipeline.record_size_max:
+                await self._look_up()
+                check()
+                self._check_size(len(record), form)
+            # Saves a call for each record of a topic with one partition: there may be a million in
+            # a second.
+            partition = 0 if pipeline.partition_count == 1 else self._choose(None, None)
+            sender = pipeline.sender_of[partition]
+            if sender.window.is_full:
+                partition = await self._find_room(partition)
+                check()
+            elif sender.window.next_sequence != sender.noticed_sequence:
+                await sender.let_send()
+                check()
+            elif waiting_count < SLOW_COUNT_MAX and self._loop.time() >= self._yield_at:
+                await self._yield()
+                check()
+            # The topic may have been created again on another shard during the wait.
+            sender = pipeline.sender_of[partition]
+            window = sender.window
+            waiting_count = window.record_count - window.acknowledged_count
+            if not waiting_count:
+                sender.begin()
+            if window.add(record, form, None, partition, serial):
+                sender.begin_block()
+
+    async def _yield(self) -> None:
+        """Let the senders work, if records wait for them."""
+        self._yield_at = self._loop.time() + YIELD_INTERVAL_S
+        if not self.pipeline.idle.is_set():
+            for _ in range(YIELD_TURN_COUNT):
+                await asyncio.sleep(0)
+
+    def _is_unknown(self, partition: int | None) -> bool:
+        """Tell whether a partition could have been added since the last lookup."""
+        if partition is None or self.pipeline.partition is not None:
+            return False
+        try:
+            return partition >= self.pipeline.partition_count
+        except TypeError:
+            # `_choose` reports the wrong type.
+            return False
+
+    async def _look_up(self) -> None:
+        self._check_running()
+        await self.pipeline.look_up()
+
+    def _check_size(self, size: int, form: int) -> None:
+        """Raise RecordTooLarge for a stored record that a node would certainly refuse."""
+        is_exact = form in (PLAIN, STRUCTURED) and not self._is_compressed
+        if size > self.pipeline.record_size_max + (0 if is_exact else FORM_SIZE_MAX):
+            raise RecordTooLarge(size, self.pipeline.record_size_max) from None
 
     async def _wait_for_room(self, sender: Sender) -> None:
-        while sender.window.is_full and self.failure is None:
-            if self._only is None and sender.seems_down and not sender.window.has_no_memory:
+        while sender.window.is_full and self.pipeline.failure is None:
+            if self.pipeline.only is None and sender.seems_down and not sender.window.has_no_memory:
                 # The caller's next records may be for other shards.
                 return
             await sender.wait_for_change()
@@ -458,9 +755,11 @@ class Producer:
 
         A busy producer fills the window of a shard long before it notices that the shard is down.
         """
-        while (sender := self._sender_of[partition]).window.is_full and self.failure is None:
+        while (
+            sender := self.pipeline.sender_of[partition]
+        ).window.is_full and self.pipeline.failure is None:
             other = self._choose(None, None) if sender.seems_down else partition
-            if other == partition or self._sender_of[other].seems_down:
+            if other == partition or self.pipeline.sender_of[other].seems_down:
                 await sender.wait_for_change()
             else:
                 partition = other
@@ -468,34 +767,38 @@ class Producer:
 
     def _choose(self, key: bytes | None, partition: int | None) -> int:
         """Return the partition of a record.  `partition` is the caller's choice, or None."""
-        partition = self._partition if partition is None else partition
+        partition = self.pipeline.partition if partition is None else partition
         if partition is not None:
             try:
-                if not 0 <= partition < self._partition_count:
+                if not 0 <= partition < self.pipeline.partition_count:
                     raise PartitionNotFound(self.topic or DEFAULT_TOPIC, partition)
             except TypeError:
                 raise TypeError(f"partition must be a whole number, not {partition!r}") from None
-            if self._partition not in (None, partition):
-                problem = f"this producer writes to partition {self._partition}"
+            if self.pipeline.partition not in (None, partition):
+                problem = f"this producer writes to partition {self.pipeline.partition}"
                 raise InvalidRequest("partition", problem)
             return partition
         if key is not None:
-            return partition_of_key(key, self._partition_count)
-        if self._only is None:
+            return partition_of_key(key, self.pipeline.partition_count)
+        if self.pipeline.only is None:
             return self._choose_available()
-        open_count = self._only.window.open_count
-        return self._turns.choose(self.producer_id, self._partition_count, open_count)
+        open_count = self.pipeline.only.window.open_count
+        return self._turns.choose(
+            self.pipeline.producer_id, self.pipeline.partition_count, open_count
+        )
 
     def _choose_available(self) -> int:
         """Return the partition of a record without a key, skipping the shards that seem down."""
         open_count = 0
-        for window in self._windows:
+        for window in self.pipeline.windows:
             open_count += window.open_count
-        for _ in self._sender_of:
-            partition = self._turns.choose(self.producer_id, self._partition_count, open_count)
-            if not self._sender_of[partition].seems_down:
+        for _ in self.pipeline.sender_of:
+            partition = self._turns.choose(
+                self.pipeline.producer_id, self.pipeline.partition_count, open_count
+            )
+            if not self.pipeline.sender_of[partition].seems_down:
                 break
-            if all(sender.seems_down for sender in self._senders.values()):
+            if all(sender.seems_down for sender in self.pipeline.senders.values()):
                 break
             # Without open blocks, the turn ends at once.
             open_count = 0
@@ -518,14 +821,16 @@ class Producer:
         headers: GivenHeaders,
         partition: int | None,
         timestamp_ms: Instant | None,
+        serial: int,
     ) -> asyncio.Future[int]:
-        if self.failure is not None or self.is_closed:
+        pipeline = self.pipeline
+        if pipeline.failure is not None or (self.is_closed and not serial):
             self.check_working()
         if key is not None:
             key = key_of(key)
-        if partition is not None or self._partition_count > 1:
+        if partition is not None or pipeline.partition_count > 1:
             partition = self._choose(key, partition)
-        sender = self._only or self._sender_of[partition or 0]
+        sender = pipeline.only or pipeline.sender_of[partition or 0]
         window = sender.window
         # Ordinary values may join an open block that has tombstones.
         # Otherwise each change between values and tombstones would cut a block.
@@ -546,10 +851,12 @@ class Producer:
                 form = NULLABLE
             self._has_nulls = self._has_nulls or form == NULLABLE
             record = encoded(given, form, timestamp_ms)
+        if len(record) > pipeline.record_size_max:
+            self._check_size(len(record), form)
         if window.record_count == window.acknowledged_count:
             sender.begin()
         offset: asyncio.Future[int] = self._loop.create_future()
-        if window.add(record, form, offset, partition or 0):
+        if window.add(record, form, offset, partition or 0, serial or self._next_serial()):
             sender.begin_block()
         return offset
 
@@ -560,222 +867,88 @@ class Producer:
             ProducerStopped: The producer has failed, or is closed.
             ClientForked: This is a forked child process.
         """
-        if self.failure is not None:
-            self.is_failure_told = True
-            if isinstance(self.failure, ClientForked):
-                raise self.failure
-            if isinstance(self.failure, ProducerStopped):
-                raise ProducerStopped(cause=self.failure.cause)
-            raise ProducerStopped(cause=str(self.failure))
+        if self.pipeline.failure is not None:
+            self.pipeline.untold_failure = None
+            if isinstance(self.pipeline.failure, ClientForked):
+                raise self.pipeline.failure
+            if isinstance(self.pipeline.failure, ProducerStopped):
+                raise ProducerStopped(cause=self.pipeline.failure.cause)
+            raise ProducerStopped(cause=str(self.pipeline.failure))
         if self.is_closed:
             raise ProducerStopped(cause="it is closed")
 
+    def _check_running(self) -> None:
+        """Raise ProducerStopped if nothing would send a record.  A closing producer still sends."""
+        if self.pipeline.failure is not None or self._task.done():
+            raise ProducerStopped(cause=str(self.pipeline.failure or "it is closed"))
+
     def forked(self) -> None:
         """Refuse records in a forked child process: it has no task that sends them."""
-        self.failure = ClientForked()
-        self._idle = asyncio.Event()
-        self._idle.set()
+        self.pipeline.failure = ClientForked()
+        self.pipeline.untold_failure = None
+        self.pipeline.idle = asyncio.Event()
+        self.pipeline.idle.set()
 
     # --- The task ---
 
     async def _run(self) -> None:
-        while self.failure is None:
-            senders = list(dict.fromkeys(self._sender_of))
-            ended, error = await deliver_all(senders, self._patience_s)
-            if isinstance(error, PartitionCountChanged):
-                await self._find_new_partitions()
-            elif self._may_renew_identity(error):
-                try:
-                    await self._renew_identity(error)
-                except DistlogError as failure:
-                    self._stop(failure)
-            else:
-                self._stop(error, ended)
+        try:
+            await self.pipeline.deliver()
+        except asyncio.CancelledError:
+            if not self._is_giving_up and self.oldest_serial < math.inf:
+                # `asyncio.run` cancels all tasks at its end, and then waits for them.
+                await self._deliver_last()
+            raise
+
+    async def _deliver_last(self) -> None:
+        self.pipeline.note_interruption()
+        async with asyncio.TaskGroup() as tasks:
+            delivering = tasks.create_task(self.pipeline.deliver())
+            await self._backlog.last_flush(self._until_idle(), self.oldest_serial)
+            delivering.cancel()
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        """Fail all unacknowledged records if the task ended unexpectedly."""
-        if self.failure is not None:
-            return
-        for window in self._windows:
-            window.restart(may_be_written=True)
-        if not task.cancelled():
+        """Fail the records that are still unacknowledged."""
+        self.pipeline.note_interruption()
+        if not task.cancelled() and task.exception() is not None:
             logger.error(
                 "the producer failed because of a bug in distlog: please report it",
                 exc_info=task.exception(),
             )
-            self._stop(OutcomeUnknown(cause=f"the producer failed: {task.exception()!r}"))
-        elif self.is_closed:
-            if any(self._windows):
-                self._stop(ProducerStopped(cause="it was closed"))
-        else:
-            # Some frameworks cancel all tasks when they stop.
-            # A new task would outlive the event loop.
-            if any(self._windows):
-                logger.warning(
-                    "the event loop ended before all records were acknowledged: close the "
-                    "producer or its client first topic=%s acknowledged=%d",
-                    self.topic or DEFAULT_TOPIC,
-                    self.acknowledged_count,
+            self.pipeline.stop(OutcomeUnknown(cause=f"the producer failed: {task.exception()!r}"))
+        elif self.pipeline.failure is None:
+            if not self._is_dropped:
+                self.warn_of_losses()
+            if not self.is_closed:
+                # A new task would outlive the event loop.
+                problem = (
+                    "somebody cancelled its task, perhaps with all tasks of the event loop: open "
+                    "another producer"
                 )
-            problem = (
-                "somebody cancelled its task, perhaps with all tasks of the event loop: open "
-                "another producer"
-            )
-            self._stop(ProducerStopped(cause=problem))
+                self.pipeline.stop(ProducerStopped(cause=problem))
+            elif self.oldest_serial < math.inf:
+                self.pipeline.stop(ProducerStopped(cause="it was closed"))
+            self.pipeline.untold_failure = None
+        self._backlog.producers.remove(self)
 
-    def _acknowledged(self, response: log_pb2.ProduceBatchResponse) -> None:
-        """Count a written block.  Raises PartitionCountChanged if new partitions need a lookup."""
-        offset_type = offset_in(response.partition)
-        if self.first_offset is None:
-            self.first_offset = offset_type(response.base_offset)
-        self.last_offset = offset_type(response.base_offset + response.record_count - 1)
-        if response.duplicate:
-            self.duplicate_count += response.record_count
-        if not any(self._windows):
-            self._idle.set()
-        elif self._only is None:
-            # A sender that gave up its shard would stop the working shards too.
-            now = self._loop.time()
-            for sender in self._senders.values():
-                sender.progress_at = now
-        # New records may go to added partitions.
-        if response.partition_count > self._partition_count and self._partition is None:
-            if response.has_shards:
-                raise PartitionCountChanged(self.topic, response.partition_count)
-            self._add_partitions((0,) * response.partition_count)
 
-    def _add_partitions(self, shards: Sequence[int]) -> None:
-        """Give each new partition the sender of its shard.  `shards` covers all partitions."""
-        for shard in shards[len(self._sender_of) :]:
-            if shard not in self._senders:
-                self._add_sender(shard)
-            self._sender_of.append(self._senders[shard])
-        self._partition_count = len(self._sender_of)
-        self._only = self._sender_of[0] if len(set(self._sender_of)) == 1 else None
+def _size_bound(record: NewRecord) -> int:
+    """Return a size that no stored form of a checked record exceeds."""
+    value, key, headers = record
+    size = len(value or b"") + len(key or b"") + FORM_SIZE_MAX
+    if headers:
+        for name, content in header_pairs(headers):
+            size += len(name.encode()) + len(content) + FORM_SIZE_MAX
+    return size
 
-    def _add_sender(self, shard: int) -> None:
-        sender = Sender(
-            self._routing.of_shard(shard),
-            self._new_window(),
-            topic=self.topic,
-            delivery_timeout_s=self._delivery_timeout_s,
-            response_timeout_s=self._response_timeout_s,
-            linger_s=self._linger_s,
-            idle=self._idle,
-            on_acknowledged=self._acknowledged,
-        )
-        sender.use_identity(self.producer_id, self.epoch)
-        self._senders[shard] = sender
-        self._windows.append(sender.window)
-        for window in self._windows:
-            window.others = [each for each in self._windows if each is not window]
 
-    async def _find_new_partitions(self) -> None:
-        # After a failure, the next acknowledgement reports the new partitions again.
-        with contextlib.suppress(DistlogError):
-            deadline = Deadline(self._response_timeout_s)
-            found = await placement_of(self._routing, self.topic, deadline, age_max_s=0)
-            self._add_partitions(found.shards)
-
-    def _patience_s(self, error: DistlogError) -> float:
-        """Return how long to wait for the answers of other shards after one sender's error."""
-        if isinstance(error, PartitionCountChanged):
-            return 0.0
-        return self._delivery_timeout_s if _is_forgotten(error) else self._response_timeout_s
-
-    def _may_renew_identity(self, error: DistlogError) -> bool:
-        """Return whether the cluster has forgotten this producer, and a new identity is safe."""
-        has_progressed = self._identity_renewed_at != self.acknowledged_count
-        is_in_doubt = any(window.is_in_doubt for window in self._windows)
-        return _is_forgotten(error) and has_progressed and not is_in_doubt
-
-    async def _renew_identity(self, error: DistlogError) -> None:
-        """Take a new identity.  Raises the error if the cluster assigns none."""
-        routing = self._routing
-        deadline = Deadline(self._delivery_timeout_s)
-        # Keeps the id if the cluster still knows it, so that opening the id elsewhere still fences
-        # this producer.
-        known_id = 0 if isinstance(error, ProducerUnknown) else self.producer_id
-        if known_id and (isinstance(error, WrongShard) or routing.shards.by_number):
-            # The refusing shard may not know that this producer is fenced.  It must not take the id
-            # back from its successor.
-            await admit(routing.of_shard(home_of(known_id)), known_id, self.epoch, deadline)
-        identity, shards = await open_for_topic(
-            routing, self.topic, self._partition, known_id, deadline
-        )
-        self.producer_id = identity.producer_id
-        self.epoch = identity.epoch
-        self._move_blocks(shards)
-        self._identity_renewed_at = self.acknowledged_count
-        logger.info(
-            "the cluster had forgotten this producer, which goes on with another identity: no "
-            "record is lost or doubled topic=%s because=%s",
-            self.topic or DEFAULT_TOPIC,
-            error,
-        )
-
-    def _move_blocks(self, shards: Sequence[int]) -> None:
-        """Give each block to the sender of its partition's present shard, with the new identity."""
-        blocks = [block for window in self._windows for block in window.take_all()]
-        # If the topic has fewer partitions now, any shard refuses the blocks for the missing ones.
-        missing = [shards[0] for _ in range(len(shards), self._partition_count)]
-        self._sender_of.clear()
-        self._add_partitions([*shards, *missing])
-        for block in blocks:
-            self._sender_of[block.partition].window.adopt(block)
-        for sender in self._senders.values():
-            sender.use_identity(self.producer_id, self.epoch)
-
-    def _stop(self, error: DistlogError, failed: Sender | None = None) -> None:
-        """Fail all unacknowledged records, and refuse new ones.
-
-        Args:
-            failed: The sender that got the error; None if the error concerns all senders.
-        """
-        self.failure = error
-        self._complete_count = self.acknowledged_count
-        for sender in self._senders.values():
-            sender.stop_linger()
-            blocks = sender.window.take_all()
-            for block in blocks:
-                self._complete_count = min(self._complete_count, block.number)
-            self._fail_blocks(blocks, error, is_own=failed in (None, sender))
-            sender.changed.set()
-        self._idle.set()
-
-    def _fail_blocks(
-        self, blocks: Sequence[PendingBlock], error: DistlogError, *, is_own: bool
-    ) -> None:
-        """Fail the blocks of one shard.  `is_own` tells whether the error came from that shard."""
-        # An earlier leader with another clock may have accepted a time that this leader refuses.
-        is_about_time = isinstance(error, InvalidRequest) and error.field == "timestamp_ms"
-        is_never_written = is_own and isinstance(error, NEVER_WRITTEN) and not is_about_time
-        for index, block in enumerate(blocks):
-            is_refused = is_never_written and block.partition == blocks[0].partition
-            if block.may_be_written and not is_refused:
-                self.in_doubt_count += block.record_count
-                outcome: DistlogError = OutcomeUnknown(cause=str(error))
-            else:
-                outcome = error if is_own and index == 0 else ProducerStopped(cause=str(error))
-            if block.span is not None:
-                block.span.end(outcome.reason)
-            for future in block.futures():
-                if not future.done():
-                    future.set_exception(outcome)
-                    # Marks the exception as retrieved: `flush` and `close` raise the failure
-                    # anyway.
-                    future.exception()
+def _repeatable(headers: GivenHeaders) -> GivenHeaders:
+    """Return headers that a second attempt to take their record can read again."""
+    return tuple(headers) if isinstance(headers, Iterator) else headers
 
 
 def _keys_of(records: Sequence[bytes | NewRecord]) -> set[bytes | None]:
     return {key_of(each.key) for each in records if isinstance(each, NewRecord)} - {None}
-
-
-def _is_forgotten(error: DistlogError) -> bool:
-    """Return whether the cluster has forgotten the producer, or its sequences."""
-    # The cluster expects the first block again if the topic was deleted and created again.
-    is_topic_new = isinstance(error, OutOfSequence) and error.expected == 0 and error.actual > 0
-    return is_topic_new or isinstance(error, ProducerUnknown | WrongShard)
 
 
 class ProducerOpening:

@@ -335,7 +335,7 @@ class Sender:
         self._offsets_min[partition] = base_offset + record_count
         self.progress_at = self._loop.time()
         self._is_failing = False
-        block.settle(base_offset)
+        block.settle(base_offset, of_several=response.partition_count > 1)
         self.changed.set()
         # Another block may be sent.
         self._work.set()

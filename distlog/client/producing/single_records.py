@@ -340,7 +340,7 @@ class SingleRecords:
                     f"took {response.record_count} records of a batch that has {len(calls)} records"
                 )
                 _fail(calls, AnswerInvalid(request.topic, problem))
-            offset_type = offset_in(response.partition)
+            offset_type = offset_in(response.partition, of_several=request.partition_count > 1)
             for offset, call in enumerate(calls, response.base_offset):
                 if not call.offset.done():
                     call.offset.set_result(offset_type(offset))
@@ -425,7 +425,7 @@ class SingleRecords:
         )
         # A node checked the offset, so no older version can become a member from now on.
         self._has_conditions = self._has_conditions or is_conditional
-        return offset_in(response.partition)(response.offset)
+        return offset_in(response.partition, of_several=partition_count > 1)(response.offset)
 
     async def _deliver_as_batch(
         self, call: Call, partition_count: int, expected_offset: int | None
@@ -454,7 +454,7 @@ class SingleRecords:
         response = await self._identities.deliver(
             Delivery([request], send, call.deadline, call.span)
         )
-        return offset_in(response.partition)(response.base_offset)
+        return offset_in(response.partition, of_several=partition_count > 1)(response.base_offset)
 
 
 def _block_of(calls: Sequence[Call]) -> Block:

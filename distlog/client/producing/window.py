@@ -11,8 +11,7 @@ bytes, one serialized request.  A new stream starts at the oldest block and send
 again.  So the log gets each block at most once and in order, however often a stream breaks.  The
 acknowledged records of a partition are always a prefix of the produced records.
 
-Blocks get new sequences in one case only: the cluster has forgotten the producer, and the log
-cannot hold any of the blocks.
+Blocks get new sequences only with a new identity, and only if the log cannot hold any of them.
 
 A refused block keeps its place, and the node refuses the blocks behind it in the same partition
 too.  Blocks in other partitions are not affected: the client reads their answers, but sends no
@@ -23,18 +22,19 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, deque
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
 from numbers import Number
 
 from distlog.api import large_field
 from distlog.api.log.v1 import log_pb2
 from distlog.base.tracing.spans import NO_TRACER, Span, Tracer
 from distlog.client.arguments import check_type
+from distlog.client.producing.backlog import BlockSerials
 from distlog.client.records import block_of
 from distlog.client.traced import begin_send
 from distlog.client.values import offset_in
-from distlog.errors import InvalidRequest
+from distlog.errors import DistlogError, InvalidRequest
 from distlog.records.block import PREFIX_SIZE, Block
 
 # The server remembers this many blocks of a producer.
@@ -152,6 +152,9 @@ class OpenBlock:
     form: int
     # The number of records produced before the block's first record.
     number: int
+    # The serials of the first and the last record (see `backlog`).
+    first_serial: int
+    last_serial: int
     records: list[bytes] = field(default_factory=list)
     # The futures of offsets, each with the index of its record in the block.
     waiters: list[tuple[int, asyncio.Future[int]]] = field(default_factory=list)
@@ -159,6 +162,41 @@ class OpenBlock:
     size: int = 0
     # The block's span, which begins with its first record; None if it is not traced.
     span: Span | None = None
+    # The future of all offsets, for `produce_batch`.
+    whole: asyncio.Future[range] | None = None
+
+    def fail(self, error: DistlogError) -> None:
+        """Raise an error in all futures."""
+        if self.span is not None:
+            self.span.end(error.reason)
+        for future in (self.whole, *(future for _, future in self.waiters)):
+            if future is not None and not future.done():
+                future.set_exception(error)
+                # Marks the exception as retrieved: `flush` and `close` raise the failure anyway.
+                future.exception()
+
+    def split(self, size_max: int) -> tuple[OpenBlock, list[OpenBlock]]:
+        """Return the block without the records above a size, and a block for each of those.
+
+        The records of a `produce_batch` stay together.
+        """
+        kept = replace(self, records=[], waiters=[], size=0, span=None)
+        if self.whole is not None or len(self.records) == 1:
+            return kept, [self]
+        removed = []
+        futures = dict(self.waiters)
+        for index, record in enumerate(self.records):
+            block = kept
+            if len(record) > size_max:
+                block = replace(kept, number=self.number + index, records=[], waiters=[], size=0)
+                removed.append(block)
+            if index in futures:
+                block.waiters.append((len(block.records), futures[index]))
+            block.records.append(record)
+            block.size += len(record) + PREFIX_SIZE
+        owner = kept if kept.records else removed[0]
+        owner.span = self.span
+        return kept, removed
 
 
 @dataclass(slots=True, eq=False)
@@ -166,8 +204,8 @@ class PendingBlock:
     """A block that is cut and not yet acknowledged."""
 
     partition: int
-    # The number of records produced before the block's first record.
-    number: int
+    # The records, in case the block must be cut again without one that is too large.
+    contents: OpenBlock
     # The block's sequence in its partition.
     sequence: int
     # The serialized ProduceBatchRequest.
@@ -177,32 +215,31 @@ class PendingBlock:
     cost: int
     # When the block was cut, on the window's clock.
     cut_at: float
-    waiters: Sequence[tuple[int, asyncio.Future[int]]]
-    # The future of all offsets, for `produce_batch`.
-    whole: asyncio.Future[range] | None = None
     # Whether the log may hold the block, although no acknowledgement came.
     may_be_written: bool = False
-    span: Span | None = None
 
-    def futures(self) -> Iterator[asyncio.Future[int] | asyncio.Future[range]]:
-        """Yield all futures that wait for the block."""
-        for _, future in self.waiters:
-            yield future
-        if self.whole is not None:
-            yield self.whole
+    @property
+    def span(self) -> Span | None:
+        return self.contents.span
 
-    def settle(self, base_offset: int) -> None:
+    @property
+    def largest_size(self) -> int:
+        """The size of the largest record."""
+        return max(map(len, self.contents.records))
+
+    def settle(self, base_offset: int, *, of_several: bool = False) -> None:
         """Set the offsets of all futures."""
         if self.span is not None:
             self.span.note({"distlog.offset": base_offset})
             self.span.end()
-        offset_type = offset_in(self.partition) if self.partition else None
-        for place, future in self.waiters:
+        offset_type = offset_in(self.partition, of_several=of_several)
+        for place, future in self.contents.waiters:
             if not future.done():
                 offset = base_offset + place
-                future.set_result(offset if offset_type is None else offset_type(offset))
-        if self.whole is not None and not self.whole.done():
-            self.whole.set_result(range(base_offset, base_offset + self.record_count))
+                future.set_result(offset if offset_type is int else offset_type(offset))
+        whole = self.contents.whole
+        if whole is not None and not whole.done():
+            whole.set_result(range(base_offset, base_offset + self.record_count))
 
 
 class Window:
@@ -224,6 +261,7 @@ class Window:
         rate_max: int = 0,
         *,
         now: Callable[[], float],
+        serials: BlockSerials | None = None,
     ) -> None:
         """Begin without records.
 
@@ -231,7 +269,9 @@ class Window:
             pack: Compresses a block.
             rate_max: The client's quota in bytes per second; 0 if it has none.
             now: A monotonic clock, in seconds.
+            serials: Shared by all windows of the producer.
         """
+        self._serials = serials or BlockSerials()
         # Called before the block gets its sequence.
         self._pack = pack
         self._topic = topic
@@ -300,6 +340,7 @@ class Window:
         form: int = 0,
         waiter: asyncio.Future[int] | None = None,
         partition: int = 0,
+        serial: int = 0,
     ) -> bool:
         """Add a record in its stored form.
 
@@ -309,17 +350,15 @@ class Window:
         if size > ALONE_SIZE_MIN:
             # Send all earlier records first, in case the node refuses this record as too large.
             self.cut()
-        is_new = partition not in self._open
-        if not is_new:
-            block = self._open[partition]
-            if block.form != form or block.size + size > self._adaptive_limit.batch_size:
-                self._cut(partition)
-                is_new = True
-        if is_new:
-            block = OpenBlock(form, self._taken_count() if self.others else self.record_count)
-            self._open[partition] = block
-            if self._tracer.is_on:
-                block.span = self._begin_span()
+        block = self._open.get(partition)
+        is_new = False
+        batch_size = self._adaptive_limit.batch_size
+        if block is None or block.form != form or block.size + size > batch_size:
+            block = self._begin_block(partition, form, serial)
+            is_new = True
+        elif serial > block.last_serial:
+            # The records of several threads may arrive out of order.
+            block.last_serial = serial
         if waiter is not None:
             block.waiters.append((len(block.records), waiter))
         block.records.append(record)
@@ -328,7 +367,7 @@ class Window:
         self.record_count += 1
         if (
             len(block.records) >= self._limits.record_count_max
-            or block.size >= self._adaptive_limit.batch_size
+            or block.size >= batch_size
             or size > ALONE_SIZE_MIN
         ):
             self._cut(partition)
@@ -341,17 +380,32 @@ class Window:
         form: int,
         waiter: asyncio.Future[range],
         partition: int = 0,
+        serial: int = 0,
     ) -> None:
         """Add records as one block, regardless of the limits for blocks."""
+        block = self._begin_block(partition, form, serial)
+        block.records += records
+        block.size = sum(map(len, records)) + PREFIX_SIZE * len(records)
+        block.whole = waiter
+        self.add_block(block, partition)
+
+    def add_block(self, block: OpenBlock, partition: int) -> None:
+        """Add a complete block, whose serial is registered."""
+        self._open[partition] = block
+        self._cost += block.size + RECORD_COST * len(block.records)
+        self.record_count += len(block.records)
+        self._cut(partition)
+
+    def _begin_block(self, partition: int, form: int, serial: int) -> OpenBlock:
         if partition in self._open:
             self._cut(partition)
-        block = block_of(records, form)
-        cost = block.size + RECORD_COST * len(records)
-        self._cost += cost
         number = self._taken_count() if self.others else self.record_count
-        self.record_count += len(records)
-        span = self._begin_span() if self._tracer.is_on else None
-        self._append(partition, number, block, cost, (), waiter, span)
+        block = OpenBlock(form, number, serial, serial)
+        self._open[partition] = block
+        self._serials.add(serial)
+        if self._tracer.is_on:
+            block.span = begin_send(self._tracer, self._topic, self._tracer.parent_here())
+        return block
 
     def _taken_count(self) -> int:
         return self.record_count + sum(each.record_count for each in self.others)
@@ -366,9 +420,6 @@ class Window:
         block = self._open.get(partition)
         return None if block is None else block.form
 
-    def _begin_span(self) -> Span | None:
-        return begin_send(self._tracer, self._topic, self._tracer.parent_here())
-
     def cut(self) -> bool:
         """Cut all open blocks; return whether there was one."""
         partitions = tuple(self._open)
@@ -378,21 +429,9 @@ class Window:
 
     def _cut(self, partition: int) -> None:
         opened = self._open.pop(partition)
-        block = block_of(opened.records, opened.form)
+        block = self._pack(block_of(opened.records, opened.form))
         cost = opened.size + RECORD_COST * len(opened.records)
-        self._append(partition, opened.number, block, cost, opened.waiters, None, opened.span)
-
-    def _append(
-        self,
-        partition: int,
-        number: int,
-        block: Block,
-        cost: int,
-        waiters: Sequence[tuple[int, asyncio.Future[int]]],
-        whole: asyncio.Future[range] | None,
-        span: Span | None,
-    ) -> None:
-        block = self._pack(block)
+        span = opened.span
         sequence = self._sequences[partition]
         self._request.partition = partition
         self._request.sequence = sequence
@@ -404,15 +443,12 @@ class Window:
         self._blocks.append(
             PendingBlock(
                 partition,
-                number,
+                opened,
                 sequence,
                 request,
                 block.record_count,
                 cost,
                 self._adaptive_limit.now(),
-                waiters,
-                whole,
-                span=span,
             )
         )
         self._sequences[partition] += 1
@@ -472,6 +508,7 @@ class Window:
         self._in_flight_size -= len(block.request)
         self._cost -= block.cost
         self.acknowledged_count += block.record_count
+        self._serials.remove(block.contents.first_serial)
         self._adaptive_limit.acknowledged(block.cost, block.cut_at, rate_max)
         return block
 
@@ -522,6 +559,11 @@ class Window:
     def is_in_doubt(self) -> bool:
         """Whether the log may hold an unacknowledged block."""
         return any(block.may_be_written for block in self._blocks)
+
+    @property
+    def first_block(self) -> PendingBlock | None:
+        """The oldest cut block, if there is one."""
+        return self._blocks[0] if self._blocks else None
 
     def adopt(self, block: PendingBlock) -> None:
         """Add a block that `take_all` of any window has returned.  `begin_anew` must follow."""

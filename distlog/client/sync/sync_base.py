@@ -13,8 +13,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Any, Self, Unpack
-from weakref import WeakSet, finalize
+from weakref import finalize
 
+from distlog.client.callback_thread import CallbackThread
 from distlog.client.client import Client
 from distlog.client.consuming.consumer import Consumer
 from distlog.client.consuming.group_consumer import GroupConsumer, session_of
@@ -24,13 +25,21 @@ from distlog.client.frames.scan import Scan
 from distlog.client.loop_thread import LoopThread, Work
 from distlog.client.producing.producer import is_orderly
 from distlog.client.schema_values import Encoded, decoded, framed_of
+from distlog.client.sync.exits import close_with_child, is_ending_by_error
 from distlog.client.sync.sync_consumer import SyncConsumer
-from distlog.client.sync.sync_group_consumer import Callbacks, SyncGroupConsumer, sync_session_of
+from distlog.client.sync.sync_group_consumer import (
+    Callbacks,
+    SyncGroupConsumer,
+    fix_bounds,
+    sync_session_of,
+)
 from distlog.client.sync.sync_producer import SyncProducer
 from distlog.client.sync.sync_queue_worker import SyncQueueWorker
 from distlog.client.sync.sync_table import SyncTable
 from distlog.client.tables.table import Table
 from distlog.client.transaction import SyncTransaction, not_own_consumer
+from distlog.client.transport.attempts import is_retried
+from distlog.errors import DistlogError
 
 
 class SyncBase:
@@ -40,19 +49,16 @@ class SyncBase:
         self._client = client
         # The program cannot block the event loop of this client.
         client.needs_group_thread = False
-        thread = LoopThread()
-        self._thread = thread
-        producers = WeakSet[SyncProducer]()
-        self._producers = producers
+        self._callbacks = CallbackThread()
+        self._thread = LoopThread(self._callbacks)
 
-        async def close() -> None:
-            for producer in tuple(producers):
-                await producer.taken()
-            await client.close()
+        def close() -> Work[None]:
+            return client._abort() if is_ending_by_error() else client.close()
 
         # Closes the client even if the program forgets to: at exit, or when the client is
         # garbage-collected.  So `close` must not refer to `self`.
-        self._close = finalize(self, thread.end, close)
+        self._close = finalize(self, self._thread.end, close)
+        close_with_child(self, self._close)
 
     def __enter__(self) -> Self:
         return self
@@ -63,23 +69,17 @@ class SyncBase:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        async def give_up() -> None:
-            for producer in tuple(self._producers):
-                await producer.give_up()
-            await self._client.__aexit__(kind, error, trace)
-
         if is_orderly(kind):
             self.close()
         else:
             self._close.detach()
-            self._thread.end(give_up)
+            self._thread.end(self._client._abort)
 
     def close(self) -> None:
         """Wait until all records of open producers are acknowledged, then close every connection.
 
         Raises:
-            DistlogError: The error of a producer that stopped meanwhile.  The log lacks some of its
-                records.
+            DistlogError: Records of a producer have failed, and no call has raised that yet.
         """
         self._close()
 
@@ -93,9 +93,7 @@ class SyncBase:
 
     def _open_producer(self, topic: str, **options: Any) -> SyncProducer:
         opened = self._thread.run(self._client.open_producer(topic, **options))
-        producer = SyncProducer(self, self._thread, opened)
-        self._producers.add(producer)
-        return producer
+        return SyncProducer(self, self._thread, self._callbacks, opened)
 
     def _producer(self, topic: str, **options: Any) -> SyncProducer:
         return self._open_producer(topic, **options)
@@ -124,9 +122,23 @@ class SyncBase:
             return opened
 
         consumer = self._thread.run(open_consumer())
+        opened: SyncConsumer | SyncGroupConsumer
+        beginning: Work[object]
         if isinstance(consumer, Consumer):
-            return SyncConsumer(self, self._thread, consumer)
-        return SyncGroupConsumer(self, self._thread, session_of(consumer), callbacks)
+            opened = SyncConsumer(self, self._thread, consumer)
+            beginning = consumer.__aenter__()
+        else:
+            opened = SyncGroupConsumer(self, self._thread, session_of(consumer), callbacks)
+            beginning = fix_bounds(session_of(consumer), callbacks)
+        try:
+            self._thread.run(beginning)
+        except BaseException as error:
+            # The first use meets a refusal again, such as TopicNotFound, and programs expect it
+            # there.  After an outage, "latest" would mean a later moment.
+            if not isinstance(error, DistlogError) or is_retried(error):
+                opened.close()
+                raise
+        return opened
 
     def _queue(
         self, topic: str | Sequence[str], *, group: str, **options: Unpack[QueueOptions]

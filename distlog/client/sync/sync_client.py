@@ -262,6 +262,7 @@ class SyncClient(SyncBase):
         batch_record_count: int = BATCH_RECORD_COUNT,
         memory_size: int = MEMORY_SIZE,
         compression: Literal["zstd", "gzip", "snappy"] | None = None,
+        stop_on_failure: bool = True,
     ) -> SyncProducer:
         """Return a producer for many records: batched, pipelined, in order, each exactly once.
 
@@ -289,6 +290,9 @@ class SyncClient(SyncBase):
                 earlier if the cluster is busy.  The limit holds for each shard of the topic.
             compression: The codec, which is used only for batches that it makes smaller.  "zstd"
                 saves most.  No codec is used while a member runs version 0.1.
+            stop_on_failure: Whether to stop after an outage or a refusal, so that no record comes
+                behind a missing one.  With False, only the records that the producer holds at that
+                time fail, and it goes on under a new id.  False does not go with `producer_id`.
 
         Raises:
             PartitionNotFound: The topic has no such partition.
@@ -305,6 +309,7 @@ class SyncClient(SyncBase):
             batch_record_count=batch_record_count,
             memory_size=memory_size,
             compression=compression,
+            stop_on_failure=stop_on_failure,
         )
 
     def open_producer(
@@ -320,6 +325,7 @@ class SyncClient(SyncBase):
         batch_record_count: int = BATCH_RECORD_COUNT,
         memory_size: int = MEMORY_SIZE,
         compression: Literal["zstd", "gzip", "snappy"] | None = None,
+        stop_on_failure: bool = True,
     ) -> SyncProducer:
         """Return an open producer, like `producer`.  Close it to wait for its acknowledgements.
 
@@ -342,6 +348,9 @@ class SyncClient(SyncBase):
                 earlier if the cluster is busy.  The limit holds for each shard of the topic.
             compression: The codec, which is used only for batches that it makes smaller.  "zstd"
                 saves most.  No codec is used while a member runs version 0.1.
+            stop_on_failure: Whether to stop after an outage or a refusal, so that no record comes
+                behind a missing one.  With False, only the records that the producer holds at that
+                time fail, and it goes on under a new id.  False does not go with `producer_id`.
 
         Raises:
             PartitionNotFound: The topic has no such partition.
@@ -358,6 +367,7 @@ class SyncClient(SyncBase):
             batch_record_count=batch_record_count,
             memory_size=memory_size,
             compression=compression,
+            stop_on_failure=stop_on_failure,
         )
 
     def write_frame(

@@ -6,13 +6,16 @@ itself, which is as fast as a plain iterator, and an interrupted wait loses no r
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from types import TracebackType
 from typing import Self
 from weakref import finalize
 
+from distlog.client.arguments import Duration
 from distlog.client.batches import Batch
-from distlog.client.consuming.consumer import Consumer
+from distlog.client.consuming.consumer import Consumer, portion_timeout_s
+from distlog.client.consuming.loops import Loop
 from distlog.client.loop_thread import LoopThread
 from distlog.client.values import Record
 from distlog.errors import DistlogError
@@ -54,6 +57,11 @@ class SyncConsumer:
         """Whether the consumer is closed."""
         return self._consumer.is_closed
 
+    @property
+    def has_ended(self) -> bool:
+        """Whether the consumer is closed, or a request for records has found `end` or `stop`."""
+        return self._consumer.has_ended
+
     def __iter__(self) -> Self:
         return self
 
@@ -69,8 +77,9 @@ class SyncConsumer:
             InvalidRequest: One offset was given for several partitions, or the client was closed
                 before `end`.
         """
-        while (record := self._consumer.take()) is None:
-            self._wait()
+        while (record := self._consumer.take_record()) is None:
+            if not self._wait():
+                raise StopIteration
         return record
 
     def batches(self) -> Iterator[Batch]:
@@ -81,18 +90,44 @@ class SyncConsumer:
         The first batch may begin before the position, so use only the offsets in `Batch.wanted`.
         The position moves past each batch when that batch is yielded.
         """
-        while True:
-            while (batch := self._consumer.take_batch()) is None:
-                try:
-                    self._wait()
-                except StopIteration:
-                    return
-            yield batch
+        return Loop(self._next_batch)
 
-    def _wait(self) -> None:
-        """Wait until there is something to take.  Raises StopIteration at the end."""
+    def take(self, count_max: int, *, timeout_s: Duration | None = None) -> list[Record]:
+        """Wait for `count_max` records or for the timeout, whichever comes first.
+
+        The call returns early at the end, and after `stop`.  An interrupted call loses no record.
+
+        Also raises the errors of `__next__`.
+
+        Args:
+            count_max: The most records to return.
+            timeout_s: How long to wait; by default without limit.
+
+        Returns:
+            The records.  There may be none after the timeout, and there are none if `has_ended`.
+        """
+        wait_s = portion_timeout_s(count_max, timeout_s)
+        self._wait(count_max, wait_s)
+        return self._consumer.take_records(count_max)
+
+    def stop(self) -> None:
+        """End the loop at its next request for records.
+
+        Works in any thread and in signal handlers.
+        """
+        self._consumer.stop()
+
+    def _next_batch(self) -> Batch | None:
+        while (batch := self._consumer.take_batch()) is None and self._wait():
+            pass
+        return batch
+
+    def _wait(self, count: int = 1, timeout_s: float = math.inf) -> bool:
+        """Wait like `Consumer.wait`, and close the consumer at the end."""
         try:
-            is_there = not self._consumer.is_closed and self._thread.run(self._consumer.wait())
+            is_there = not self.is_closed and self._thread.run(
+                self._consumer.wait(count, timeout_s)
+            )
         except DistlogError:
             if not self._thread.is_ended:
                 raise
@@ -102,7 +137,7 @@ class SyncConsumer:
         if not is_there:
             self._consumer.check_complete()
             self.close()
-            raise StopIteration
+        return is_there
 
     def close(self) -> None:
         """Close all streams.  Further iteration ends at once."""

@@ -15,8 +15,11 @@ from types import TracebackType
 from typing import Any, Self, TypeVar
 from weakref import finalize
 
+from distlog.client.arguments import Duration
 from distlog.client.batches import Batch
+from distlog.client.consuming.consumer import portion_timeout_s
 from distlog.client.consuming.group_session import GroupSession
+from distlog.client.consuming.loops import Loop
 from distlog.client.group_values import (
     IS_CALLED_BACK,
     OnChange,
@@ -64,13 +67,17 @@ class SyncGroupConsumer:
         """Whether the consumer is closed."""
         return self._session.is_closed
 
+    @property
+    def has_ended(self) -> bool:
+        """Whether the consumer is closed, or a request for records has found `end` or `stop`."""
+        return self._session.has_ended or self.is_closed
+
     def __iter__(self) -> Iterator[Record]:
         """Begin a loop.
 
         If an earlier loop ended by `break` or an exception, its last record is returned again.
         """
-        self._session.begin_loop()
-        return iter(partial(self._next, self._session.take, True), None)
+        return iter(self._begin_loop(self._session.take_record), None)
 
     def __next__(self) -> Record:
         """Mark the previous record as processed, then wait for the next one.
@@ -86,8 +93,10 @@ class SyncGroupConsumer:
             GroupProtocolMismatch: The group uses another protocol.
             NotAuthorized: The client may not read a topic, or use the group.
             InvalidRequest: The client was closed before `end`.
+            DistlogError: A producer of this client has lost a record.  The consumer has gone back
+                to the first record whose results may be missing.
         """
-        record = self._next(self._session.take, False)
+        record = self._next(self._session.take_record, False)
         if record is None:
             raise StopIteration
         return record
@@ -103,15 +112,44 @@ class SyncGroupConsumer:
         """
         check_record_count_max(record_count_max)
         take = partial(self._session.take_batch, record_count_max=record_count_max)
-        self._session.begin_loop()
-        while (batch := self._next(take, True)) is not None:
-            yield batch
+        return Loop(self._begin_loop(take))
+
+    def take(self, count_max: int, *, timeout_s: Duration | None = None) -> list[Record]:
+        """Wait for `count_max` records or for the timeout, whichever comes first.
+
+        The records count as processed at the next call, so loop until `has_ended`.  The call
+        returns early at the end, after `stop`, and if one of its partitions must move.
+
+        Also raises the errors of `__next__`.
+
+        Args:
+            count_max: The most records to return.
+            timeout_s: How long to wait; by default without limit.
+
+        Returns:
+            The records.  There may be none after the timeout, and there are none if `has_ended`.
+        """
+        wait_s = portion_timeout_s(count_max, timeout_s)
+        self._session.begin_portion()
+        self._wait_for(partial(self._session.collect, count_max, wait_s))
+        records = self._session.take_portion()
+        if not records:
+            self._check_end()
+        return records
+
+    def stop(self) -> None:
+        """End the loop at its next request for records, which counts the last ones as processed.
+
+        Works in any thread and in signal handlers.
+        """
+        self._session.stop()
 
     def commit(self) -> None:
         """Commit the offsets of all returned records, including the last record.
 
         Skips the partitions that have moved to other members.  Called from a callback, it does not
-        commit the record that the program is still processing.
+        commit the record that the program is still processing.  Unlike an automatic commit, it does
+        not wait for the records that producers hold.
 
         Raises:
             InvalidRequest: The consumer was closed with uncommitted records.
@@ -135,6 +173,13 @@ class SyncGroupConsumer:
         if not (self._session.has_left or self._thread.is_ended):
             self._run(self._session.close(calls_back=calls_back))
 
+    def _begin_loop(self, take: Callable[[bool], Result | None]) -> Callable[[], Result | None]:
+        self._session.begin_loop()
+        next_item = partial(self._next, take, True)
+        if not self._is_in_block:
+            finalize(next_item, self._session.note_loop_end).atexit = False
+        return next_item
+
     def _next(self, take: Callable[[bool], Result | None], is_in_loop: bool) -> Result | None:
         """Run the waiting callbacks, then wait for the next record or batch; None at the end."""
         while self._callbacks.waiting or (found := take(is_in_loop)) is None:
@@ -145,17 +190,31 @@ class SyncGroupConsumer:
     def _wait(self) -> bool:
         """Wait until there is something to take; return False at the end."""
         self._session.mark_processed()
+        if self._wait_for(self._session.wait):
+            return True
+        self._check_end()
+        return False
+
+    def _wait_for(self, records: Callable[[], Coroutine[Any, Any, Result]]) -> Result | None:
+        """Run a wait of the session; return None if the consumer or its client is closed."""
         try:
-            if not self.is_closed and self._run(self._session.wait()):
-                return True
+            return None if self.is_closed else self._run(records())
+        except KeyboardInterrupt:
+            if not (self._is_in_block or self._thread.is_ended):
+                self._session.note_loop_end()
+                if self._session.may_step_out:
+                    self._thread.run(self._session.step_out())
+            raise
         except DistlogError:
             if not self._thread.is_ended:
                 raise
             # Another thread closes the client, or the program is exiting.
             self._session.check_complete(is_client_closed=True)
+            return None
+
+    def _check_end(self) -> None:
         self._session.check_complete()
         self._close_if_finished()
-        return False
 
     def _close_if_finished(self) -> None:
         if self._session.is_finished and not (self._is_in_block or self.is_closed):
@@ -195,6 +254,19 @@ class SyncGroupConsumer:
             return task.result()
         finally:
             self._thread.call_soon(task.cancel)
+
+
+async def fix_bounds(session: GroupSession, callbacks: Callbacks) -> None:
+    """Decide now what "latest" means.  Only a member can set the start of its group."""
+    await session.find_ends()
+    if session.starts_at_end:
+        joining = asyncio.create_task(session.join())
+        try:
+            # `on_assigned` waits for the first request, because it may refer to the consumer.
+            if await callbacks.is_done(joining):
+                joining.result()
+        finally:
+            joining.cancel()
 
 
 def sync_session_of(consumer: SyncGroupConsumer) -> GroupSession:

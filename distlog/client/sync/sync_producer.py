@@ -1,82 +1,59 @@
 """A producer for programs without `async`.
 
-    produce -> given records --(the event loop takes them)--> Producer -> futures for any thread
+    produce -> the Intake --(the event loop)--> Producer -> futures for any thread
 
-`produce` does not switch threads for each record.  It only queues the record as "given", and the
-event loop takes all given records in one go.
+`produce` switches threads only if it must wait for room, or may have to refuse the record.
 """
 
 from __future__ import annotations
 
 import asyncio
-import threading
-from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from concurrent.futures import Future
 from functools import partial
 from types import TracebackType
-from typing import NamedTuple, Self, TypeVar
+from typing import Self, TypeVar
 
 from distlog.client.arguments import (
     Duration,
     Instant,
-    bytes_of,
     optional_number,
-    record_time,
     several,
 )
+from distlog.client.callback_thread import (
+    FLUSH_PATIENCE_S,
+    WAITING_COUNT_MAX,
+    CallbackFuture,
+    CallbackThread,
+)
 from distlog.client.delays import delayed
-from distlog.client.loop_thread import LoopThread
+from distlog.client.loop_thread import LoopThread, Work
+from distlog.client.producing.intake import INTAKE_SIZE_MAX, copy_outcome
 from distlog.client.producing.producer import Producer, is_orderly
-from distlog.client.producing.window import RECORD_COST
 from distlog.client.records import checked
 from distlog.client.values import GivenHeaders, NewRecord
 from distlog.errors import DistlogError, Overloaded
 
 Result = TypeVar("Result", int, range)
 
-# Callers wait while the given records, which the event loop has not taken yet, use this many bytes.
-GIVEN_SIZE_MAX = 1 << 20
-# `produce_many` passes records to the event loop in chunks of this many records or bytes.
-CHUNK_COUNT = 1000
-CHUNK_SIZE = 1 << 20
-
-
-class _Given(NamedTuple):
-    """A record that the event loop has not taken yet, with the future of its offset."""
-
-    record: NewRecord
-    partition: int | None
-    timestamp_ms: int | None
-    offset: Future[int]
-
-    @property
-    def cost(self) -> int:
-        return len(self.record.value or b"") + RECORD_COST
-
 
 class SyncProducer:
     """Returned by `SyncClient.producer`.  Any number of threads may use it.
 
-    As a context manager, it waits for all acknowledgements unless the block ends with an error or
-    an interrupt.
+    As a context manager, it waits for all acknowledgements on a normal exit.  After an exception or
+    Ctrl-C it waits for about 5 s, and logs how many records may be lost.
+
+    The callbacks of its futures run in order in a thread of the client, and may use the client.
     """
 
-    def __init__(self, client: object, thread: LoopThread, producer: Producer) -> None:
+    def __init__(
+        self, client: object, thread: LoopThread, callbacks: CallbackThread, producer: Producer
+    ) -> None:
         # Keeps the client open while the producer is in use.
         self._client = client
         self._thread = thread
+        self._callbacks = callbacks
         self._producer = producer
-        # Guards the next three attributes.
-        self._lock = threading.Lock()
-        # The given records, in order.  An `asyncio.Future` among them is a marker, which resolves
-        # when all earlier records are taken.
-        self._given: deque[_Given | asyncio.Future[None]] = deque()
-        self._given_size = 0
-        # Whether the event loop was already asked to take the given records.
-        self._is_loop_notified = False
-        # Takes the given records; None while there are none.
-        self._taking: asyncio.Task[None] | None = None
 
     # --- State ---
 
@@ -107,7 +84,7 @@ class SyncProducer:
 
     @property
     def acknowledged_count(self) -> int:
-        """How many records are acknowledged.  They are the first records of each partition."""
+        """How many records are acknowledged."""
         return self._producer.acknowledged_count
 
     @property
@@ -132,7 +109,7 @@ class SyncProducer:
 
     @property
     def in_doubt_count(self) -> int:
-        """How many unacknowledged records the log may hold, once the producer has stopped."""
+        """How many failed records the log may hold all the same."""
         return self._producer.in_doubt_count
 
     @property
@@ -174,13 +151,28 @@ class SyncProducer:
 
         Raises:
             ProducerStopped: The producer has failed, or is closed.
+            PartitionNotFound: The topic has no such partition.
+            RecordTooLarge: The record exceeds the topic's limit.  The producer goes on.
+            Overloaded: A callback hangs, and 10,000 others wait behind it.
         """
         if delay_s is not None or deliver_at_ms is not None:
             headers = delayed(headers, delay_s, deliver_at_ms)
-        offset = self._give(checked(value, key, headers), partition, timestamp_ms)
-        if self._given_size >= GIVEN_SIZE_MAX:
-            self._thread.run(self.taken())
-        return offset
+        if self._callbacks.is_full:
+            self._wait_for_callbacks(FLUSH_PATIENCE_S)
+        producer = self._producer
+        # A copy, because the caller may change its arguments before the event loop reads them.
+        record = checked(value, key, headers)
+        if producer.intake.size < INTAKE_SIZE_MAX and not producer.may_refuse(record, partition):
+            return self._give(record, partition, timestamp_ms)
+        take = partial(
+            producer.produce,
+            record.value,
+            key=record.key,
+            headers=record.headers,
+            partition=optional_number("partition", partition),
+            timestamp_ms=timestamp_ms,
+        )
+        return self._take(take)
 
     def produce_nowait(
         self,
@@ -194,6 +186,9 @@ class SyncProducer:
         deliver_at_ms: Instant | None = None,
     ) -> Future[int]:
         """Take a record like `produce`, but never wait.
+
+        Only the cluster can confirm `PartitionNotFound` and `RecordTooLarge`.  So the future
+        raises these errors, and so does the next `flush` or `close`.
 
         Args:
             value: The record's value.  None, with a key, writes a tombstone.
@@ -214,9 +209,9 @@ class SyncProducer:
         """
         if delay_s is not None or deliver_at_ms is not None:
             headers = delayed(headers, delay_s, deliver_at_ms)
-        if self._given_size >= GIVEN_SIZE_MAX:
-            self._producer.check_working()
-            raise Overloaded(queue="bytes given to this producer", limit=GIVEN_SIZE_MAX)
+        if self._callbacks.is_full:
+            self._wait_for_callbacks(0)
+        self._producer.check_room()
         return self._give(checked(value, key, headers), partition, timestamp_ms)
 
     def produce_many(self, values: Iterable[bytes]) -> None:
@@ -231,9 +226,12 @@ class SyncProducer:
         Raises:
             ProducerStopped: The producer has failed, or is closed.  Closing still sends the records
                 that were already taken.
+            RecordTooLarge: A value exceeds the topic's limit.  Only the values before it are taken.
         """
-        for chunk in _chunks(several("values", values)):
-            self._thread.run(self._take_many(chunk))
+        # The program's iterator runs in this thread, because it may block or use the client.
+        remaining = iter(several("values", values))
+        while (value := self._producer.give_many(remaining)) is not None:
+            self._thread.run(self._producer.produce_many((value,)))
 
     def produce_batch(
         self,
@@ -259,26 +257,34 @@ class SyncProducer:
                 several records have more than 4 MiB in total, counting 8 extra bytes for each.
             ProducerStopped: The producer has failed, or is closed.
             PartitionNotFound: The topic has no such partition.
+            RecordTooLarge: A record exceeds the topic's limit.  The producer goes on.
         """
-        return self._thread.run(self._take_batch(records, partition, timestamps_ms))
+        # The program's iterator runs in this thread, because it may block or use the client.
+        take = partial(
+            self._producer.produce_batch,
+            tuple(several("records", records)),
+            partition=partition,
+            timestamps_ms=timestamps_ms,
+        )
+        return self._take(take)
 
     def flush(self) -> None:
         """Wait until all records are acknowledged.
 
         Raises:
-            OutcomeUnknown: The producer has stopped, and the log may hold unacknowledged records.
-            DistlogError: Another error stopped the producer, such as `TopicNotFound`,
-                `RecordTooLarge` or `ProducerFenced`.
+            OutcomeUnknown: Records have failed, and the log may hold them.
+            DistlogError: Another error of a record, such as `TopicNotFound` or `ProducerFenced`.
+                If the producer has gone on after the error, later calls do not raise it again.
         """
-        self._thread.run(self._flush())
+        self._finish(self._producer.flush())
 
     def close(self) -> None:
-        """Flush, then stop.
+        """Flush, then stop.  After Ctrl-C, the flush still has about 5 s.
 
         Raises:
-            DistlogError: The error that stopped the producer; see `flush`.
+            DistlogError: The error of a record; see `flush`.
         """
-        self._thread.run(self._close())
+        self._finish(self._producer.close())
 
     def abort(self) -> None:
         """Stop at once.  The log may or may not hold the unacknowledged records."""
@@ -299,130 +305,34 @@ class SyncProducer:
         if is_orderly(kind):
             self.close()
         else:
-            self._thread.run(self.give_up())
+            self._finish(self._producer.give_up())
 
     def _give(
         self, record: NewRecord, partition: int | None, timestamp_ms: Instant | None
     ) -> Future[int]:
-        """Queue a record for the event loop.
+        offset: Future[int] = CallbackFuture()
+        self._producer.give(record, partition, timestamp_ms, offset)
+        return offset
 
-        The record must be a copy, because the caller may change its arguments in the meantime.
-        """
-        self._producer.check_working()
-        given = _Given(
-            record,
-            optional_number("partition", partition),
-            None if timestamp_ms is None else record_time(timestamp_ms),
-            Future(),
-        )
-        with self._lock:
-            self._given.append(given)
-            self._given_size += given.cost
-            was_notified = self._is_loop_notified
-            self._is_loop_notified = True
-        if not was_notified:
-            self._thread.call_soon(self._take_soon)
-        return given.offset
-
-    # --- In the event loop ---
-
-    def _take_soon(self) -> None:
-        if self._taking is None:
-            self._taking = asyncio.get_running_loop().create_task(self._take_all())
-
-    async def _take_all(self) -> None:
-        """Take all given records in order.  Waits while the producer's memory is full."""
-        while True:
-            with self._lock:
-                if not self._given:
-                    self._taking = None
-                    self._is_loop_notified = False
-                    return
-                given = self._given.popleft()
-            if isinstance(given, _Given):
-                await self._take(given)
-                with self._lock:
-                    self._given_size -= given.cost
-            elif not given.done():
-                given.set_result(None)
-
-    async def _take(self, given: _Given) -> None:
-        (value, key, headers), partition, timestamp_ms, future = given
-        if not future.set_running_or_notify_cancel():
-            return
-        try:
-            offset = await self._producer.produce(
-                value, key=key, headers=headers, partition=partition, timestamp_ms=timestamp_ms
-            )
-        except Exception as error:
-            future.set_exception(error)
-        else:
-            offset.add_done_callback(partial(_resolve, future))
-
-    async def taken(self) -> None:
-        """Wait until all records that were given before are taken.  Safe to cancel."""
-        reached = asyncio.get_running_loop().create_future()
-        with self._lock:
-            self._given.append(reached)
-        self._take_soon()
-        await reached
-
-    async def give_up(self) -> None:
-        """Stop at once; see `Producer.give_up`."""
-        with self._lock:
-            untaken_count = sum(isinstance(each, _Given) for each in self._given)
-        await self._producer.give_up(untaken_count)
-
-    async def _take_many(self, values: Sequence[bytes]) -> None:
-        await self.taken()
-        await self._producer.produce_many(values)
-
-    async def _take_batch(
-        self,
-        records: Sequence[bytes | NewRecord],
-        partition: int | None,
-        timestamps_ms: Sequence[Instant] | None,
-    ) -> Future[range]:
-        await self.taken()
-        offsets = await self._producer.produce_batch(
-            records, partition=partition, timestamps_ms=timestamps_ms
-        )
-        future: Future[range] = Future()
+    def _take(self, take: Callable[[], Awaitable[asyncio.Future[Result]]]) -> Future[Result]:
+        """Call a method of the async producer, and return its future for any thread."""
+        future: Future[Result] = CallbackFuture()
         future.set_running_or_notify_cancel()
-        offsets.add_done_callback(partial(_resolve, future))
+
+        async def run() -> None:
+            taken = await take()
+            taken.add_done_callback(partial(copy_outcome, future))
+
+        self._thread.run(run())
         return future
 
-    async def _flush(self) -> None:
-        await self.taken()
-        await self._producer.flush()
+    def _finish(self, work: Work[None]) -> None:
+        """Wait for a flush, and then for the callbacks of its records."""
+        try:
+            self._thread.run(work)
+        finally:
+            self._callbacks.catch_up(FLUSH_PATIENCE_S)
 
-    async def _close(self) -> None:
-        await self.taken()
-        await self._producer.close()
-
-
-def _resolve(future: Future[Result], offset: asyncio.Future[Result]) -> None:
-    """Copy the outcome of a record to the future of its caller."""
-    error = offset.exception()
-    if error is not None:
-        future.set_exception(error)
-    else:
-        future.set_result(offset.result())
-
-
-def _chunks(values: Iterable[bytes]) -> Iterator[list[bytes]]:
-    """Yield values in lists of at most CHUNK_COUNT records and about CHUNK_SIZE bytes.
-
-    The program's iterator runs in the program's thread, because it may block or use the client.
-    """
-    chunk: list[bytes] = []
-    size = 0
-    for value in values:
-        chunk.append(bytes_of(value))
-        size += len(chunk[-1])
-        if len(chunk) >= CHUNK_COUNT or size >= CHUNK_SIZE:
-            yield chunk
-            chunk = []
-            size = 0
-    if chunk:
-        yield chunk
+    def _wait_for_callbacks(self, patience_s: float) -> None:
+        if not (self._callbacks.is_current or self._callbacks.catch_up(patience_s)):
+            raise Overloaded(queue="callbacks that wait in this client", limit=WAITING_COUNT_MAX)

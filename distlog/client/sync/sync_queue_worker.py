@@ -89,6 +89,9 @@ class SyncQueueWorker:
         Threads cannot be cancelled, so a handler goes on after its time limit.  Ctrl-C waits for
         the running handlers, and a second Ctrl-C does not.
 
+        A job is accepted only after the records that this client's producers have taken are
+        acknowledged.  If such a record fails, the jobs that were running at its call are retried.
+
         Also raises the errors of `__next__`.
 
         Args:
@@ -98,6 +101,7 @@ class SyncQueueWorker:
 
         Raises:
             WorkerStuck: All handlers hang.
+            DistlogError: Results have failed, and a producer from before this call has stopped.
         """
         check_type("handler", handler, Callable, "a function")
         check_concurrency(concurrency)
@@ -109,6 +113,8 @@ class SyncQueueWorker:
                     self._work(handler, places)
                 else:
                     self._work_in_threads(handler, places, concurrency)
+            if not self._thread.is_ended:
+                self._thread.run(self._session.end_run())
         finally:
             if not self._is_in_block:
                 self.close()

@@ -6,10 +6,12 @@ Lookups run in the calling thread.  Everything else runs in the event loop's thr
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from types import TracebackType
 from typing import Self
 from weakref import finalize
 
+from distlog.client.consuming.loops import Loop
 from distlog.client.loop_thread import LoopThread
 from distlog.client.tables.changes import Change, Changes
 from distlog.client.tables.table import Table, TableView
@@ -43,16 +45,16 @@ class SyncTable(TableView):
         async def subscribe() -> Changes:
             return self._table.changes()
 
-        return self._iterate(self._thread.run(subscribe()))
+        return Loop(partial(self._next_change, self._thread.run(subscribe())))
 
-    def _iterate(self, changes: Changes) -> Iterator[Change]:
+    def _next_change(self, changes: Changes) -> Change | None:
         try:
-            while (change := self._thread.run(changes.wait())) is not None:
-                yield change
+            return self._thread.run(changes.wait())
         except DistlogError:
             # Another thread may close the client, or the program is exiting.
             if not self._thread.is_ended:
                 raise
+            return None
 
     def latest(self, key: bytes) -> Record | None:
         """Return the record with the value of a key; None if it has none.

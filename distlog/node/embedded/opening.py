@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol, Self
 
 from distlog.base.runtime import ThreadWorker
 from distlog.client import Client, SyncClient
+from distlog.client.callback_thread import divert_loggers
 from distlog.client.monkey_patches import check_timers
 from distlog.node.embedded.address import ADDRESS
 
@@ -125,6 +126,7 @@ class NodeTransport:
             module: Any = await worker.submit(import_module, "distlog.node.embedded.node")
         finally:
             worker.close()
+        divert_loggers()
         self._node = await module.EmbeddedNode.open(self._path, self._durability)
 
     def channel(self) -> Any:

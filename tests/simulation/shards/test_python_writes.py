@@ -8,8 +8,7 @@ import pytest
 
 from distlog import partition_of
 from distlog.client.admin import routing_of
-from distlog.client.producing import opening
-from distlog.client.producing import producer as producer_module
+from distlog.client.producing import opening, pipeline
 from distlog.client.transport.attempts import Deadline
 from distlog.errors import (
     InvalidRequest,
@@ -157,8 +156,9 @@ async def test_failure_names_the_shard_and_the_gap(shards):
 @three_shards
 async def test_refusal_leaves_other_shards_in_no_doubt(shards):
     async with any_client(shards) as client:
-        partitions = await spread(client, record_size_max=100)
+        partitions = await spread(client)
         producer = await client.producer("t")
+        await client.configure_topic("t", record_size_max=100)
         await asyncio.gather(*[await producer.produce(b"", partition=each) for each in range(3)])
         offset = await producer.produce(b"small", partition=partitions[1])
         await producer.produce(bytes(200), partition=partitions[2])
@@ -191,7 +191,7 @@ async def test_reopened_id_fences_on_every_shard(shards, *, has_written, has_rul
 @three_shards
 async def test_fenced_producer_stays_out_of_a_new_topic(shards, *, has_rule, monkeypatch):
     if not has_rule:
-        monkeypatch.setattr(producer_module, "admit", admit_nowhere)
+        monkeypatch.setattr(pipeline, "admit", admit_nowhere)
     async with any_client(shards) as client:
         await client.create_topic("t", shards=1)
         old = await client.producer("t")

@@ -29,10 +29,8 @@ async def test_client_survives_and_producer_stops() -> None:
         waiting = await busy.produce(b"in doubt")
         await cluster.nodes[0].called("ProduceBatch")
         cancel_tasks_of("distlog/client")
-        with pytest.raises(ProducerStopped, match="open another producer"):
-            await busy.flush()
-        assert waiting.exception() is not None
         cluster.gate.set()
+        assert await waiting == 1
         with pytest.raises(ProducerStopped, match="open another producer"):
             await idle.flush()
         await client.produce(b"b")

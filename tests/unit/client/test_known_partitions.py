@@ -89,3 +89,26 @@ def test_group_of_a_single_partition_is_reset_to_its_record(log: SyncClient) -> 
     log.produce(b"a")
     (record,) = log.consume(group="g", end="latest")
     assert [each.new_offset for each in log.reset_group("g", record.offset)] == [0]
+
+
+def test_every_writer_returns_offsets_that_know_their_partition(log: SyncClient) -> None:
+    keys = [b"%d" % number for number in range(8)]
+    with log.producer("t") as producer, log.transaction() as transaction:
+        futures = [producer.produce(b"", key=key) for key in keys]
+        for key in keys:
+            transaction.produce("t", b"", key=key)
+    for offsets in (
+        [log.produce("t", b"", key=key) for key in keys],
+        [log.produce("t", bytes(500_000), key=key) for key in keys],
+        [each.result() for each in futures],
+        transaction.offsets,
+    ):
+        assert set(map(partition_of, offsets)) == {0, 1, 2}
+        assert [next(log.consume("t", start=each)).key for each in offsets] == keys
+
+
+def test_offset_of_a_job_knows_its_partition(log: SyncClient) -> None:
+    with log.queue("t", group="q") as jobs:
+        for _, job in zip(range(9), jobs, strict=False):
+            assert log.read("t", job.offset).value == job.value
+            job.accept()

@@ -94,9 +94,8 @@ async def test_concurrent_calls_keep_their_own_nulls_and_times(tmp_path: Path) -
 
         await log.create_topic("small", record_size_max=1000)
         producer = await log.open_producer("small")
-        await producer.produce_batch([NewRecord(None, b"k"), bytes(2000)])
         with pytest.raises(RecordTooLarge):
-            await producer.close()
+            await producer.produce_batch([NewRecord(None, b"k"), bytes(2000)])
         with pytest.raises(InvalidRequest, match="ahead of the leader's clock"):
             await log.produce("small", b"v", timestamp_ms=TIME_MAX_MS)
         assert (await log.describe_topic("small")).high_watermark == 0
@@ -164,7 +163,7 @@ def test_kafka_client_reads_the_same_records(
     records *= 20
     times = [each[3] for each in records]
     block = block_of(*stored_form([NewRecord(*each[:3]) for each in records], times))
-    (batch,) = packer(codec)(block).records()
+    (batch,) = (packer(codec)(block) if codec else block).records()
     checked = check_batch(batch, size_max=1 << 20)
     assert (checked.data, checked.greatest_timestamp) == (batch, max(times))
     read = MemoryRecords(batch).next_batch()

@@ -224,6 +224,7 @@ async def test_refusal_stops_later_records_of_partition() -> None:
     async with FakeCluster() as cluster, client_of(cluster) as client:
         await client.create_topic("orders", partition_count=2)
         producer = await client.open_producer("orders", batch_record_count=1)
+        producer.pipeline.stops_at_large_record = True
         values = [b"a", b"b", bytes(RECORD_SIZE_MAX + 1), b"c", b"d"]
         futures = [
             await producer.produce(value, partition=number % 2)

@@ -15,7 +15,7 @@ import pytest
 
 import distlog
 from distlog import NULL, SyncClient
-from distlog.errors import all_errors
+from distlog.errors import InvalidRequest, all_errors
 
 # These classes belong to a connection.  All other exported classes are values.
 CONNECTED = (
@@ -127,3 +127,15 @@ def test_message_reaches_a_process_without_its_class(log: SyncClient) -> None:
     program = "import pickle, sys; a, b = pickle.load(sys.stdin.buffer); print(a.id, b.seconds)"
     given = pickle.dumps((order, order.at))
     assert subprocess.check_output([sys.executable, "-c", program], input=given) == b"7 9\n"
+
+
+def test_job_survives_without_its_lock(log: SyncClient) -> None:
+    log.produce(b"a")
+    with log.queue(group="q") as jobs:
+        job = next(iter(jobs))
+        copy = copied(job)
+        assert (repr(copy), copy.value) == (repr(job), b"a")
+        for outcome in copy.accept, copy.retry, copy.reject:
+            with pytest.raises(InvalidRequest, match="a copy"):
+                outcome()
+        job.accept().wait()

@@ -21,6 +21,7 @@ from tests.support.paths import ROOT
 
 PAGE = ROOT / "docs/use/groups.md"
 END = "the end of the records"
+STOP = "`stop()`"
 BREAK = "`break`"
 RETURN = "`return`"
 GENERATOR = "the generator around the block is closed"
@@ -81,6 +82,8 @@ def work(place: str, topic: str, way: str, auto_commit: bool) -> Generator[None]
                 return
             if way == GENERATOR:
                 yield
+            elif way == STOP:
+                records.stop()
             elif way == CLOSED:
                 log.close()
             else:
@@ -103,6 +106,8 @@ async def work_async(place: str, topic: str, way: str, auto_commit: bool) -> Asy
                 return
             if way == GENERATOR:
                 yield
+            elif way == STOP:
+                records.stop()
             elif way == CLOSED:
                 await log.close()
             else:

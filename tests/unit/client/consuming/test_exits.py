@@ -102,7 +102,7 @@ def test_exit(
     assert group.partitions[0].offset == (offset if is_committed else 0)
     assert len(group.members) == {"leaves": 0, "stays until its session ends": 1}[member]
     assert copies == {"written": taken, "dropped": []}[held.partition(",")[0]]
-    assert ("acknowledged=0" in said) == held.endswith("with a warning")
+    assert "acknowledged" not in said
     assert "Traceback" not in said
 
 

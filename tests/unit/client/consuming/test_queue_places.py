@@ -21,6 +21,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.client.consuming import job_threads, queue_places
 from distlog.client.consuming.job import Job, WorkerSettings
 from distlog.client.consuming.queue_session import QueueSession
+from distlog.client.producing.backlog import Backlog
 from distlog.errors import WorkerStuck
 from tests.support.running import TEST_TIMEOUT_S, run
 
@@ -410,7 +411,7 @@ def test_failed_session_hands_out_no_job_before_its_loop_runs():
     settings = WorkerSettings.of(
         "jobs", "mail", {}, timeout_s=1.0, outage_timeout_s=1.0, is_embedded=False
     )
-    session = QueueSession(None, settings, "worker", lambda: None)
+    session = QueueSession(None, settings, "worker", lambda: None, Backlog())
     session._ready.append(Job(session, "jobs", 0, 1, log_pb2.Job(offset=0)))
     session.fail(WorkerStuck("mail", "a job"))
     assert session.take() is None

@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from distlog.client import Client
+from distlog.client.producing import backlog
 from distlog.client.producing.sender import OUT_OF_SEQUENCE_COUNT_MAX
 from distlog.errors import (
     AnswerInvalid,
@@ -136,6 +137,7 @@ def outcome_of(acknowledgement: asyncio.Future[int]) -> type[DistlogError] | int
 async def test_refusal_stops_all_later_records() -> None:
     async with FakeCluster() as cluster, client_of(cluster) as client:
         producer = await open_producer(client)
+        producer.pipeline.stops_at_large_record = True
         values = [b"a", b"b", bytes(RECORD_SIZE_MAX + 1), b"c", b"d"]
         acknowledgements = await produce_all(producer, values)
         with pytest.raises(RecordTooLarge) as caught:
@@ -325,6 +327,12 @@ async def test_client_exit_fails_if_flush_fails() -> None:
                 await produce_all(await client.open_producer("nowhere"), [b"a"])
 
 
+@pytest.fixture
+def short_last_flush(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backlog, "LAST_FLUSH_S", 0)
+
+
+@pytest.mark.usefixtures("short_last_flush")
 async def test_exception_in_client_body_stops_producers() -> None:
     async with FakeCluster() as cluster:
         cluster.gate.clear()
@@ -342,20 +350,16 @@ async def test_exception_in_client_body_stops_producers() -> None:
         cluster.gate.set()
 
 
-async def test_unseen_failure_is_logged_on_exit(caplog: pytest.LogCaptureFixture) -> None:
-    async with FakeCluster() as cluster:
-        async with client_of(cluster) as client:
-            for is_told in False, True:
-                producer = await client.open_producer("nowhere")
-                (acknowledgement,) = await produce_all(producer, [b"a"])
-                await asyncio.wait([acknowledgement])
-                if is_told:
-                    with pytest.raises(TopicNotFound):
-                        await producer.flush()
-        (line,) = [each for each in caplog.records if each.name == "distlog.client.client"]
-        assert "a producer failed" in line.getMessage()
+@pytest.mark.parametrize("is_told", [False, True])
+async def test_client_raises_unseen_failure(is_told: bool) -> None:
+    async with FakeCluster() as cluster, client_of(cluster) as client:
+        producer = await client.open_producer("nowhere")
+        await asyncio.wait(await produce_all(producer, [b"a"]))
+        with pytest.raises(TopicNotFound):
+            await (producer.flush() if is_told else client.close())
 
 
+@pytest.mark.usefixtures("short_last_flush")
 def test_records_dropped_at_loop_end_are_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -367,10 +371,11 @@ def test_records_dropped_at_loop_end_are_logged(
             cluster.gate.set()
 
     run(scenario())
-    assert "the event loop ended before all records were acknowledged" in caplog.text
+    assert "a producer ended before its last records were acknowledged" in caplog.text
 
 
-async def test_exception_in_body_skips_flush() -> None:
+@pytest.mark.usefixtures("short_last_flush")
+async def test_exception_in_body_limits_flush() -> None:
     async with FakeCluster() as cluster, client_of(cluster) as client:
         cluster.gate.clear()
         producer = await client.open_producer()

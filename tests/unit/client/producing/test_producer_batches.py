@@ -149,8 +149,8 @@ async def test_a_refused_batch_fails_as_a_whole() -> None:
         with pytest.raises(RecordTooLarge):
             await producer.close()
         assert isinstance(refused.exception(), RecordTooLarge)
-        assert isinstance(behind.exception(), ProducerStopped)
-        assert cluster.log == []
+        assert behind.result() == range(1)
+        assert cluster.log == [b"1"]
 
 
 async def test_many_records_need_no_future_each() -> None:
@@ -191,14 +191,14 @@ async def test_produce_many_yields_after_each_block() -> None:
         assert cluster.log == numbered(100) * 2
 
 
-async def test_produce_many_stops_at_refused_record() -> None:
+async def test_large_record_fails_alone_at_older_node() -> None:
     async with FakeCluster() as cluster, client_of(cluster) as client:
         producer = await open_producer(client)
         await producer.produce_many([b"0", b"1", bytes(RECORD_SIZE_MAX + 1), b"3"])
         with pytest.raises(RecordTooLarge):
             await producer.close()
-        assert cluster.log == numbered(2)
-        assert producer.acknowledged_count == 2
+        assert cluster.log == [b"0", b"1", b"3"]
+        assert (producer.acknowledged_count, producer.complete_count) == (3, 2)
 
 
 @pytest.mark.parametrize("value", ["text", 5, None])

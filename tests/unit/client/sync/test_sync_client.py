@@ -23,8 +23,14 @@ from distlog import (
     SyncProducer,
 )
 from distlog.client.loop_thread import LoopThread
-from distlog.errors import InvalidRequest, Overloaded, ProducerStopped, RecordTooLarge
-from tests.support.fake_cluster import RECORD_SIZE_MAX, FakeCluster
+from distlog.errors import (
+    InvalidRequest,
+    Overloaded,
+    ProducerStopped,
+    TopicNotFound,
+)
+from docs.generate.public_api import INTERNAL
+from tests.support.fake_cluster import FakeCluster
 from tests.unit.client.quick_clients import PATIENT_S, PAUSE_S, numbered
 
 
@@ -97,13 +103,13 @@ def test_full_producer_blocks_or_raises(cluster: FakeCluster) -> None:
 
 def test_stopped_producer_gives_reason(cluster: FakeCluster) -> None:
     with client_of(cluster) as log:
-        producer = log.producer()
-        refused = producer.produce(b"v" * (RECORD_SIZE_MAX + 1))
-        with pytest.raises(RecordTooLarge):
+        producer = log.producer("nowhere")
+        refused = producer.produce(b"v")
+        with pytest.raises(TopicNotFound):
             refused.result()
         with pytest.raises(ProducerStopped):
             producer.produce(b"another")
-        with pytest.raises(RecordTooLarge):
+        with pytest.raises(TopicNotFound):
             producer.close()
 
 
@@ -165,18 +171,6 @@ def test_exit_without_close_loses_nothing(cluster: FakeCluster) -> None:
     ],
 )
 def test_sync_client_covers_async_api(asynchronous: type, synchronous: type) -> None:
-    # Internal methods: only the client calls `check_working` and `forked`, and the iterator uses
-    # `wait` and `take`.
-    internal = {
-        "check_complete",
-        "cut_off",
-        "check_working",
-        "forked",
-        "wait",
-        "take",
-        "take_batch",
-        "in_thread",
-        "abandon",
-    }
+    internal = INTERNAL.get(asynchronous.__name__, set())
     missing = {name for name in dir(asynchronous) if name[0] != "_"} - set(dir(synchronous))
     assert missing - internal == set()

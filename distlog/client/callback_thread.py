@@ -1,0 +1,158 @@
+"""A thread for the program's code that a `SyncClient` calls: logging handlers and callbacks.
+
+Such code may use the client, or wait for a lock whose holder waits for the client.  In the thread
+of the event loop, both would be a deadlock.  So the event loop only queues these calls.
+
+A call of the client returns after the callbacks that it has caused, unless one of them is stuck.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import contextvars
+import logging
+import threading
+from collections import deque
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from functools import partial
+from typing import TypeVar
+
+from distlog.base.runtime import SystemClock
+
+logger = logging.getLogger("distlog.client.callbacks")
+
+Result = TypeVar("Result")
+
+# A callback counts as stuck after this time: for `flush` and `close`, and for all other calls.
+FLUSH_PATIENCE_S = 5.0
+CALL_PATIENCE_S = 0.1
+# With this many waiting callbacks, log lines are dropped, and producers wait.
+WAITING_COUNT_MAX = 10_000
+# The packages that log in the client's event loop.
+LOGGING_PACKAGES = ("asyncio", "casbin", "concurrent", "distlog", "grpc", "opentelemetry")
+
+# The attribute `callbacks` is the CallbackThread that handles the log lines of this thread.
+_current = threading.local()
+
+
+class CallbackThread:
+    """Runs callbacks one at a time, in order."""
+
+    def __init__(self) -> None:
+        self._thread = threading.Thread(target=self._work, name="distlog callbacks", daemon=True)
+        # The first callback stays here while it runs.
+        self._waiting: deque[Callable[[], object]] = deque()
+        self._posted = threading.Event()
+        # When the first callback began, or became due, on the monotonic clock.
+        self._began_at = 0.0
+        self._is_ended = False
+
+    @property
+    def is_full(self) -> bool:
+        return len(self._waiting) >= WAITING_COUNT_MAX
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the caller is a callback."""
+        return threading.current_thread() is self._thread
+
+    def start(self) -> None:
+        self._thread.start()
+
+    def post(self, callback: Callable[..., object], *arguments: object) -> None:
+        """Queue a callback, with the caller's context variables."""
+        if not self._waiting:
+            self._began_at = SystemClock.monotonic()
+        self._waiting.append(partial(contextvars.copy_context().run, callback, *arguments))
+        if not self._posted.is_set():
+            self._posted.set()
+
+    def offer(self, callback: Callable[..., object], *arguments: object) -> None:
+        """Like `post`, but drop the callback if too many wait."""
+        if not self.is_full:
+            self.post(callback, *arguments)
+
+    def catch_up(self, patience_s: float = CALL_PATIENCE_S) -> bool:
+        """Wait for the queued callbacks.  Return False once one has run for `patience_s`."""
+        if not self._waiting or self.is_current or not self._thread.is_alive():
+            return True
+
+        def left_s() -> float:
+            return self._began_at + patience_s - SystemClock.monotonic()
+
+        reached = threading.Event()
+        if left_s() > 0:
+            self.post(reached.set)
+            while left_s() > 0 and not reached.wait(left_s()):
+                pass
+        return reached.is_set()
+
+    def end(self) -> None:
+        """End the thread as soon as no callback waits."""
+        self._is_ended = True
+        self._posted.set()
+
+    @contextlib.contextmanager
+    def taking_logs(self) -> Iterator[None]:
+        """Handle the log lines of the calling thread."""
+        divert_loggers()
+        _current.callbacks = self
+        try:
+            yield
+        finally:
+            _current.callbacks = None
+
+    def _work(self) -> None:
+        while self._waiting or not self._is_ended:
+            self._posted.wait()
+            self._posted.clear()
+            while self._waiting:
+                self._began_at = SystemClock.monotonic()
+                try:
+                    self._waiting[0]()
+                except BaseException:
+                    # The failing callback may be a logging handler.
+                    with contextlib.suppress(Exception):
+                        logger.exception("a callback of the program has raised an exception")
+                self._waiting.popleft()
+
+
+class CallbackFuture(Future[Result]):
+    """A future whose callbacks never run in the event loop of a `SyncClient`."""
+
+    def add_done_callback(self, fn: Callable[[Future[Result]], object]) -> None:
+        super().add_done_callback(partial(_call_outside_loop, fn))
+
+
+def _call_outside_loop(callback: Callable[[Result], object], argument: Result) -> None:
+    if callbacks := getattr(_current, "callbacks", None):
+        callbacks.post(callback, argument)
+    else:
+        callback(argument)
+
+
+def report(callback: Callable[[Result], object], argument: Result) -> None:
+    """Call a function of the program, but not in the event loop of a `SyncClient`."""
+    if callbacks := getattr(_current, "callbacks", None):
+        callbacks.offer(callback, argument)
+    else:
+        callback(argument)
+
+
+def divert_loggers() -> None:
+    """Let `taking_logs` cover the loggers of all modules that are imported by now.
+
+    Each logger needs the filter itself, because filters are not inherited.
+    """
+    for name, each in tuple(logging.root.manager.loggerDict.items()):
+        is_used = name.partition(".")[0] in LOGGING_PACKAGES
+        if is_used and isinstance(each, logging.Logger):
+            each.addFilter(_is_handled_here)
+
+
+def _is_handled_here(line: logging.LogRecord) -> bool:
+    callbacks = getattr(_current, "callbacks", None)
+    if callbacks is not None:
+        callbacks.offer(lambda: logging.getLogger(line.name).handle(line))
+    return callbacks is None

@@ -1,0 +1,50 @@
+"""The iterators of single `for` statements.
+
+They have the methods of generators.  But an exception ends a real generator for good, also one that
+only interrupts a wait, such as a timeout of the caller.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
+from typing import Any, TypeVar
+
+Item = TypeVar("Item")
+
+
+class Loop(Generator[Item, None, None]):
+    """Yields the results of a function, until it returns None."""
+
+    def __init__(self, next_item: Callable[[], Item | None]) -> None:
+        self._next_item = next_item
+
+    def send(self, _value: None) -> Item:
+        item = self._next_item()
+        if item is None:
+            raise StopIteration
+        return item
+
+    def throw(self, error: Any, *_: Any) -> Item:
+        self._next_item = lambda: None
+        raise error
+
+
+class AsyncLoop(AsyncGenerator[Item, None]):
+    """Yields the results of a coroutine function, until it raises StopAsyncIteration."""
+
+    def __init__(self, next_item: Callable[[], Coroutine[Any, Any, Item]]) -> None:
+        self._next_item = next_item
+
+    def __anext__(self) -> Coroutine[Any, Any, Item]:
+        return self._next_item()
+
+    async def asend(self, _value: None) -> Item:
+        return await self._next_item()
+
+    async def athrow(self, error: Any, *_: Any) -> Item:
+        self._next_item = _end
+        raise error
+
+
+async def _end() -> Any:
+    raise StopAsyncIteration

@@ -1,0 +1,66 @@
+"""Jobs whose handlers have returned, and whose results may still be unacknowledged.
+
+The client cannot see which handler has produced a record.  So a failed record fails every job that
+was running when a producer took that record.  `producing/backlog.py` explains the serials.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Iterator
+
+from distlog.client.consuming.job import Job
+from distlog.client.producing.backlog import Backlog
+from distlog.errors import DistlogError
+
+
+class PendingJobs:
+    """Holds jobs back until their results are settled.  Any thread may add a job."""
+
+    def __init__(self, backlog: Backlog) -> None:
+        self._backlog = backlog
+        # Each job with the serial of its end, oldest first.
+        self._jobs: deque[tuple[Job, int]] = deque()
+        # The session sets this event after `add`.
+        self.added = asyncio.Event()
+
+    def __len__(self) -> int:
+        return len(self._jobs)
+
+    def jobs(self) -> list[Job]:
+        return [job for job, _ in self._jobs.copy()]
+
+    def must_wait(self, job: Job) -> bool:
+        """Tell whether a job that has just ended may have an unacknowledged or failed result."""
+        backlog = self._backlog
+        return backlog.oldest_serial() < backlog.next_serial() or backlog.failed_at > job.serial
+
+    def add(self, job: Job) -> None:
+        self._jobs.append((job, self._backlog.next_serial()))
+
+    async def wait(self) -> None:
+        """Wait until the results of the oldest job are settled."""
+        while not self._jobs:
+            self.added.clear()
+            await self.added.wait()
+        _, ended_at = self._jobs[0]
+        await self._backlog.until_settled(ended_at)
+
+    def take_settled(self) -> Iterator[tuple[Job, DistlogError | None]]:
+        """Remove and yield the jobs with settled results, each with the error of a failed one."""
+        # The present serial excludes the jobs that other threads add meanwhile.
+        oldest = min(self._backlog.next_serial(), self._backlog.oldest_serial())
+        while self._jobs and self._jobs[0][1] < oldest:
+            job, ended_at = self._jobs.popleft()
+            errors = (
+                loss.error
+                for loss in self._backlog.losses_since(job.serial)
+                if loss.first_serial < ended_at and loss.last_serial > job.serial
+            )
+            yield job, next(errors, None)
+
+    def take_all(self) -> Iterator[Job]:
+        while self._jobs:
+            job, _ = self._jobs.popleft()
+            yield job

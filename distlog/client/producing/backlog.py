@@ -1,0 +1,205 @@
+"""The unacknowledged records of all producers of one client, as its consumers see them.
+
+One counter gives a *serial* to each record that a producer takes, and to the end of each input of a
+consumer.  The input may be committed when no record with a lower serial is unacknowledged or lost:
+
+    serial   1        2              3        4
+             result   end of input   result   end of input
+                                     ^ the oldest unacknowledged record: commit the first input only
+
+Only the producers' event loop changes a backlog.  Other threads and signal handlers read it without
+a lock, so the order matters: a producer reports a loss before its oldest serial advances, and a
+reader reads the oldest serial before the losses.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import math
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from typing import NamedTuple, Protocol
+
+from distlog.client.loop_thread import call_soon
+from distlog.errors import DistlogError
+
+# How long the last flush takes at most, after an exception, a cancellation or Ctrl-C.
+LAST_FLUSH_S = 5.0
+# The least time for each of the nested `with` blocks that share one last flush.
+LAST_FLUSH_MIN_S = 0.2
+# Older losses are merged.  A merged loss may repeat more inputs, but never fewer.
+LOSS_COUNT_MAX = 256
+
+
+class Loss(NamedTuple):
+    """Records that a producer has taken, and that have failed."""
+
+    first_serial: int
+    last_serial: int
+    # The serial of the failure itself.
+    failed_at: int
+    error: DistlogError
+
+
+class Source(Protocol):
+    """The part of a producer that any thread may use."""
+
+    @property
+    def oldest_serial(self) -> float:
+        """The serial of the oldest unacknowledged record; infinite if there is none."""
+
+    @property
+    def failure(self) -> DistlogError | None:
+        """The error that stopped the producer."""
+
+    def hurry(self) -> None:
+        """End the batching delay."""
+
+    def warn_of_losses(self) -> None:
+        """Log the records that are not acknowledged."""
+
+
+class Backlog:
+    """Tells the consumers of a client which records its producers still hold, or have lost."""
+
+    def __init__(self) -> None:
+        # Atomic, so any thread may call it.
+        self.next_serial = itertools.count(1).__next__
+        # The running producers.
+        self.producers: list[Source] = []
+        # Oldest first.
+        self.losses: Sequence[Loss] = ()
+        # The serial of the latest failure; 0 before the first one.
+        self.failed_at = 0
+        self._watchers: list[Callable[[], None]] = []
+        # The serial at which the latest last flush began, and its end on the loop's clock.
+        self._flush_serial = 0
+        self._flush_end = 0.0
+
+    # --- For producers ---
+
+    def lose(self, serials: Sequence[tuple[int, int]], error: DistlogError) -> None:
+        """Note that records have failed.  `serials` has the first and the last of each block."""
+        failed_at = self.next_serial()
+        losses = [*self.losses, *(Loss(*each, failed_at, error) for each in serials)]
+        if old := losses[:-LOSS_COUNT_MAX]:
+            merged = old[-1]._replace(
+                first_serial=min(each.first_serial for each in old),
+                last_serial=max(each.last_serial for each in old),
+            )
+            losses[:-LOSS_COUNT_MAX] = [merged]
+        self.losses = losses
+        self.failed_at = failed_at
+
+    def changed(self) -> None:
+        """Wake the watchers, because records were acknowledged or have failed."""
+        for wake in tuple(self._watchers):
+            wake()
+
+    # --- For consumers ---
+
+    def oldest_serial(self) -> float:
+        """Return the serial of the oldest unacknowledged record; infinite if there is none."""
+        oldest = math.inf
+        for producer in tuple(self.producers):
+            oldest = min(oldest, producer.oldest_serial)
+        return oldest
+
+    def losses_since(self, serial: int) -> Sequence[Loss]:
+        """Return the losses that happened after a serial."""
+        if self.failed_at <= serial:
+            return ()
+        return [each for each in self.losses if each.failed_at > serial]
+
+    def hurry(self) -> None:
+        """End the batching delay of all producers."""
+        for producer in tuple(self.producers):
+            producer.hurry()
+
+    async def until_settled(self, serial: int) -> None:
+        """Wait until each record before a serial is acknowledged or lost, in any event loop."""
+        with self._watching() as changed:
+            while self.oldest_serial() < serial:
+                await changed.wait()
+                changed.clear()
+
+    async def flush(self, serial: int) -> None:
+        """Like `until_settled`, without the batching delay."""
+        if self.oldest_serial() < serial:
+            self.hurry()
+            await self.until_settled(serial)
+
+    async def flush_briefly(self) -> None:
+        """Wait for all records so far as a last flush does, because a consumer closes."""
+        serial = self.next_serial()
+        await self.last_flush(self.until_settled(serial), self.oldest_serial())
+
+    async def last_flush(self, flush: Awaitable[object], oldest_serial: float) -> None:
+        """Await `flush` for about LAST_FLUSH_S.
+
+        An exception leaves the `with` blocks of producers, consumers and the client in turn.  All
+        these blocks share the time, and a cancellation uses it up.
+
+        Args:
+            oldest_serial: The oldest record that `flush` waits for.
+        """
+        now = asyncio.get_running_loop().time()
+        if self._flush_serial < oldest_serial < math.inf:
+            self._flush_serial = self.next_serial()
+            self._flush_end = now + LAST_FLUSH_S
+        self.hurry()
+        try:
+            async with asyncio.timeout_at(max(self._flush_end, now + LAST_FLUSH_MIN_S)):
+                await flush
+        except TimeoutError:
+            pass
+        except asyncio.CancelledError:
+            self._flush_end = now
+            raise
+
+    @contextlib.contextmanager
+    def _watching(self) -> Iterator[asyncio.Event]:
+        loop = asyncio.get_running_loop()
+        changed = asyncio.Event()
+
+        def wake() -> None:
+            call_soon(loop, changed.set)
+
+        self._watchers.append(wake)
+        try:
+            yield changed
+        finally:
+            self._watchers.remove(wake)
+
+
+def warn_of_losses(producers: Sequence[Source]) -> None:
+    for producer in producers:
+        producer.warn_of_losses()
+
+
+class BlockSerials:
+    """The first serial of each unacknowledged block of one producer."""
+
+    def __init__(self) -> None:
+        self._serials: OrderedDict[int, None] = OrderedDict()
+        # The serial of the oldest block, for other threads; infinite without blocks.
+        self.oldest: float = math.inf
+        self._added = asyncio.Event()
+
+    def add(self, serial: int) -> None:
+        if not self._serials:
+            self.oldest = serial
+            self._added.set()
+        self._serials[serial] = None
+
+    def remove(self, serial: int) -> None:
+        self._serials.pop(serial, None)
+        self.oldest = next(iter(self._serials), math.inf)
+
+    async def until_any(self) -> None:
+        """Wait until the producer has a block."""
+        while not self._serials:
+            self._added.clear()
+            await self._added.wait()

@@ -1,0 +1,445 @@
+"""Delivers the records that a producer has taken, and decides what a failure means for them.
+
+Each shard of the topic has a sender with a window and a stream of its own, so a shard that is down
+holds up only the records for its partitions.
+
+After a final refusal, or `delivery_timeout_s` without progress on any shard, all unacknowledged
+records fail.  By default the producer then stops, so that it writes no record behind a missing one.
+A record that a node finds too large fails alone, and the others are sent again in a new epoch.
+
+The cluster forgets a producer that was idle for a week, and the sequences of a deleted topic.
+The producer then continues with a new identity, unless the log may hold an unacknowledged record.
+It does the same if the topic was created again on other shards.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import math
+from collections.abc import Callable, Sequence
+from functools import partial
+from types import TracebackType
+
+from distlog.api.log.v1 import log_pb2
+from distlog.client.producing.backlog import Backlog, BlockSerials
+from distlog.client.producing.opening import admit, open_for_topic
+from distlog.client.producing.sender import Sender, deliver_all
+from distlog.client.producing.window import (
+    OpenBlock,
+    PendingBlock,
+    Window,
+)
+from distlog.client.transport.attempts import Deadline
+from distlog.client.transport.placement import placement_of
+from distlog.client.transport.routing import Routing
+from distlog.client.values import DEFAULT_TOPIC, offset_in
+from distlog.errors import (
+    DistlogError,
+    InvalidRequest,
+    NotAuthorized,
+    OutcomeUnknown,
+    OutOfSequence,
+    PartitionCountChanged,
+    ProducerFenced,
+    ProducerStopped,
+    ProducerUnknown,
+    RecordTooLarge,
+    TopicNotFound,
+    Unreachable,
+    WrongShard,
+)
+from distlog.records.producer_ids import home_of
+
+logger = logging.getLogger("distlog.client.producer")
+
+# The node refuses the record itself, so no earlier attempt can have written it.
+NEVER_WRITTEN = (InvalidRequest, RecordTooLarge)
+# The largest record that any cluster accepts, in bytes.
+RECORD_SIZE_MAX = 32 << 20
+# The stored forms of a record or of a header differ by fewer bytes than this.
+FORM_SIZE_MAX = 80
+
+
+class Pipeline:
+    """The identity and the senders of one producer.  `Producer` explains the public counts."""
+
+    def __init__(
+        self,
+        routing: Routing,
+        topic: str,
+        producer_id: int,
+        epoch: int,
+        *,
+        partition: int | None,
+        shards: Sequence[int],
+        record_size_max: int,
+        new_window: Callable[..., Window],
+        delivery_timeout_s: float,
+        response_timeout_s: float,
+        linger_s: float,
+        stop_on_failure: bool,
+        backlog: Backlog,
+        on_stop: Callable[[DistlogError], None],
+    ) -> None:
+        self._routing = routing
+        self.topic = topic
+        self.producer_id = producer_id
+        self.epoch = epoch
+        self.record_size_max = record_size_max or RECORD_SIZE_MAX
+        self._delivery_timeout_s = delivery_timeout_s
+        self._response_timeout_s = response_timeout_s
+        self._linger_s = linger_s
+        self.stop_on_failure = stop_on_failure
+        # Whether to stop at a record that a node finds too large, as the import of a file must.
+        self.stops_at_large_record = False
+        self._backlog = backlog
+        self._on_stop = on_stop
+        self._loop = asyncio.get_running_loop()
+        self.first_offset: int | None = None
+        self.last_offset: int | None = None
+        self.in_doubt_count = 0
+        self.duplicate_count = 0
+        # The error that stopped the producer.
+        self.failure: DistlogError | None = None
+        # The first failure of a record that no call of the producer has raised yet.
+        self.untold_failure: DistlogError | None = None
+        # The latest failure of a record.
+        self.last_failure: DistlogError | None = None
+        # The errors that the stop has put into futures, each with its traceback at that time.
+        self._tracebacks: dict[DistlogError, TracebackType | None] = {}
+        # The number of records before the first failed one.
+        self.first_failed_number = math.inf
+        # Set while the windows are empty.
+        self.idle = asyncio.Event()
+        self.idle.set()
+        self.serials = BlockSerials()
+        self._new_window = partial(new_window, now=self._loop.time, serials=self.serials)
+        # By shard.  A sender stays when the topic leaves its shard, for its count of records.
+        self.senders: dict[int, Sender] = {}
+        # Their windows.  Other threads read this list.
+        self.windows: list[Window] = []
+        # The sender of each partition.  Invariant: it has `partition_count` items, and only grows.
+        self.sender_of: list[Sender] = []
+        # The sender of all partitions; None if they are on several shards.
+        self.only: Sender | None = None
+        self.partition = partition
+        self.partition_count = 0
+        self._add_partitions(shards)
+        # `acknowledged_count` at the last change of identity; None before the first change.
+        self._identity_renewed_at: int | None = None
+        # Whether records have failed since the producer got its identity.
+        self._needs_identity = False
+        # Interrupts the running senders; None while they do not run.
+        self._delivery: asyncio.Timeout | None = None
+
+    @property
+    def is_stop_known(self) -> bool:
+        """Whether the producer has stopped, and a call, a future or a consumer has raised that."""
+        # Raising an error extends its traceback.
+        is_raised = any(error.__traceback__ is not old for error, old in self._tracebacks.items())
+        return self.failure is not None and (is_raised or self.untold_failure is None)
+
+    @property
+    def acknowledged_count(self) -> int:
+        """How many records are acknowledged."""
+        count = 0
+        for window in self.windows:
+            count += window.acknowledged_count
+        return count
+
+    @property
+    def is_spread(self) -> bool:
+        """Whether the producer's records may go to several partitions."""
+        return self.partition is None and self.partition_count > 1
+
+    def end_linger(self) -> None:
+        for sender in self.senders.values():
+            sender.end_linger()
+
+    # --- The topic ---
+
+    async def look_up(self, timeout_s: float | None = None) -> None:
+        """Learn the present partitions and limit of the topic.  Raises the errors of an outage."""
+        deadline = Deadline(timeout_s or self._delivery_timeout_s)
+        try:
+            found = await placement_of(self._routing, self.topic, deadline, age_max_s=0)
+        except (NotAuthorized, TopicNotFound):
+            return
+        self.record_size_max = found.record_size_max or RECORD_SIZE_MAX
+        if self.partition is None:
+            running = set(self.sender_of)
+            self._add_partitions(found.shards)
+            if self._delivery and not self._delivery.expired() and running != set(self.sender_of):
+                self._delivery.reschedule(self._loop.time())
+
+    def _add_partitions(self, shards: Sequence[int]) -> None:
+        """Give each new partition the sender of its shard.  `shards` covers all partitions."""
+        for shard in shards[len(self.sender_of) :]:
+            if shard not in self.senders:
+                self._add_sender(shard)
+            self.sender_of.append(self.senders[shard])
+        self.partition_count = len(self.sender_of)
+        self.only = self.sender_of[0] if len(set(self.sender_of)) == 1 else None
+
+    def _add_sender(self, shard: int) -> None:
+        sender = Sender(
+            self._routing.of_shard(shard),
+            self._new_window(),
+            topic=self.topic,
+            delivery_timeout_s=self._delivery_timeout_s,
+            response_timeout_s=self._response_timeout_s,
+            linger_s=self._linger_s,
+            idle=self.idle,
+            on_acknowledged=self._acknowledged,
+        )
+        sender.use_identity(self.producer_id, self.epoch)
+        self.senders[shard] = sender
+        self.windows.append(sender.window)
+        for window in self.windows:
+            window.others = [each for each in self.windows if each is not window]
+
+    # --- Delivering ---
+
+    async def deliver(self) -> None:
+        """Send blocks until the producer stops."""
+        while self.failure is None:
+            if self._needs_identity:
+                await self._begin_again()
+                continue
+            senders = list(dict.fromkeys(self.sender_of))
+            try:
+                async with asyncio.timeout(None) as self._delivery:
+                    ended, error = await deliver_all(senders, self._patience_s)
+            except TimeoutError:
+                # A lookup has found a further shard.
+                self.note_interruption()
+                continue
+            finally:
+                self._delivery = None
+            await self._handle(error, ended)
+
+    def note_interruption(self) -> None:
+        """Note that the senders were cancelled: the log may hold their blocks in flight."""
+        for window in self.windows:
+            window.restart(may_be_written=True)
+
+    async def _handle(self, error: DistlogError, sender: Sender) -> None:
+        """Recover from the error that has ended a sender, or fail the unacknowledged records."""
+        try:
+            if isinstance(error, PartitionCountChanged):
+                # After a failure, the next acknowledgement reports the new partitions again.
+                with contextlib.suppress(DistlogError):
+                    await self.look_up(self._response_timeout_s)
+            elif isinstance(error, RecordTooLarge) and self._may_fail_alone(error, sender):
+                await self._drop_large_records(error, sender)
+            elif self._may_renew_identity(error):
+                await self._renew_identity(error)
+            else:
+                self._fail(error, sender)
+        except DistlogError as failure:
+            self._fail(failure)
+
+    def _acknowledged(self, response: log_pb2.ProduceBatchResponse) -> None:
+        """Count a written block.  Raises PartitionCountChanged if new partitions need a lookup."""
+        offset_type = offset_in(response.partition, of_several=self.is_spread)
+        if self.first_offset is None:
+            self.first_offset = offset_type(response.base_offset)
+        self.last_offset = offset_type(response.base_offset + response.record_count - 1)
+        self._backlog.changed()
+        if response.duplicate:
+            self.duplicate_count += response.record_count
+        if not any(self.windows):
+            self.idle.set()
+        elif self.only is None:
+            # A sender that gave up its shard would stop the working shards too.
+            now = self._loop.time()
+            for sender in self.senders.values():
+                sender.progress_at = now
+        # New records may go to added partitions.
+        if response.partition_count > self.partition_count and self.partition is None:
+            if response.has_shards:
+                raise PartitionCountChanged(self.topic, response.partition_count)
+            self._add_partitions((0,) * response.partition_count)
+
+    def _patience_s(self, error: DistlogError) -> float:
+        """Return how long to wait for the answers of other shards after one sender's error."""
+        if isinstance(error, PartitionCountChanged):
+            return 0.0
+        return self._delivery_timeout_s if _is_forgotten(error) else self._response_timeout_s
+
+    # --- Identities ---
+
+    def _may_renew_identity(self, error: DistlogError) -> bool:
+        """Return whether the cluster has forgotten this producer, and a new identity is safe."""
+        has_progressed = self._identity_renewed_at != self.acknowledged_count
+        is_in_doubt = any(window.is_in_doubt for window in self.windows)
+        return _is_forgotten(error) and has_progressed and not is_in_doubt
+
+    async def _renew_identity(self, error: DistlogError) -> None:
+        """Take a new identity.  Raises the error if the cluster assigns none."""
+        # Keeps the id if the cluster still knows it, so that opening the id elsewhere still fences
+        # this producer.
+        known_id = 0 if isinstance(error, ProducerUnknown) else self.producer_id
+        await self._reopen(known_id, has_shards=isinstance(error, WrongShard))
+        self._identity_renewed_at = self.acknowledged_count
+        logger.info(
+            "the cluster had forgotten this producer, which goes on with another identity: no "
+            "record is lost or doubled topic=%s because=%s",
+            self.topic or DEFAULT_TOPIC,
+            error,
+        )
+
+    async def _reopen(self, known_id: int, *, has_shards: bool = False) -> None:
+        """Give all blocks the next epoch of `known_id`, or a new id if that is 0."""
+        routing = self._routing
+        deadline = Deadline(self._delivery_timeout_s)
+        if known_id and (has_shards or routing.shards.by_number):
+            # The refusing shard may not know that this producer is fenced.  It must not take the id
+            # back from its successor.
+            await admit(routing.of_shard(home_of(known_id)), known_id, self.epoch, deadline)
+        identity, shards = await open_for_topic(
+            routing, self.topic, self.partition, known_id, deadline
+        )
+        self.producer_id = identity.producer_id
+        self.epoch = identity.epoch
+        self.record_size_max = identity.record_size_max or RECORD_SIZE_MAX
+        self._move_blocks(shards)
+
+    async def _begin_again(self) -> None:
+        """Take a new id for the first record after a failure, which left the sequences unknown."""
+        await self.serials.until_any()
+        try:
+            await self._reopen(0)
+        except OutcomeUnknown as error:
+            # No record is in doubt.
+            self._fail(Unreachable(", ".join(self._routing.addresses), error.cause))
+        except DistlogError as error:
+            self._fail(error)
+        else:
+            self._needs_identity = False
+
+    def _move_blocks(self, shards: Sequence[int]) -> None:
+        """Give each block to the sender of its partition's present shard, with the new identity."""
+        blocks = [block for window in self.windows for block in window.take_all()]
+        # If the topic has fewer partitions now, any shard refuses the blocks for the missing ones.
+        missing = [shards[0] for _ in range(len(shards), self.partition_count)]
+        self.sender_of.clear()
+        self._add_partitions([*shards, *missing])
+        for block in blocks:
+            self.sender_of[block.partition].window.adopt(block)
+        for sender in self.senders.values():
+            sender.use_identity(self.producer_id, self.epoch)
+
+    # --- Failures ---
+
+    def _may_fail_alone(self, error: RecordTooLarge, sender: Sender) -> bool:
+        """Tell whether the refused record is known, and new sequences are safe for the others."""
+        refused = sender.window.first_block
+        if self.stops_at_large_record or refused is None:
+            return False
+        is_in_doubt = any(window.is_in_doubt for window in self.windows)
+        return refused.largest_size > error.size_max and not is_in_doubt
+
+    async def _drop_large_records(self, error: RecordTooLarge, sender: Sender) -> None:
+        """Fail the refused record and all that are certainly too large, and keep the others."""
+        assert sender.window.first_block is not None, "a block was refused"
+        size_max = min(error.size_max + FORM_SIZE_MAX, sender.window.first_block.largest_size - 1)
+        # The node may still read blocks with the old sequences, so these need a new epoch.
+        next_epoch = self.epoch + 1
+        await self._reopen(self.producer_id)
+        if self.epoch != next_epoch:
+            raise ProducerFenced(self.producer_id, self.epoch)
+        for each in self.senders.values():
+            for block in each.window.take_all():
+                if block.largest_size <= size_max:
+                    each.window.adopt(block)
+                    continue
+                kept, removed = block.contents.split(size_max)
+                self._note_lost_blocks(removed, error)
+                for part in removed:
+                    part.fail(RecordTooLarge(max(map(len, part.records)), error.size_max))
+                if kept.records:
+                    each.window.add_block(kept, block.partition)
+                else:
+                    self.serials.remove(kept.first_serial)
+            each.use_identity(self.producer_id, self.epoch)
+        self._backlog.changed()
+        if not any(self.windows):
+            self.idle.set()
+
+    def _fail(self, error: DistlogError, failed: Sender | None = None) -> None:
+        """Fail all unacknowledged records, and stop unless the program wants to go on."""
+        if self.stop_on_failure or isinstance(error, ProducerFenced):
+            self.stop(error, failed)
+        else:
+            logger.warning(
+                "records of a producer have failed, and it goes on with later ones: check their "
+                "futures, or call flush() topic=%s records=%d problem=%s",
+                self.topic or DEFAULT_TOPIC,
+                sum(map(len, self.windows)),
+                error,
+            )
+            self._needs_identity = True
+            self._fail_windows(error, failed)
+
+    def stop(self, error: DistlogError, failed: Sender | None = None) -> None:
+        """Fail all unacknowledged records, and refuse new ones."""
+        self.failure = error
+        self._tracebacks[error] = error.__traceback__
+        self._fail_windows(error, failed)
+        self._on_stop(error)
+
+    def _fail_windows(self, error: DistlogError, failed: Sender | None) -> None:
+        """Fail all blocks.  `failed` is the sender that got the error; None if it concerns all."""
+        taken = {sender: sender.window.take_all() for sender in self.senders.values()}
+        if lost := [block.contents for blocks in taken.values() for block in blocks]:
+            self._note_lost_blocks(lost, error)
+        for sender, blocks in taken.items():
+            sender.stop_linger()
+            self._fail_blocks(blocks, error, is_own=failed in (None, sender))
+            sender.changed.set()
+        self._backlog.changed()
+        self.idle.set()
+
+    def _fail_blocks(
+        self, blocks: Sequence[PendingBlock], error: DistlogError, *, is_own: bool
+    ) -> None:
+        """Fail the blocks of one shard.  `is_own` tells whether the error came from that shard."""
+        # An earlier leader with another clock may have accepted a time that this leader refuses.
+        is_about_time = isinstance(error, InvalidRequest) and error.field == "timestamp_ms"
+        is_never_written = is_own and isinstance(error, NEVER_WRITTEN) and not is_about_time
+        for index, block in enumerate(blocks):
+            is_refused = is_never_written and block.partition == blocks[0].partition
+            if block.may_be_written and not is_refused:
+                self.in_doubt_count += block.record_count
+                outcome: DistlogError = OutcomeUnknown(cause=str(error))
+            elif self.failure is None or (is_own and index == 0):
+                outcome = error
+            else:
+                outcome = ProducerStopped(cause=str(error))
+            block.contents.fail(outcome)
+            if self.failure is not None:
+                self._tracebacks[outcome] = outcome.__traceback__
+            self.serials.remove(block.contents.first_serial)
+
+    def _note_lost_blocks(self, blocks: Sequence[OpenBlock], error: DistlogError) -> None:
+        serials = [(block.first_serial, block.last_serial) for block in blocks]
+        self.note_loss(serials, min(block.number for block in blocks), error)
+
+    def note_loss(
+        self, serials: Sequence[tuple[int, int]], number: int, error: DistlogError
+    ) -> None:
+        """Tell consumers and `flush` of failed records, which come after `number` other records."""
+        self._backlog.lose(serials, error)
+        self.first_failed_number = min(self.first_failed_number, number)
+        self.untold_failure = self.untold_failure or error
+        self.last_failure = error
+
+
+def _is_forgotten(error: DistlogError) -> bool:
+    """Return whether the cluster has forgotten the producer, or its sequences."""
+    # The cluster expects the first block again if the topic was deleted and created again.
+    is_topic_new = isinstance(error, OutOfSequence) and error.expected == 0 and error.actual > 0
+    return is_topic_new or isinstance(error, ProducerUnknown | WrongShard)
