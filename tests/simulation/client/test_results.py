@@ -1,0 +1,265 @@
+"""Read-process-write programs: no automatic commit or accept overtakes a result."""
+
+import asyncio
+from collections import Counter
+from contextlib import AsyncExitStack, suppress
+
+import pytest
+
+from distlog.client.consuming.pending_inputs import PendingInputs
+from distlog.client.consuming.pending_jobs import PendingJobs
+from distlog.errors import DistlogError, RecordTooLarge, TopicNotFound
+from tests.simulation.shards.python_clients import any_client, values_in
+from tests.support.running import run_by
+from tests.support.simulated_client import client_of
+from tests.support.simulated_shards import sharded
+from tests.support.stories import simulated
+
+one_node = run_by(simulated, ("a",))
+two_shards = run_by(sharded, 2, node_count=1)
+LOOPS = ("records", "batches", "take", "queue")
+EXITS = ("break", "stop", "error", "exit", "cancel", "cancel twice", "abort", "refusal", "close")
+PARTITION_COUNT = 3
+RECORD_COUNT = 150
+
+
+async def fill(client, count, partition_count=1):
+    await client.create_topic("in", partition_count=partition_count, shards=[0])
+    async with client.producer("in", batch_record_count=7) as producer:
+        for partition in range(partition_count):
+            for offset in range(count):
+                await producer.produce(b"%d %d" % (partition, offset), partition=partition)
+
+
+async def committed(client):
+    return [each.offset or 0 for each in (await client.describe_group("g")).partitions]
+
+
+class Worker:
+    """Copies "in" on shard 0 to "out" on shard 1, and takes an exit at a random input."""
+
+    def __init__(self, shards, loop, way, has_outage=False):
+        self._shards = shards
+        self._loop = loop
+        self._way = way
+        self._left_count = shards.random.randint(1, 20)
+        # Only the results meet the outage, so commits could get ahead of them.
+        self._outage_at = shards.random.randrange(self._left_count) if has_outage else None
+        self.task = asyncio.ensure_future(self._run())
+
+    async def _run(self):
+        random = self._shards.random
+        self._client = any_client(self._shards, 0)
+        with suppress(LookupError, SystemExit, DistlogError, asyncio.CancelledError):
+            async with self._client, AsyncExitStack() as blocks:
+                self._producer = await self._client.producer(
+                    "out",
+                    linger_s=random.choice((0, 0.2, 600)),
+                    delivery_timeout_s=random.choice((2, 8)),
+                    stop_on_failure=random.random() < 0.5,
+                )
+                self._inputs = self._open_inputs()
+                for each in random.sample((self._producer, self._inputs), random.randint(0, 2)):
+                    await blocks.enter_async_context(each)
+                await self._work()
+
+    def _open_inputs(self):
+        if self._loop == "queue":
+            return self._client.queue(
+                "in", group="g", until_empty=True, dead_letters=None, retry_delay_max_s=1, lock_s=5
+            )
+        return self._client.consume("in", group="g", end="latest", commit_interval_s=0.05)
+
+    async def _work(self):
+        if self._loop == "queue":
+            await self._inputs.run(self._handle, concurrency=3)
+            return
+        async for record in self._records():
+            if await self._process(record):
+                break
+
+    async def _handle(self, job):
+        if await self._process(job):
+            self._inputs.stop()
+            job.give_back()
+
+    async def _records(self):
+        if self._loop == "records":
+            async for record in self._inputs:
+                yield record
+        elif self._loop == "batches":
+            async for batch in self._inputs.batches(4):
+                for record in batch.records():
+                    yield record
+        while not self._inputs.has_ended:
+            for record in await self._inputs.take(9, timeout_s=0.01):
+                yield record
+
+    async def _process(self, record):
+        """Produce the result of an input, unless an exit comes first.  Return whether to break."""
+        await asyncio.sleep(self._shards.random.choice((0, 0, 0.03)))
+        self._left_count -= 1
+        if self._left_count == self._outage_at:
+            self._shards[1].kill_all()
+        way = self._way if self._left_count == 0 else None
+        if way in ("stop", "error", "abort", "refusal"):
+            self._inputs.stop()
+        if way in ("error", "exit"):
+            raise {"error": LookupError, "exit": SystemExit}[way]
+        if way in ("cancel", "cancel twice"):
+            self.task.cancel()
+        if way == "cancel twice":
+            asyncio.get_running_loop().call_later(0.001, self.task.cancel)
+        if way != "break":
+            self._producer.produce_nowait(bytes(2000) if way == "refusal" else record.value)
+        if way == "abort":
+            await self._producer.abort()
+        if way == "close":
+            await self._client.close()
+        return way == "break"
+
+
+async def take_each_exit(shards, loop):
+    async with any_client(shards, 0) as client:
+        await fill(client, RECORD_COUNT, PARTITION_COUNT)
+        await client.create_topic("out", shards=[1], record_size_max=1000)
+
+        async def check(ends):
+            inputs = {b"%d %d" % (n, offset) for n, end in enumerate(ends) for offset in range(end)}
+            assert inputs <= set(await values_in(client, "out")), "an input has no result"
+
+        for way in shards.random.sample(EXITS, len(EXITS)):
+            workers = [Worker(shards, loop, way, has_outage=shards.random.random() < 0.3)]
+            if shards.random.random() < 0.3:
+                await asyncio.sleep(0.05)
+                workers.append(Worker(shards, loop, shards.random.choice(EXITS)))
+            await asyncio.wait_for(asyncio.gather(*(each.task for each in workers)), 300)
+            await shards.restart_all()
+            await shards.ready()
+            if loop != "queue":
+                await check(await committed(client))
+        await Worker(shards, loop, None).task
+        await check([RECORD_COUNT] * PARTITION_COUNT)
+
+
+@pytest.mark.seeds(12, sample=1)
+@pytest.mark.parametrize("loop", LOOPS)
+def test_every_committed_input_has_a_result(seed, loop):
+    sharded(lambda shards: take_each_exit(shards, loop), 2, seed=seed, node_count=1)
+
+
+@pytest.mark.parametrize("loop", ["records", "queue"])
+def test_early_commit_is_found(loop, monkeypatch):
+    monkeypatch.setattr(PendingInputs, "first_offset", lambda *_: None)
+    monkeypatch.setattr(PendingJobs, "must_wait", lambda *_: False)
+    with pytest.raises(AssertionError, match="an input has no result"):
+        sharded(lambda shards: take_each_exit(shards, loop), 2, node_count=1)
+
+
+@one_node
+async def test_new_loop_repeats_from_failed_result(cluster):
+    async with client_of(cluster) as client:
+        await fill(client, 10)
+        good = await client.producer()
+        bad = await client.producer("missing")
+        async with client.consume("in", group="g", end="latest") as records:
+
+            async def copy():
+                async for record in records:
+                    await (bad if record.offset == 4 else good).produce(record.value)
+                    await good.flush()
+
+            with pytest.raises(TopicNotFound):
+                await copy()
+            await asyncio.sleep(2)
+            assert await committed(client) == [4]
+            assert [record.offset async for record in records] == list(range(4, 10))
+        assert await committed(client) == [10]
+        await bad.abort()
+
+
+@one_node
+async def test_handled_failures_repeat_nothing(cluster):
+    async with client_of(cluster) as client:
+        await fill(client, 2)
+        await client.create_topic("out", record_size_max=100)
+        producer = await client.producer("out")
+        async with client.consume("in", group="g", end="latest") as records:
+            await anext(records)
+            with pytest.raises(RecordTooLarge):
+                await producer.produce(bytes(101))
+            await anext(records)
+            producer.produce_nowait(bytes(101))
+            with pytest.raises(RecordTooLarge):
+                await producer.flush()
+            await records.commit()
+            assert [record async for record in records] == []
+        assert await committed(client) == [2]
+
+
+@two_shards
+async def test_partition_moves_while_results_wait(shards):
+    async with any_client(shards, 0) as client, any_client(shards, 0) as other:
+        await fill(client, 1, 2)
+        await client.create_topic("out", shards=[1])
+        producer = await client.producer("out")
+        shards[1].kill_all()
+        records = client.consume("in", group="g")
+        for _ in range(2):
+            await producer.produce((await anext(records)).value)
+        waiting = asyncio.ensure_future(anext(records, None))
+        async with asyncio.timeout(1), other.consume("in", group="g") as moved:
+            assert (await anext(moved)).offset == 0
+        assert await committed(client) == [0, 0]
+        await producer.abort()
+        waiting.cancel()
+
+
+@two_shards
+async def test_nested_blocks_share_the_last_flush(shards, *, caplog):
+    now = asyncio.get_running_loop().time
+    with suppress(LookupError):
+        async with any_client(shards, 0) as client:
+            await fill(client, 2)
+            await client.create_topic("out", shards=[1])
+            producers = [await client.producer("out") for _ in range(3)]
+            async with producers[0], client.consume("in", group="g") as records, producers[1]:
+                await anext(records)
+                shards[1].kill_all()
+                for each in producers:
+                    await each.produce(b"result")
+                await anext(records)
+                began_at = now()
+                raise LookupError
+    assert 5 <= now() - began_at < 6
+    assert caplog.text.count("unacknowledged=1") == 3
+
+
+@one_node
+async def test_only_running_job_is_retried(cluster):
+    async with client_of(cluster) as client:
+        await fill(client, 10)
+        await client.create_topic("out", record_size_max=100)
+        producer = await client.producer("out")
+        runs = Counter()
+
+        def handle(job):
+            runs[job.offset] += 1
+            producer.produce_nowait(bytes(101 if (job.offset, job.attempt) == (4, 1) else 1))
+
+        await client.queue("in", group="g", until_empty=True, prefetch=10).run(handle)
+        assert runs == Counter([*range(10), 4])
+        with pytest.raises(RecordTooLarge):
+            await producer.close()
+
+
+@one_node
+async def test_stopped_producer_ends_run(cluster):
+    async with client_of(cluster) as client:
+        await fill(client, 1)
+        producer = await client.producer("missing")
+        with pytest.raises(TopicNotFound):
+            await client.queue("in", group="g").run(lambda job: producer.produce(job.value))
+        await producer.abort()
+        async with client.queue("in", group="g") as jobs:
+            assert (await anext(jobs)).attempt == 2

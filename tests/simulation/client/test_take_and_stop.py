@@ -1,0 +1,130 @@
+"""`take`, `stop`, and timeouts of the caller, with and without a group."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from tests.support.running import run_by
+from tests.support.simulated_client import client_of
+from tests.support.stories import simulated
+
+one_node = run_by(simulated, ("a",))
+both_kinds = pytest.mark.parametrize("group", [None, "g"])
+
+
+async def fill(client, count, partition_count=2):
+    await client.create_topic("t", partition_count=partition_count, exist_ok=True)
+    async with client.producer("t", batch_record_count=3) as producer:
+        await producer.produce_many(b"%d" % number for number in range(count))
+
+
+async def committed_count(client):
+    return sum(each.offset or 0 for each in (await client.describe_group("g")).partitions)
+
+
+@both_kinds
+@one_node
+async def test_count_or_time_comes_first(cluster, *, group):
+    now = asyncio.get_running_loop().time
+    async with client_of(cluster) as client:
+        await fill(client, 15)
+        async with client.consume("t", group=group) as records:
+            for count, duration_s in (10, 0), (5, 2), (0, 2):
+                began_at = now()
+                assert len(await records.take(10, timeout_s=2)) == count
+                assert round(now() - began_at) == duration_s
+            assert not records.has_ended
+            asyncio.get_running_loop().call_later(1, records.stop)
+            assert await records.take(10) == []
+            assert records.has_ended
+
+
+@one_node
+async def test_portion_is_processed_at_next_call(cluster):
+    async with client_of(cluster) as client:
+        await fill(client, 30)
+        async with client.consume("t", group="g") as records:
+            for count in 0, 10:
+                await records.take(10)
+                await asyncio.sleep(2)
+                assert await committed_count(client) == count
+            records.stop()
+            assert await records.take(10) == []
+        assert await committed_count(client) == 20
+
+
+@one_node
+async def test_transaction_covers_portion(cluster):
+    async with client_of(cluster) as client:
+        await fill(client, 10)
+        async with client.consume("t", group="g") as records:
+            first = await records.take(10)
+            with suppress(LookupError):
+                async with client.transaction(records):
+                    raise LookupError
+            assert sorted(await records.take(10)) == sorted(first)
+            async with client.transaction(records) as transaction:
+                transaction.produce(b"result")
+            assert await committed_count(client) == 10
+
+
+@one_node
+async def test_cancelled_take_commits_nothing(cluster):
+    async with client_of(cluster) as client:
+        await fill(client, 5)
+        async with client.consume("t", group="g") as records:
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(records.take(10), 3)
+            await records.commit()
+        assert await committed_count(client) == 0
+
+
+@both_kinds
+@pytest.mark.seeds(20, sample=3)
+def test_timeouts_skip_and_repeat_nothing(seed, group):
+    async def story(cluster):
+        random = cluster.random
+        partition_count = 1 + seed % 3
+        async with client_of(cluster) as client:
+            await fill(client, 0, partition_count)
+            records = client.consume("t", group=group)
+            batches = records.batches()
+            found = []
+            written_count = 0
+            for _ in range(60):
+                count = random.choice((0, 0, 1, 8))
+                await fill(client, count, partition_count)
+                written_count += count
+                kind = random.randrange(3)
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(random.choice((0, 0.001, 0.2))):
+                        if kind == 0:
+                            found += await records.take(random.randint(1, 12))
+                        elif kind == 1:
+                            found += (await anext(batches)).records()
+                        else:
+                            found.append(await anext(records))
+                if group is None:
+                    assert sum(records.positions.values()) == len(found)
+            found += await records.take(1000, timeout_s=2)
+            assert len(found) == written_count
+            for partition in range(partition_count):
+                offsets = [each.offset for each in found if each.partition == partition]
+                assert offsets == list(range(len(offsets)))
+
+    simulated(story, ("a",), seed)
+
+
+@one_node
+async def test_cancelled_consumer_leaves_and_joins_again(cluster):
+    async with client_of(cluster) as client:
+        await fill(client, 2)
+        records = client.consume("t", group="g")
+        await records.take(2)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(anext(records), 0.1)
+        await asyncio.sleep(2)
+        assert (await client.describe_group("g")).members == ()
+        await client.produce("t", b"next")
+        assert (await anext(records)).value == b"next"
