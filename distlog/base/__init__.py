@@ -5,6 +5,7 @@
     object_store              a directory or an S3 bucket, for backups and archived segments
     reserve, kernel_sync      disk space for emergencies; syncs that need no thread
     paced_disk                frees the space of removed files in steps
+    lazy_numpy                NumPy, imported at its first use
     tracing, histogram        spans and distributions
     addresses, listeners, stalls, texts, task_group, version
 

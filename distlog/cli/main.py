@@ -143,7 +143,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
             exit_on_signals()
         else:
             termination.listen()
-        return termination.finish(exit_code_of(arguments))
+        code = exit_code_of(arguments)
+        # Python's exit would search all modules for garbage.  The command has closed its files.
+        gc.freeze()
+        return termination.finish(code)
     except KeyboardInterrupt:
         # The signal came just before or after the command.
         return termination.finish(EXIT_INTERRUPTED)

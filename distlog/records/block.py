@@ -21,12 +21,15 @@ import struct
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import accumulate, chain
+from typing import TYPE_CHECKING
 
 import google_crc32c
-import numpy as np
-import numpy.typing as npt
 
+from distlog.base.lazy_numpy import is_numpy_loaded, np
 from distlog.errors import InvalidRequest
+
+if TYPE_CHECKING:
+    import numpy.typing as npt
 
 HEADER = struct.Struct("<IHHII")
 PREFIX = struct.Struct("<Q")
@@ -57,15 +60,24 @@ _GREATEST_TIMESTAMP_POSITION = 35
 
 # Below this size, copying bytes is faster than creating an array.
 VIEW_SIZE_MIN = 4 << 10
+# A copy of this size stays in the cache of a processor.
+COPY_SIZE = 64 << 10
 # Up to this many frames, a loop is faster than the calls of NumPy.
 LOOP_COUNT_MAX = 32
 
 
 def crc32c(data: bytes | bytearray | memoryview) -> int:
     """Return the CRC-32C (Castagnoli) of `data`."""
-    # The C library accepts bytes and arrays of them.  It would copy any other buffer.
-    octets = data if isinstance(data, bytes) else np.frombuffer(data, dtype=np.uint8)
-    return int(google_crc32c.value(octets))
+    # The C library accepts only bytes and arrays of them.
+    if isinstance(data, bytes):
+        return int(google_crc32c.value(data))
+    if is_numpy_loaded():
+        return int(google_crc32c.value(np.frombuffer(data, dtype=np.uint8)))
+    # Importing NumPy takes as long as copying about a gigabyte.
+    crc = 0
+    for start in range(0, len(data), COPY_SIZE):
+        crc = google_crc32c.extend(crc, bytes(data[start : start + COPY_SIZE]))
+    return crc
 
 
 # `crc32c` for `bytes` only, without the cost of a Python function.
@@ -127,8 +139,8 @@ class Block:
         parts[0::2] = [PREFIX.pack(len(record)) for record in records]
         parts[1::2] = records
         frames = b"".join(parts)
-        lengths = np.fromiter(map(len, records), dtype="<u4", count=len(records))
-        return cls(attributes, crc32c(frames), len(records), lengths.tobytes(), frames)
+        lengths = struct.Struct(f"<{len(records)}I").pack(*map(len, records))
+        return cls(attributes, crc32c(frames), len(records), lengths, frames)
 
     @classmethod
     def from_kafka(cls, batch: bytes | memoryview) -> Block:
@@ -309,10 +321,14 @@ def split_exactly(frames: bytes, record_count: int) -> list[bytes]:
     Raises FramesMalformed unless `frames` has exactly `record_count` frames (1 or more).
     """
     size, remainder = divmod(len(frames), record_count)
-    if not remainder and size >= PREFIX_SIZE and _are_of_size(frames, record_count, size):
-        return [
-            frames[end - size + PREFIX_SIZE : end] for end in range(size, len(frames) + 1, size)
-        ]
+    length = size - PREFIX_SIZE
+    divides = record_count > 1 and not remainder and length >= 0
+    if divides and PREFIX.unpack_from(frames)[0] == length:
+        # All frames probably have the same size.
+        pairs = struct.Struct(f"<Q{length}s").iter_unpack(frames)
+        equal = [data for prefix, data in pairs if prefix == length]
+        if len(equal) == record_count:
+            return equal
     records: list[bytes] = []
     position = 0
     end = len(frames) - PREFIX_SIZE
@@ -325,9 +341,3 @@ def split_exactly(frames: bytes, record_count: int) -> list[bytes]:
     if position != len(frames) or len(records) != record_count:
         raise FramesMalformed(f"the frames are not {record_count} records")
     return records
-
-
-def _are_of_size(frames: bytes, count: int, size: int) -> bool:
-    """Tell whether each of `count` frames has `size` bytes.  `frames` must have that total size."""
-    numbers = np.ndarray(count, dtype="<u8", buffer=frames, strides=(size,))
-    return bool((numbers == size - PREFIX_SIZE).all())

@@ -8,13 +8,16 @@ several have the same size.  NumPy reads and checks all other fields.  Together 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import cache
+from typing import TYPE_CHECKING, TypeAlias
 
-import numpy as np
-import numpy.typing as npt
-
+from distlog.base.lazy_numpy import np
 from distlog.records.kafka.records import ATTRIBUTES_MAX, SIZE_GROUPS, TIME_GROUPS
 
-Numbers = npt.NDArray[np.int64]
+if TYPE_CHECKING:
+    import numpy.typing as npt
+
+Numbers: TypeAlias = "npt.NDArray[np.int64]"
 
 # With fewer records than this, reading one after the other is faster.
 COLUMNS_COUNT_MIN = 24
@@ -25,9 +28,6 @@ COLUMNS_COUNT_MAX = 1 << 13
 WALK_COUNT_MIN = 16
 # Once fewer records than this have headers left, a walk through them is faster than NumPy.
 HEADERS_COUNT_MIN = 256
-# By a count of bytes from 0 to 8: a mask of these bytes, and a mask of their high bits.
-BYTE_MASKS = np.array([(1 << 8 * size) - 1 for size in range(9)], dtype=np.uint64)
-HIGH_BITS = BYTE_MASKS & np.uint64(0x8080_8080_8080_8080)
 
 
 class Malformed(Exception):
@@ -142,11 +142,11 @@ class ColumnReader:
             distance = record_end - position
             # Compare only the bytes that encode the record's size.
             if distance <= 64:
-                mask = BYTE_MASKS[1]
+                mask = _byte_masks()[1]
             elif distance <= 8193:
-                mask = BYTE_MASKS[2]
+                mask = _byte_masks()[2]
             else:
-                mask = BYTE_MASKS[5]
+                mask = _byte_masks()[5]
             guess_end = position + distance * min(guess_count, count - done)
             words = self._words[position:guess_end:distance]
             if not len(words):
@@ -240,7 +240,7 @@ class ColumnReader:
     def _are_texts(self, starts: Numbers, sizes: Numbers) -> bool:
         """Tell whether the bytes of each row are UTF-8."""
         # Nearly all names are short and have no high bit.
-        high_bits = HIGH_BITS[np.minimum(sizes, 8)]
+        high_bits = _high_bits()[np.minimum(sizes, 8)]
         is_plain = (sizes <= 8) & (self._words_at(starts) & high_bits == 0)
         others = np.flatnonzero(~is_plain)
         texts = set(self.slices(starts[others], sizes[others]))
@@ -274,6 +274,18 @@ def walk(data: bytes | memoryview, position: int, count: int) -> tuple[list[int]
                 position += 1
             position += 1 + (size | octet << shift)
     return found, position
+
+
+@cache
+def _byte_masks() -> npt.NDArray[np.uint64]:
+    """Return the masks of a word's first 0 to 8 bytes."""
+    return np.array([(1 << 8 * size) - 1 for size in range(9)], dtype=np.uint64)
+
+
+@cache
+def _high_bits() -> npt.NDArray[np.uint64]:
+    """Return the masks of the high bits in a word's first 0 to 8 bytes."""
+    return _byte_masks() & np.uint64(0x8080_8080_8080_8080)
 
 
 def _is_text(name: bytes | None) -> bool:

@@ -7,8 +7,8 @@ from functools import lru_cache
 from itertools import pairwise
 
 import google_crc32c
-import numpy as np
 
+from distlog.base.lazy_numpy import np
 from distlog.records.kafka.columns import Numbers
 from distlog.records.kafka.header import ATTRIBUTES_POSITION, HEADER, HEADER_SIZE, MAGIC, SIZE_START
 from distlog.records.kafka.records import TIME_GROUPS

@@ -19,8 +19,7 @@ from functools import partial
 from itertools import chain, dropwhile, pairwise, repeat, takewhile
 from typing import NamedTuple, Protocol
 
-import numpy as np
-
+from distlog.base.lazy_numpy import np
 from distlog.records.block import (
     ATTRIBUTE_KAFKA,
     PREFIX,
@@ -120,13 +119,20 @@ def records_of(stored: StoredRecords, offsets: range | None = None) -> Iterator[
     for first, end, start, stop in kafka_batches(stored):
         if first >= wanted.stop:
             return
-        if end > wanted.start:
-            records = _records(_unpacked(bytes(stored.frames[start:stop])), first)
-            if first < wanted.start:
-                records = dropwhile(lambda record: record.offset < wanted.start, records)
-            if end > wanted.stop:
-                records = takewhile(lambda record: record.offset < wanted.stop, records)
-            yield from records
+        if end <= wanted.start:
+            continue
+        batch = bytes(stored.frames[start:stop])
+        if len(wanted) < COLUMNS_COUNT_MIN <= end - first:
+            # A few records of a large batch need no NumPy.
+            lazy = LazyBatch(batch, first)
+            yield from map(lazy.record, lazy.rows(wanted))
+            continue
+        records = _records(_unpacked(batch), first)
+        if first < wanted.start:
+            records = dropwhile(lambda record: record.offset < wanted.start, records)
+        if end > wanted.stop:
+            records = takewhile(lambda record: record.offset < wanted.stop, records)
+        yield from records
 
 
 class KeyedRecords(NamedTuple):

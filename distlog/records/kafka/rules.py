@@ -6,8 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-import numpy as np
-
+from distlog.base.lazy_numpy import np
 from distlog.records.kafka.columns import Columns
 from distlog.records.kafka.packing import NO_TIME
 from distlog.records.kafka.records import KafkaRecord

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 
 from distlog.errors import InvalidRequest
@@ -12,11 +14,13 @@ from distlog.records.block import (
     LOOP_COUNT_MAX,
     PREFIX,
     Block,
+    FramesMalformed,
     crc32c,
     frame_positions,
     frames_match,
     kafka_offset_count,
     kafka_timestamp_ms,
+    split_exactly,
 )
 from tests.support.kafka_batches import ZSTD, kafka_batch
 
@@ -100,3 +104,13 @@ def test_frames_match_only_their_own_lengths(count: int) -> None:
         assert not frames_match(frames, lengths[:place] + b"\xff" + lengths[place + 1 :])
     for position in frame_positions(block.lengths).tolist():
         assert not frames_match(frames[: position + 7] + b"\1" + frames[position + 8 :], lengths)
+
+
+def test_frames_split_only_into_their_own_records() -> None:
+    for sizes in product((0, 1, 2, 8, 16), repeat=3):
+        records = [bytes(size) for size in sizes]
+        frames = bytes(Block.from_records(records).frames)
+        assert split_exactly(frames, 3) == records
+        for data, count in (frames, 2), (frames, 4), (frames, 24), (frames[:-3], 3), (b"", 3):
+            with pytest.raises(FramesMalformed):
+                split_exactly(data, count)
