@@ -6,6 +6,7 @@
     reserve, kernel_sync      disk space for emergencies; syncs that need no thread
     paced_disk                frees the space of removed files in steps
     lazy_numpy                NumPy, imported at its first use
+    tcp_counters              the kernel's byte counters of a gRPC channel
     tracing, histogram        spans and distributions
     addresses, listeners, stalls, texts, task_group, version
 

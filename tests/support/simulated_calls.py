@@ -334,6 +334,9 @@ class SimulatedConnections:
     def doubt(self, _stream: Any, _silent_s: float = 0.0) -> None:
         return
 
+    def excuses(self, _stream: Any, _timeout_s: float, _late_s: float) -> bool:
+        return False
+
     def heard(self, _stream: Any) -> None:
         return
 

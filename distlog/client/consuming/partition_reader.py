@@ -252,6 +252,9 @@ class PartitionReader:
         # At the end of a log no batches arrive, so only the lifetime of the stream shows that it
         # worked.
         has_lived = self._end is None and now - self._opened_at > STREAM_LIFE_MIN_S
+        # The stream has waited for its turn on a slow line, which is no outage.
+        has_waited = now - self._opened_at > STREAM_LIFE_MIN_S
+        has_lived |= has_waited and self._routing.lines.slow_at > self._opened_at
         # If the next lookup fails, no stream has lived.
         self._opened_at = float("inf")
         if self._failing_since is None or has_lived:

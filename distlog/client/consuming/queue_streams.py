@@ -64,6 +64,15 @@ class QueueStream:
     # Limits the time for leaving; None unless the stream runs.
     timeout: asyncio.Timeout | None = None
 
+    def is_overdue(self, silent_s: float, timeout_s: float) -> bool:
+        """Return whether the leader is silent for too long, and no slow line explains that."""
+        if silent_s <= timeout_s:
+            return False
+        if self.latest_call is None:
+            return True
+        node, call = self.latest_call
+        return not node.connections.excuses(call, timeout_s, silent_s - timeout_s)
+
     def unconfirmed(self) -> list[Confirmation]:
         sent = [each for request in self.sent for each in request.outcomes]
         return [confirmation for _, confirmation in (*sent, *self.outcomes.copy())]

@@ -21,7 +21,8 @@ from distlog.client.producing.window import Window
 from distlog.client.records import refusal_of
 from distlog.client.transport.attempts import AMBIGUOUS, Deadline, is_retried
 from distlog.client.transport.routing import Routing
-from distlog.client.transport.streams import IdleTimeout, ProduceStream
+from distlog.client.transport.streams import ProduceStream
+from distlog.client.transport.timeouts import IdleTimeout, LineTimeout
 from distlog.client.values import DEFAULT_TOPIC
 from distlog.errors import (
     AnswerInvalid,
@@ -177,7 +178,11 @@ class Sender:
                 self._work.clear()
                 await self._work.wait()
             acknowledged = self.window.acknowledged_count
+            began_at = loop.time()
             error = await self._attempt()
+            if not self._is_failing and self._routing.lines.slow_at > began_at:
+                # The time that blocks have spent on a slow line was no outage.
+                self.progress_at = max(self.progress_at, self._routing.lines.slow_at)
             self._routing.note_failure(error)
             self._is_failing = True
             self.changed.set()
@@ -247,6 +252,7 @@ class Sender:
                 self.window.first_sequence + self._written_count + self._throttle_count
             ),
             is_waiting=lambda: self.window.unanswered_count > 0,
+            excuses=stream.excuses,
             cut=cut,
         )
         try:
@@ -374,7 +380,7 @@ async def deliver_all(
         for sender in senders:
             sender.is_halting = True
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(patience_s(error)):
+            async with LineTimeout(patience_s(error), ended._routing.lines.excuses):
                 for sender, task in tasks.items():
                     while not (task.done() or sender.is_settled):
                         sender.changed.clear()

@@ -5,6 +5,7 @@
       TableFollower   loads and follows the topic; reloads it if a deletion may be missing
         TopicLoad     one pass over the topic from its start: a PartitionReader for each partition
           Contents    decides which record of a key is the latest; no I/O
+        TopicWatch    waits for a change of an idle topic
         Changes       the changes that one reader has not taken yet
 
 Invariants

@@ -3,10 +3,12 @@
 A round describes the topic (a linearizable read), and reads up to the described ends.  It then
 answers the callers who asked before it began.
 
-A round begins when a caller needs one, and otherwise every few seconds.  Between rounds the readers
-follow the topic by themselves.  A round starts a new load if the topic was created again, if
-retention has overtaken a reader, or if compaction may have removed a tombstone that the table has
-not read.  Lookups see the old contents until the new load is complete.
+A round begins when a caller needs one, and otherwise every few seconds.  After a round without
+news, a watch puts the next one off.  Between rounds the readers follow the topic by themselves.
+
+A round starts a new load if the topic was created again, if retention has overtaken a reader, or if
+compaction may have removed a tombstone that the table has not read.  Lookups see the old contents
+until the new load is complete.
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ from distlog.client.consuming.partition_reader import ReadSettings
 from distlog.client.forks import FORKS
 from distlog.client.tables.changes import Change, Changes
 from distlog.client.tables.load import Moment, TopicLoad, failure_of
+from distlog.client.tables.watch import TopicWatch, differs
 from distlog.client.transport.attempts import RETRIED
 from distlog.client.transport.routing import Routing
 from distlog.client.values import DEFAULT_TOPIC, Record, TopicRange
@@ -30,8 +33,11 @@ from distlog.errors import DistlogError, InvalidRequest, OffsetOutOfRange, Topic
 
 logger = logging.getLogger("distlog.client.table")
 
-# The longest pause between two rounds.
+# The longest pause between two rounds, unless a node confirms that the topic is unchanged.
 ROUND_INTERVAL_S = 5.0
+# A watch lasts at most this part of `delete.retention.ms`.  Only a round shows that the table has
+# missed no tombstone, because the responses of a watch may have waited in a buffer.
+WATCHED_PART = 1 / 4
 # The pause after a failed round.
 RETRY_INTERVAL_S = 1.0
 # A round fails after this many loads that could not be finished.
@@ -60,6 +66,7 @@ class TableFollower:
         )
         self.prefix = bytes_of(prefix, "a prefix")
         self._describe = describe
+        self._watch = TopicWatch(routing)
         # The contents that lookups see.
         self.records: dict[bytes, Record] = {}
         # The load that has these contents; None before the table is open, or if its topic is gone.
@@ -130,22 +137,48 @@ class TableFollower:
             self._due.clear()
             self._served = self._waiting
             self._waiting = []
+            # The topic before a round that no caller needs.
+            before = None if self._served or self.shown is None else self.shown.topic
+            is_idle = False
             try:
                 load = await self._catch_up()
             except DistlogError as error:
                 self._note_failure(error)
                 self._answer(error)
             else:
+                is_idle = before is not None and not differs(before, load.topic)
                 self.failure = None
                 self.last_error = None
                 self._answer(load)
             if self.last_error is not None and not self._waiting:
                 # The reader that failed has set `_due` during this round.  Pause all the same.
                 self._due.clear()
-            pause_s = RETRY_INTERVAL_S if self.last_error else ROUND_INTERVAL_S
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(pause_s):
-                    await self._due.wait()
+            if is_idle:
+                await self._pause_while_unchanged(load.topic)
+            else:
+                await self._pause(RETRY_INTERVAL_S if self.last_error else ROUND_INTERVAL_S)
+
+    async def _pause(self, pause_s: float) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(pause_s):
+                await self._due.wait()
+
+    async def _pause_while_unchanged(self, topic: TopicRange) -> None:
+        async def watch() -> None:
+            try:
+                await self._watch.while_unchanged(topic, ROUND_INTERVAL_S)
+            finally:
+                self._due.set()
+
+        watching = asyncio.create_task(watch(), name=f"watch {topic.name}")
+        try:
+            watched_s = WATCHED_PART * topic.delete_retention_ms / 1000
+            await self._pause(max(ROUND_INTERVAL_S, watched_s))
+        finally:
+            watching.cancel()
+        await asyncio.wait([watching])
+        if not watching.cancelled():
+            watching.result()
 
     async def _catch_up(self) -> TopicLoad:
         """Read to the end of the topic, with a new load if necessary, and show the result."""

@@ -12,6 +12,7 @@ from distlog.client.consuming.consumer import PREFETCH_SIZE_MIN
 from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings
 from distlog.client.tables.contents import Contents
 from distlog.client.transport.routing import Routing
+from distlog.client.transport.timeouts import LineTimeout
 from distlog.client.values import TopicRange
 from distlog.errors import DistlogError, InvalidRequest, Unreachable
 
@@ -84,7 +85,7 @@ class TopicLoad:
             self._readers[partition].expect(end)
         while not self.has_reached(ends) and not self.is_ended:
             try:
-                async with asyncio.timeout(self._settings.timeout_s):
+                async with LineTimeout(self._settings.timeout_s, self._routing.lines.excuses):
                     await self.moved()
             except TimeoutError:
                 if self.waits_for_quota:

@@ -15,6 +15,7 @@ from distlog.client.tables.follower import TableFollower
 from distlog.client.tables.load import TopicLoad
 from distlog.client.transaction_admin import TransactionDescription, TransactionSummary
 from distlog.client.transport.attempts import Deadline
+from distlog.client.transport.timeouts import LineTimeout
 from distlog.client.values import TopicRange
 from distlog.errors import DistlogError, ShardUnavailable, TransactionOpen, Unreachable
 
@@ -66,8 +67,10 @@ class Waits:
         """
         follower = self.follower
         wait = Wait(self)
+        lines = follower.routing.lines
+        deadline.restart(lines.slow_at)
         try:
-            async with asyncio.timeout_at(deadline.end):
+            async with LineTimeout(deadline.remaining_s(), lines.excuses):
                 yield wait
         except TimeoutError:
             addresses = ", ".join(follower.routing.addresses)

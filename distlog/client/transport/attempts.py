@@ -16,6 +16,7 @@ import grpc
 import grpc.aio
 
 from distlog.api.status import DETAILS_KEY, error_from_status
+from distlog.client.transport.lines import LATE_MAX_S
 from distlog.errors import (
     AnswerInvalid,
     CorruptBatch,
@@ -222,11 +223,18 @@ class RetryPauses:
 class Deadline:
     """The end of all attempts, on the event loop's clock."""
 
-    __slots__ = ("_least_s", "end")
+    __slots__ = ("_end_max", "_least_s", "_timeout_s", "end")
 
     def __init__(self, timeout_s: float) -> None:
         self.end = asyncio.get_running_loop().time() + timeout_s
         self._least_s = min(LAST_ATTEMPT_S, timeout_s * LAST_ATTEMPT_PART)
+        self._timeout_s = timeout_s
+        self._end_max = self.end + LATE_MAX_S
+
+    def restart(self, slow_at: float) -> None:
+        """Count the time from `slow_at` on, because a slow line has held the call up until then."""
+        if slow_at + self._timeout_s > self.end:
+            self.end = min(slow_at + self._timeout_s, self._end_max)
 
     def allows(self, pause_s: float = 0.0) -> bool:
         """Return whether there is enough time for another attempt after the pause."""

@@ -8,25 +8,35 @@ A connection that a router has dropped looks healthy, but its data is lost.  Mor
 a name at most every 30 s, and less often while that fails.  So after a call fails without a
 response from the node, new calls use a new connection, which resolves the name again.  Streams on
 the old connection continue until keepalive finds that it is dead.
+
+On a slow line, a small call would wait behind all records on its connection, and a group would
+miss its heartbeats.  So small calls then get a *side connection*.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import contextlib
+import math
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 from weakref import WeakKeyDictionary
 
 import grpc
 import grpc.aio
 
+from distlog.api.record_size import SMALL_SIZE_MAX, told_size
 from distlog.api.shards import KNOWS_SHARDS
 from distlog.api.status import DETAILS_KEY
+from distlog.base.tcp_counters import MarkedSocket, Traffic, has_counters
 from distlog.client.forks import FORKS
 from distlog.client.monkey_patches import is_wall_clock_patched
 from distlog.client.transport.attempts import read_error
+from distlog.client.transport.lines import PING_AFTER_S, PING_TIMEOUT_S, UNSEEN_MAX_S, Line, Lines
 from distlog.client.transport.login import NO_LOGIN, Login
+from distlog.client.transport.timeouts import LineTimeout
 from distlog.errors import InvalidRequest
 
 MESSAGE_SIZE_MAX = 64 << 20
@@ -34,21 +44,38 @@ MESSAGE_SIZE_MAX = 64 << 20
 CONNECT_TIMEOUT_S = 2.0
 # Concurrent calls on one connection.  A node accepts 100; a proxy may accept fewer.
 CALL_COUNT_MAX = 80
-# A machine that lost power closes no connection, so the client sends a ping after this long without
-# data.  A node treats more than one ping in 10 s as an attack.
-PING_AFTER_S = 15.0
-# The node must answer the ping in this time.  On a slow link, earlier data delays the ping.
-PING_TIMEOUT_S = 10.0
+# gRPC's limit for the answer to a ping, if a `Line` finds dead connections.  gRPC also pings while
+# data flows, and the answer waits behind all buffers of the node.
+PING_TIMEOUT_MAX_S = 600.0
+# For this long after a sign of a slow line, new calls and connections expect one.
+SLOW_MEMORY_S = 60.0
+# A connection searches this often in a row for its socket.
+SEARCH_COUNT_MAX = 3
 # A call that times out sooner than this is no sign of a dead connection.
 SILENCE_MIN_S = 0.9
 # This call needs no login, and finds the nodes also while the issuer of tokens is down.
 GET_SERVERS = "/log.v1.Log/GetServers"
 # Without KNOWS_SHARDS, a node does not refuse these calls, but places partitions differently.
 PLACING = {f"/log.v1.Cluster/{each}" for each in ("CreateTopic", "AddPartitions", "ConfigureTopic")}
+# The unary calls that carry records.
+CONSUME = "/log.v1.Log/Consume"
+WITH_RECORDS = {CONSUME, "/log.v1.Log/Produce", "/log.v1.Log/Transact"}
+HEARTBEAT = "/log.v1.Groups/AttendGroup"
+# Nodes of all versions answer this call at once, and without a login.
+PROBE = "/grpc.health.v1.Health/Check"
+ChannelOptions = list[tuple[str, int | str]]
 
 
-def channel_options() -> list[tuple[str, int | str]]:
-    """Return the options of every channel to a node."""
+def channel_options(
+    *, mark_ms: int = 0, ping_timeout_s: float = 0.0, allowance_s: float = 0.0
+) -> ChannelOptions:
+    """Return the options of a channel to a node.
+
+    Args:
+        mark_ms: The kernel's timeout for sent data; 0 for PING_TIMEOUT_S.  See `MarkedSocket`.
+        ping_timeout_s: gRPC's timeout for pings; 0 for PING_TIMEOUT_S.
+        allowance_s: More time for connecting.
+    """
     return [
         # Only this package retries calls, because it knows which records the log may already hold.
         ("grpc.enable_retries", 0),
@@ -59,15 +86,17 @@ def channel_options() -> list[tuple[str, int | str]]:
         ("grpc.initial_reconnect_backoff_ms", 100),
         ("grpc.max_reconnect_backoff_ms", 1000),
         # In spite of its name, this is the timeout for connecting.
-        ("grpc.min_reconnect_backoff_ms", round(1000 * CONNECT_TIMEOUT_S)),
+        ("grpc.min_reconnect_backoff_ms", round(1000 * (CONNECT_TIMEOUT_S + allowance_s))),
         ("grpc.dns_min_time_between_resolutions_ms", 1000),
         ("grpc.max_receive_message_length", MESSAGE_SIZE_MAX),
         ("grpc.max_send_message_length", MESSAGE_SIZE_MAX),
         ("grpc.keepalive_time_ms", round(1000 * PING_AFTER_S)),
         # The first option sets the kernel's timeout for sent data; only the second one limits a
         # ping.
-        ("grpc.keepalive_timeout_ms", round(1000 * PING_TIMEOUT_S)),
-        ("grpc.http2.ping_timeout_ms", round(1000 * PING_TIMEOUT_S)),
+        ("grpc.keepalive_timeout_ms", mark_ms or round(1000 * PING_TIMEOUT_S)),
+        ("grpc.http2.ping_timeout_ms", round(1000 * (ping_timeout_s or PING_TIMEOUT_S))),
+        # The node's answer to new settings waits as long as that to a ping.
+        ("grpc.http2.settings_timeout", round(1000 * PING_TIMEOUT_MAX_S)),
         ("grpc.http2.max_pings_without_data", 0),
     ]
 
@@ -77,6 +106,14 @@ class ClientConnection:
     """A gRPC channel with its state."""
 
     channel: Any
+    # Whether the connection is only for small calls.
+    is_side: bool = False
+    # None if the kernel has no counters.
+    socket: MarkedSocket | None = None
+    # The searches for the socket that have failed in a row.
+    search_count: int = 0
+    # None if the node is in this process.
+    line: Line | None = None
     call_count: int = 0
     # When the node answered last, on the loop's clock.
     heard_at: float = float("-inf")
@@ -84,6 +121,45 @@ class ClientConnection:
     is_given_up: bool = False
     # The channel's callable for each method, by path.
     methods: dict[str, Any] = field(default_factory=dict)
+    # The calls or tasks of the heartbeats that may wait behind records.
+    heartbeats: set[Any] = field(default_factory=set)
+
+    def excuses(self, timeout_s: float, late_s: float) -> bool:
+        return self.line is not None and self.line.excuses(timeout_s, late_s)
+
+    def stop_observing(self) -> None:
+        if self.line is not None:
+            self.line.close()
+            self.line = None
+
+    # --- The `Wire` of the line ---
+
+    @property
+    def is_ready(self) -> bool:
+        return self.channel.get_state() is grpc.ChannelConnectivity.READY
+
+    @property
+    def is_urgent(self) -> bool:
+        return bool(self.heartbeats)
+
+    def traffic(self) -> Traffic | None:
+        if self.socket is None:
+            return None
+        found = self.socket.traffic(may_search=False)
+        may_search = found is None and self.search_count < SEARCH_COUNT_MAX
+        if may_search and self.is_ready:
+            found = self.socket.traffic(may_search=True)
+            self.search_count = 0 if found else self.search_count + 1
+        return found
+
+    async def probe(self, timeout_s: float) -> None:
+        with contextlib.suppress(grpc.aio.AioRpcError, TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await self.channel.unary_unary(PROBE)(b"")
+
+    def shut_down(self) -> None:
+        if self.socket is not None and self.traffic() is not None:
+            self.socket.shut_down()
 
 
 class Connections:
@@ -92,13 +168,24 @@ class Connections:
     A unary call returns a coroutine; a stream returns gRPC's call object.
     """
 
-    def __init__(self, open_channel: Callable[[], Any], login: Login = NO_LOGIN) -> None:
+    def __init__(
+        self,
+        open_channel: Callable[[ChannelOptions], Any],
+        login: Login = NO_LOGIN,
+        lines: Lines | None = None,
+    ) -> None:
         """Begin without a connection.
 
         Args:
             open_channel: Returns a new `grpc.aio.Channel` to the node.
             login: The metadata that goes with each call.
+            lines: The lines of the client; None if no network leads to the node.
         """
+        self._lines = lines
+        # Until these times on the loop's clock, new calls expect a slow line, and new connections
+        # assume that bytes move unseen.
+        self._slow_until = -math.inf
+        self._unseen_until = -math.inf
         self._login = login
         self._open_channel = open_channel
         # Whether unary calls leave out KNOWS_SHARDS, which costs time.  Streams always have it,
@@ -116,14 +203,15 @@ class Connections:
     @property
     def is_ready(self) -> bool:
         """Whether there is an established connection for new calls."""
-        states = (connection.channel.get_state() for connection in self._connections)
-        return grpc.ChannelConnectivity.READY in states
+        return any(connection.is_ready for connection in self._connections)
 
     async def close(self) -> None:
         """Close every connection, and end its calls."""
         connections = [*self._connections, *self._given_up]
         self._connections = []
         self._given_up = set()
+        for connection in connections:
+            connection.stop_observing()
         await asyncio.gather(
             *(connection.channel.close() for connection in connections),
             *self._closing,
@@ -137,19 +225,29 @@ class Connections:
     # --- What the stubs call ---
 
     def unary_unary(self, path: str, *serializers: Any, **options: Any) -> Callable[..., Any]:
+        has_records = path in WITH_RECORDS
+
         async def call(*arguments: Any, **given: Any) -> Any:
             if self._login.is_due and path != GET_SERVERS:
                 await self._login.renew()
             began_at = asyncio.get_running_loop().time()
             knows_shards = not self.assumes_no_shards or path in PLACING
             settings = self._with_metadata(given, knows_shards=knows_shards)
-            connection = self._take()
+            is_slow = began_at < self._slow_until
+            stays_aside = path == HEARTBEAT and any(each.is_side for each in self._connections)
+            connection = self._take(is_side=stays_aside or (is_slow and not has_records))
             try:
                 method = self._method(connection, "unary_unary", path, serializers, options)
-                if is_wall_clock_patched():
-                    response = await _with_own_timer(method, *arguments, **settings)
+                may_take_long = self._lines is not None and (
+                    is_slow or self._lines.allowance_s or (has_records and _is_large(path, given))
+                )
+                if may_take_long or is_wall_clock_patched():
+                    answer = _with_own_timer(connection, method, *arguments, **settings)
                 else:
-                    response = await method(*arguments, **settings)
+                    answer = method(*arguments, **settings)
+                if path == HEARTBEAT and connection.line is not None and not connection.is_side:
+                    answer = _as_heartbeat(connection, answer)
+                response = await answer
             except grpc.aio.AioRpcError as failure:
                 self._learn_from(failure, connection, began_at)
                 if knows_shards or not _is_refused_as_older(failure):
@@ -215,7 +313,13 @@ class Connections:
         Args:
             silent_s: Keep the connection if the node answered any call on it within this time.
         """
-        self._doubt(self._streams[stream], asyncio.get_running_loop().time() - silent_s)
+        connection = self._streams[stream]
+        self._note_timeout(connection)
+        self._doubt(connection, asyncio.get_running_loop().time() - silent_s)
+
+    def excuses(self, stream: Any, timeout_s: float, late_s: float) -> bool:
+        """Return whether a slow line explains that a message of `stream` is late."""
+        return self._streams[stream].excuses(timeout_s, late_s)
 
     def has_given_up(self, stream: Any) -> bool:
         """Return whether the connection of `stream` seems dead."""
@@ -240,8 +344,24 @@ class Connections:
         is_unavailable = failure.code() is grpc.StatusCode.UNAVAILABLE
         if is_refusal or not (is_unavailable or is_late):
             connection.heard_at = now
-        elif not is_late or now - began_at >= SILENCE_MIN_S:
+        elif not is_late:
+            if "ping timeout" in (failure.details() or ""):
+                self._note_timeout(connection)
             self._doubt(connection, began_at)
+        elif now - began_at >= SILENCE_MIN_S and not connection.excuses(SILENCE_MIN_S, 0.0):
+            self._note_timeout(connection)
+            self._doubt(connection, began_at)
+
+    def _note_timeout(self, connection: ClientConnection) -> None:
+        if connection.line is not None and connection.line.may_move_unseen:
+            self._unseen_until = asyncio.get_running_loop().time() + SLOW_MEMORY_S
+            self._slow_until = self._unseen_until
+
+    def _note_slow(self) -> None:
+        self._slow_until = asyncio.get_running_loop().time() + SLOW_MEMORY_S
+        for connection in self._connections:
+            for heartbeat in connection.heartbeats:
+                heartbeat.cancel()
 
     def _doubt(self, connection: ClientConnection, silent_since: float) -> None:
         if not connection.is_given_up and connection.heard_at <= silent_since:
@@ -250,16 +370,32 @@ class Connections:
             self._given_up.add(connection)
             self._close_unused(connection)
 
-    def _take(self) -> ClientConnection:
+    def _take(self, *, is_side: bool = False) -> ClientConnection:
         for connection in self._connections:
-            if connection.call_count < CALL_COUNT_MAX:
+            if connection.call_count < CALL_COUNT_MAX and connection.is_side == is_side:
                 break
         else:
             FORKS.opened(self)
             with FORKS.beginning():
-                connection = ClientConnection(self._open_channel())
+                connection = self._connect(is_side=is_side)
             self._connections.append(connection)
         connection.call_count += 1
+        return connection
+
+    def _connect(self, *, is_side: bool) -> ClientConnection:
+        if self._lines is None:
+            return ClientConnection(self._open_channel(channel_options()))
+        assumes_unseen = not is_side and asyncio.get_running_loop().time() < self._unseen_until
+        options = partial(channel_options, allowance_s=self._lines.allowance_s)
+        socket = MarkedSocket(round(1000 * PING_TIMEOUT_S)) if has_counters() else None
+        if socket is None:
+            chosen = options(ping_timeout_s=UNSEEN_MAX_S if assumes_unseen else PING_TIMEOUT_S)
+        else:
+            chosen = options(mark_ms=socket.mark_ms, ping_timeout_s=PING_TIMEOUT_MAX_S)
+        connection = ClientConnection(self._open_channel(chosen), is_side, socket)
+        connection.line = Line(
+            connection, self._lines, self._note_slow, assumes_unseen=assumes_unseen
+        )
         return connection
 
     def _release(self, connection: ClientConnection) -> None:
@@ -269,6 +405,9 @@ class Connections:
     def _close_unused(self, connection: ClientConnection) -> None:
         if connection in self._given_up and not connection.call_count:
             self._given_up.remove(connection)
+            connection.stop_observing()
+            # gRPC keeps the socket until Python has collected the last call.
+            connection.shut_down()
             closing = asyncio.get_running_loop().create_task(connection.channel.close())
             self._closing.add(closing)
             closing.add_done_callback(self._closing.discard)
@@ -289,25 +428,52 @@ def _is_refused_as_older(failure: grpc.aio.AioRpcError) -> bool:
     return isinstance(refusal, InvalidRequest) and refusal.field == "client"
 
 
+def _is_large(path: str, settings: dict[str, Any]) -> bool:
+    """Return whether a call with records may carry many bytes."""
+    return path == CONSUME or (told_size(settings.get("metadata") or ()) or 0) > SMALL_SIZE_MAX
+
+
+async def _as_heartbeat(connection: ClientConnection, answer: Awaitable[Any]) -> Any:
+    """Wait for a call that fails when its line turns out slow.  Its retry takes the side."""
+    heartbeat: Any = asyncio.create_task(answer) if asyncio.iscoroutine(answer) else answer
+    connection.heartbeats.add(heartbeat)
+    try:
+        return await heartbeat
+    except asyncio.CancelledError:
+        task = asyncio.current_task()
+        if task is None or task.cancelling():
+            raise
+        raise _failure(grpc.StatusCode.CANCELLED, "the heartbeat waited behind records") from None
+    finally:
+        connection.heartbeats.discard(heartbeat)
+
+
 async def _with_own_timer(
-    method: Any, *arguments: Any, timeout: float | None = None, **settings: Any
+    connection: ClientConnection,
+    method: Any,
+    *arguments: Any,
+    timeout: float | None = None,
+    **settings: Any,
 ) -> Any:
     """Make a call with a timer of the event loop instead of gRPC's deadline.
 
-    gRPC adds the timeout to `time.time`, which a test has patched, and compares the sum with the
-    real time.
+    That deadline cannot move for a slow line.  Moreover, gRPC adds the timeout to `time.time`,
+    which a test may have patched, and compares the sum with the real time.
     """
+    if timeout is None:
+        return await method(*arguments, **settings)
     try:
-        async with asyncio.timeout(timeout):
+        async with LineTimeout(timeout, connection.excuses):
             return await method(*arguments, **settings)
     except TimeoutError:
-        code = grpc.StatusCode.DEADLINE_EXCEEDED
-        nothing = grpc.aio.Metadata()
-        raise grpc.aio.AioRpcError(code, nothing, nothing, details="Deadline Exceeded") from None
+        raise _failure(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded") from None
 
 
 def cancelled_elsewhere() -> grpc.aio.AioRpcError:
     """Return the failure of a call whose task was cancelled by code outside the client."""
-    details = "somebody cancelled the task of the call"
+    return _failure(grpc.StatusCode.CANCELLED, "somebody cancelled the task of the call")
+
+
+def _failure(code: grpc.StatusCode, details: str) -> grpc.aio.AioRpcError:
     nothing = grpc.aio.Metadata()
-    return grpc.aio.AioRpcError(grpc.StatusCode.CANCELLED, nothing, nothing, details=details)
+    return grpc.aio.AioRpcError(code, nothing, nothing, details=details)

@@ -44,7 +44,8 @@ from distlog.client.transport.attempts import (
     read_error,
     write_error,
 )
-from distlog.client.transport.connections import Connections, channel_options
+from distlog.client.transport.connections import ChannelOptions, Connections
+from distlog.client.transport.lines import Lines
 from distlog.client.transport.login import NO_LOGIN, Login
 from distlog.client.transport.shards import (
     KnownShard,
@@ -95,6 +96,7 @@ POLL_PAUSE_FACTOR = 20.0
 POLL_PAUSE_MAX_S = 3.0
 PRODUCE_BATCH = "/log.v1.Log/ProduceBatch"
 CONSUME_BATCH = "/log.v1.Log/ConsumeBatch"
+WATCH_TOPIC = "/log.v1.Cluster/WatchTopic"
 WORK = "/log.v1.Queues/Work"
 BACKUP = "/log.v1.Cluster/Backup"
 
@@ -140,6 +142,7 @@ class RemoteNode:
         title: str = "",
         in_process: InProcessTransport | None = None,
         login: Login = NO_LOGIN,
+        lines: Lines | None = None,
     ) -> None:
         """Prepare the stubs.  The first call connects.
 
@@ -149,14 +152,14 @@ class RemoteNode:
             title: The name of the node in errors; "" for its address.
             in_process: Replaces gRPC if the node runs in this process.
             login: The metadata of each call.
+            lines: The client's other lines, if it has any.
         """
         self.address = address
         self.title = title or address
-        options = channel_options()
-        if known_as:
-            options.append(("grpc.ssl_target_name_override", known_as))
 
-        def open_channel() -> Any:
+        def open_channel(options: ChannelOptions) -> Any:
+            if known_as:
+                options.append(("grpc.ssl_target_name_override", known_as))
             if in_process is not None:
                 return in_process.channel()
             with all_wake_ups_read():
@@ -164,7 +167,8 @@ class RemoteNode:
                     return grpc.aio.insecure_channel(address, options=options)
                 return grpc.aio.secure_channel(address, credentials, options=options)
 
-        self.connections = Connections(open_channel, login)
+        observed = (lines or Lines()) if in_process is None else None
+        self.connections = Connections(open_channel, login, observed)
         # By open stream of records: the function that makes its reader leave this node.
         self.readers: dict[Any, Callable[[], None]] = {}
         self.log: Any = log_pb2_grpc.LogStub(self.connections)
@@ -172,6 +176,12 @@ class RemoteNode:
         self.groups: Any = log_pb2_grpc.GroupsStub(self.connections)
         self.queues: Any = log_pb2_grpc.QueuesStub(self.connections)
         self.schemas: Any = log_pb2_grpc.SchemasStub(self.connections)
+        # The stubs open streams with an option that an embedded node's channel does not know.
+        self.watch_topic: Any = self.connections.unary_stream(
+            WATCH_TOPIC,
+            request_serializer=log_pb2.WatchTopicRequest.SerializeToString,
+            response_deserializer=log_pb2.WatchTopicResponse.FromString,
+        )
         # These calls take or return bytes: `write_request` needs that, and the generated stubs
         # would copy large messages more often.
         produce_batch = self.connections.stream_stream(
@@ -256,6 +266,7 @@ class Routing:
         # By address: when that node last let `GetServers` time out, on the loop's clock.
         self._silent_at: dict[str, float] = {}
         self._nodes: dict[str, RemoteNode] = {}
+        self.lines = Lines()
         self._retry_pause_s = retry_pause_s
         self._random = random
         self._credentials = credentials
@@ -323,6 +334,7 @@ class Routing:
             routing._is_identified = True
             routing._first = first
             routing._nodes = first._nodes
+            routing.lines = first.lines
             first._further[shard] = routing
         return first._further[shard]
 
@@ -372,6 +384,7 @@ class Routing:
                 title=title,
                 in_process=self._in_process,
                 login=self._login,
+                lines=self.lines,
             )
         node = self._nodes[address]
         has_shards = self.shards.by_number or self._further
@@ -880,6 +893,8 @@ class Routing:
         pauses: RetryPauses | None = None
         unknown: DistlogError | None = None
         last: DistlogError | None = None
+        # The call may have waited for its turn behind other records.
+        deadline.restart(self.lines.slow_at)
         while True:
             known = None if is_idle else self._known_leader()
             try:
@@ -891,13 +906,22 @@ class Routing:
                 if known is None and not deadline.allows():
                     too_late = Unreachable(node.title, "no time was left when it was found to lead")
                     raise unknown or last or too_late
+                left_s = deadline.remaining_s()
+                timeout_s = min(attempt_s or ATTEMPT_TIMEOUT_S, left_s)
                 try:
-                    timeout_s = min(attempt_s or ATTEMPT_TIMEOUT_S, deadline.remaining_s())
-                    return await call(node, timeout_s)
+                    response = await call(node, timeout_s)
                 except grpc.aio.AioRpcError as failure:
                     error = write_error(failure, node.title)
                 except DistlogError as failure:
                     error = failure
+                else:
+                    if is_idle and node.address in self._verified:
+                        # The verified node has answered, so the next call needs no new check.
+                        self._verified[node.address] = asyncio.get_running_loop().time()
+                    return response
+                if left_s - deadline.remaining_s() >= timeout_s:
+                    # Unlike a quick refusal, this attempt may have spent its time on the line.
+                    deadline.restart(self.lines.slow_at)
                 if isinstance(error, AMBIGUOUS):
                     unknown = _unknown_outcome(error, unknown)
                 if failed is not None:
@@ -979,6 +1003,7 @@ class Routing:
         shards: list[int] = []
         # By shard: the next index into its read order.
         indexes: dict[int, int] = {}
+        deadline.restart(self.lines.slow_at)
         while True:
             routing = self
             if at_any_shard and self.shards.by_number:

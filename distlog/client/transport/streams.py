@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import grpc
@@ -19,6 +20,7 @@ from distlog.client.batches import Batch, PartitionCount, batch_of
 from distlog.client.transport.attempts import read_error, write_error
 from distlog.client.transport.connections import CONNECT_TIMEOUT_S
 from distlog.client.transport.routing import RemoteNode
+from distlog.client.transport.timeouts import IdleTimeout, LineTimeout
 from distlog.errors import OutcomeUnknown, Unreachable
 
 THROTTLED = log_pb2.ConsumeBatchResponse(is_throttled=True).SerializeToString()
@@ -46,56 +48,6 @@ async def write_request(call: Any, request: bytes) -> bool:
     return True
 
 
-class IdleTimeout:
-    """Cancels a stream if a message is due and none arrives for one to two times `timeout_s`.
-
-    One timer serves many messages, because starting a timer costs more than reading a message.
-    """
-
-    def __init__(
-        self,
-        timeout_s: float,
-        *,
-        progress: Callable[[], int],
-        is_waiting: Callable[[], bool],
-        cut: Callable[[], object],
-    ) -> None:
-        """Prepare a timeout, which `watch` starts.
-
-        Args:
-            progress: Returns a number that grows with every message.
-            is_waiting: Returns whether a message is due.
-            cut: Cancels the call.
-        """
-        self._timeout_s = timeout_s
-        self._progress = progress
-        self._is_waiting = is_waiting
-        self._cut = cut
-        self._timer: asyncio.TimerHandle | None = None
-
-    def watch(self) -> None:
-        """Start the timer unless it runs.  Cheap enough to call for every message."""
-        if self._timer is None:
-            loop = asyncio.get_running_loop()
-            self._timer = loop.call_later(self._timeout_s, self._check, self._progress())
-
-    def stop(self) -> None:
-        """Stop the timer."""
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-
-    def _check(self, progress: int) -> None:
-        self._timer = None
-        if not self._is_waiting():
-            # No message is due.  The next call of `watch` starts the timer again.
-            return
-        if self._progress() != progress:
-            self.watch()
-        else:
-            self._cut()
-
-
 class ProduceStream:
     """One ProduceBatch call.
 
@@ -119,6 +71,10 @@ class ProduceStream:
         """Whether the stream has ended."""
         return self._problem is not None or self._call.done()
 
+    def excuses(self, timeout_s: float, late_s: float) -> bool:
+        """Return whether a slow line explains that a response is late."""
+        return self.node.connections.excuses(self._call, timeout_s, late_s)
+
     async def connect(self) -> None:
         """Wait until the stream is open.
 
@@ -127,7 +83,7 @@ class ProduceStream:
         if self._is_connected:
             return
         try:
-            async with asyncio.timeout(CONNECT_TIMEOUT_S):
+            async with LineTimeout(CONNECT_TIMEOUT_S, self.excuses):
                 await self._call.wait_for_connection()
         except TimeoutError:
             self.cut("it does not accept the connection")
@@ -179,7 +135,7 @@ class ProduceStream:
         """
         is_answered = False
         try:
-            async with asyncio.timeout(timeout_s):
+            async with LineTimeout(timeout_s, self.excuses):
                 async with self._writing:
                     await self.connect()
                     await self.write(request)
@@ -264,6 +220,7 @@ class BatchStream:
             silence_max_s,
             progress=lambda: self._next_offset + self._throttle_count,
             is_waiting=lambda: self._is_waiting and self._next_offset < self._due_offset,
+            excuses=partial(self._connections.excuses, self._call),
             cut=self._cut_overdue,
         )
         self._task = asyncio.create_task(self._read_all(), name=f"consume {node.address}")
@@ -339,6 +296,7 @@ class BatchStream:
     def _take(self, data: Any) -> None:
         if data is grpc.aio.EOF:
             raise Unreachable(self._title, "it ended the stream")
+        self._connections.heard(self._call)
         if data == THROTTLED:
             self._throttle_count += 1
             self._on_throttle()

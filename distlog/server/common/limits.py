@@ -49,6 +49,8 @@ class ServerLimits:
     connection_stream_count_max: int = 100
     # Open ConsumeStream and ConsumeBatch calls.  Overloaded.
     tail_count_max: int = 10_000
+    # Open WatchTopic calls.  Overloaded, after which a table polls.
+    watch_count_max: int = 5_000
     # Members of consumer groups that wait for news on the leader.  Overloaded.
     heartbeat_count_max: int = 10_000
     # Bytes that tails have read but their clients have not taken yet: for one connection, and for

@@ -18,6 +18,7 @@
         read_budget     limits the memory for clients that read slowly
       cluster_service   the service log.v1.Cluster
         topic_descriptions  DescribeTopic and ListTopics
+        topic_watches   WatchTopic
         access_calls    the calls for the policy and for users
         quota_calls     the calls that set and show quotas
         backup_call     Backup: streams the state of one instant

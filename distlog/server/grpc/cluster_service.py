@@ -37,6 +37,7 @@ from distlog.server.grpc.topic_descriptions import (
     topic_message,
     visible_topics,
 )
+from distlog.server.grpc.topic_watches import TopicWatches
 from distlog.server.grpc.transaction_calls import TransactionCalls
 from distlog.state.configs import PLACEMENT
 from distlog.state.settings import NO_CHANGE, SettingsChange, TopicConfiguration
@@ -68,6 +69,7 @@ class ClusterService:
         descriptions = TopicDescriptions(log, limits)
         self.describe_topic = descriptions.describe
         self.list_topics = descriptions.list
+        self.watch_topic = TopicWatches(descriptions, limits, streams).watch
         users = UserCalls(log, limits)
         self.set_user = users.set
         self.remove_user = users.remove

@@ -34,6 +34,7 @@ OPERATIONS: dict[str, Operation] = {
     STATUS: Operation.DESCRIBE_CLUSTER,
     LIST_TOPICS: Operation.LIST_TOPICS,
     "log.v1.Cluster.DescribeTopic": Operation.DESCRIBE_TOPIC,
+    "log.v1.Cluster.WatchTopic": Operation.DESCRIBE_TOPIC,
     "log.v1.Cluster.CreateTopic": Operation.CREATE_TOPIC,
     "log.v1.Cluster.ConfigureTopic": Operation.CHANGE_TOPIC,
     "log.v1.Cluster.TrimTopic": Operation.CHANGE_TOPIC,

@@ -47,6 +47,7 @@ SCOPES = {
     "log.v1.Log.OpenProducer": Scope.DATA,
     TRANSACT: Scope.DATA,
     "log.v1.Cluster.DescribeTopic": Scope.DATA,
+    "log.v1.Cluster.WatchTopic": Scope.DATA,
     "log.v1.Cluster.Backup": Scope.DATA,
     "log.v1.Queues.Work": Scope.DATA,
     "log.v1.Log.GetServers": Scope.NODE,

@@ -251,6 +251,7 @@ GRPC: dict[str, Callable[[Draw], Fields | list[Fields]]] = {
     "log.v1.Cluster.Members": nothing,
     "log.v1.Cluster.ListTopics": nothing,
     "log.v1.Cluster.DescribeTopic": lambda draw: {"topic": draw.topic()},
+    "log.v1.Cluster.WatchTopic": lambda draw: {"topic": draw.topic()},
     "log.v1.Cluster.CreateTopic": lambda draw: (
         _settings(draw) | {"topic": draw.new_name(0), "partition_count": draw.unsigned(1)}
     ),

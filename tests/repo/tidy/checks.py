@@ -114,6 +114,7 @@ PACED = (
     "tests/system/topics/s3_drill.py",
     "tests/clients/test_shards.py",
     "tests/support/backup_load.py",
+    "tests/unit/client/transport/forwarder.py",
 )
 
 

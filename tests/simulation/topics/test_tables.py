@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import struct
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
+import grpc
 import pytest
 
 from distlog import Client, Table
+from distlog.client.transport.connections import Connections
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.errors import KeyChanged, OffsetInGap, TransactionOpen, Unreachable, WriteHeldBack
 from distlog.records.block import Block
 from distlog.records.kafka.header import HEADER_SIZE, TRANSACTIONAL
 from distlog.records.partitions import TopicPartition
+from distlog.server.grpc.topic_watches import TopicWatches
 from distlog.state.commands import ProducerStamp
 from distlog.state.transaction_commands import Participant, TransactionalProducer
 from tests.support.gaps import sparse_batch
@@ -242,3 +246,83 @@ def transactional_batch(key: bytes, value: bytes, stamp: ProducerStamp) -> bytes
         ">qhi", batch, HEADER_SIZE - 18, stamp.producer_id, stamp.epoch, stamp.sequence
     )
     return sealed(bytes(batch))
+
+
+# --- Idle clients ---
+
+
+def count_calls(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
+    """Count the calls of all clients from now on, by their methods."""
+    counts: Counter[str] = Counter()
+    find = Connections._method
+
+    def counting(connection, kind, path, *rest):
+        counts[path.rpartition("/")[2]] += 1
+        return find(connection, kind, path, *rest)
+
+    monkeypatch.setattr(Connections, "_method", staticmethod(counting))
+    return counts
+
+
+@run_by(simulated)
+async def test_idle_table_makes_no_calls_but_sees_changes(cluster, *, monkeypatch) -> None:
+    async with client_of(cluster) as client:
+        table = await client.table()
+        await table.put(b"old", b"1")
+        await asyncio.sleep(40)
+        calls = count_calls(monkeypatch)
+        await asyncio.sleep(30)
+        assert calls <= Counter(GetServers=1)
+        async with client_of(cluster) as other:
+            await other.trim_topic(start_offset=1)
+            await cluster.wait_until(lambda: b"old" not in table, "the trim", 5)
+            await asyncio.sleep(11)
+            await other.add_partitions(partition_count=2, force=True)
+            await other.produce(b"2", key=b"new", partition=1)
+            await cluster.wait_until(lambda: b"new" in table, "the new partition", 5)
+
+
+@pytest.mark.parametrize("fault", ["frozen", "cut off"])
+@run_by(simulated)
+async def test_idle_table_leaves_a_lost_node(cluster, *, fault: str) -> None:
+    async with client_of(cluster) as client, client.table() as table:
+        await asyncio.sleep(40)
+        lost, *others = cluster.names
+        assert cluster.machines[lost].log.reads.tails.count == 1
+        if fault == "frozen":
+            cluster.machines[lost].pause()
+        else:
+            cluster.network.partition([lost], others)
+        await cluster.wait_until(
+            lambda: any(cluster.machines[each].log.reads.tails.count for each in others),
+            "a reader at another node",
+            12,
+        )
+        await client.produce(b"1", key=b"k")
+        await cluster.wait_until(lambda: b"k" in table, "the new value", 1)
+        if fault == "frozen":
+            cluster.machines[lost].resume()
+
+
+@run_by(simulated)
+async def test_table_polls_a_node_without_watches(cluster, *, monkeypatch) -> None:
+    async def refuse(_self, _request, context) -> None:
+        await context.abort(grpc.StatusCode.UNIMPLEMENTED, "an older version")
+
+    monkeypatch.setattr(TopicWatches, "watch", refuse)
+    async with client_of(cluster) as client, client.table():
+        calls = count_calls(monkeypatch)
+        await asyncio.sleep(22)
+        assert (calls["WatchTopic"], calls["DescribeTopic"]) == (1, 4)
+
+
+@run_by(simulated)
+async def test_idle_group_member_sends_little_but_heartbeats(cluster, *, monkeypatch) -> None:
+    async with client_of(cluster) as client, client.consume(group="g") as records:
+        waiting = asyncio.ensure_future(anext(records))
+        await asyncio.sleep(30)
+        calls = count_calls(monkeypatch)
+        await asyncio.sleep(30)
+        assert calls <= Counter(GetServers=1, AttendGroup=10)
+        await client.produce(b"a")
+        assert (await waiting).value == b"a"

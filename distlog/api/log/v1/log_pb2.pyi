@@ -907,6 +907,18 @@ class DescribeTopicResponse(_message.Message):
     placement: TopicPlacement
     def __init__(self, topic: _Optional[_Union[TopicStatus, _Mapping]] = ..., placement: _Optional[_Union[TopicPlacement, _Mapping]] = ...) -> None: ...
 
+class WatchTopicRequest(_message.Message):
+    __slots__ = ("topic",)
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    def __init__(self, topic: _Optional[str] = ...) -> None: ...
+
+class WatchTopicResponse(_message.Message):
+    __slots__ = ("topic",)
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    topic: TopicStatus
+    def __init__(self, topic: _Optional[_Union[TopicStatus, _Mapping]] = ...) -> None: ...
+
 class TopicPlacement(_message.Message):
     __slots__ = ("topic_id", "shards", "own", "record_size_max")
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]

@@ -505,6 +505,11 @@ class ClusterStub:
                 request_serializer=log_dot_v1_dot_log__pb2.DescribeTopicRequest.SerializeToString,
                 response_deserializer=log_dot_v1_dot_log__pb2.DescribeTopicResponse.FromString,
                 _registered_method=True)
+        self.WatchTopic = channel.unary_stream(
+                '/log.v1.Cluster/WatchTopic',
+                request_serializer=log_dot_v1_dot_log__pb2.WatchTopicRequest.SerializeToString,
+                response_deserializer=log_dot_v1_dot_log__pb2.WatchTopicResponse.FromString,
+                _registered_method=True)
         self.ListTopics = channel.unary_unary(
                 '/log.v1.Cluster/ListTopics',
                 request_serializer=log_dot_v1_dot_log__pb2.ListTopicsRequest.SerializeToString,
@@ -660,6 +665,13 @@ class ClusterServicer:
 
     def DescribeTopic(self, request, context):
         """The readable range of a topic, confirmed with the leader.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def WatchTopic(self, request, context):
+        """Like a DescribeTopic at once and then at least every 4 s, but cheaper.  Ends with the first error.  Since version 0.6.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -876,6 +888,11 @@ def add_ClusterServicer_to_server(servicer, server):
                     request_deserializer=log_dot_v1_dot_log__pb2.DescribeTopicRequest.FromString,
                     response_serializer=log_dot_v1_dot_log__pb2.DescribeTopicResponse.SerializeToString,
             ),
+            'WatchTopic': grpc.unary_stream_rpc_method_handler(
+                    servicer.WatchTopic,
+                    request_deserializer=log_dot_v1_dot_log__pb2.WatchTopicRequest.FromString,
+                    response_serializer=log_dot_v1_dot_log__pb2.WatchTopicResponse.SerializeToString,
+            ),
             'ListTopics': grpc.unary_unary_rpc_method_handler(
                     servicer.ListTopics,
                     request_deserializer=log_dot_v1_dot_log__pb2.ListTopicsRequest.FromString,
@@ -1072,6 +1089,33 @@ class Cluster:
             '/log.v1.Cluster/DescribeTopic',
             log_dot_v1_dot_log__pb2.DescribeTopicRequest.SerializeToString,
             log_dot_v1_dot_log__pb2.DescribeTopicResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def WatchTopic(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/log.v1.Cluster/WatchTopic',
+            log_dot_v1_dot_log__pb2.WatchTopicRequest.SerializeToString,
+            log_dot_v1_dot_log__pb2.WatchTopicResponse.FromString,
             options,
             channel_credentials,
             insecure,

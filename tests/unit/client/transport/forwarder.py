@@ -1,16 +1,19 @@
 """A TCP proxy between a client and a node.
 
-Existing connections can die silently while new ones work.
+Existing connections can die silently while new ones work, and the line can be slow.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 from types import TracebackType
 from typing import Self
 
 from distlog.base.addresses import host_and_port
+
+PIECE_SIZE = 8192
 
 
 class Forwarder:
@@ -20,6 +23,8 @@ class Forwarder:
         self._target = host_and_port(target)
         self.address = ""
         self.connection_count = 0
+        # Bytes per second of each connection in each direction; None for no limit.
+        self.rate: float | None = None
         # Set when the current connections are dropped.
         # Each generation of connections has its own event.
         self._forgotten = asyncio.Event()
@@ -29,7 +34,9 @@ class Forwarder:
         self._server: asyncio.Server | None = None
 
     async def __aenter__(self) -> Self:
-        self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0)
+        self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0, limit=PIECE_SIZE)
+        # As on a real line, most bytes wait at their sender.
+        self._server.sockets[0].setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, PIECE_SIZE)
         self.address = f"127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
         return self
 
@@ -64,7 +71,9 @@ class Forwarder:
         self, source: asyncio.StreamReader, sink: asyncio.StreamWriter, forgotten: asyncio.Event
     ) -> None:
         with contextlib.suppress(OSError):
-            while data := await source.read(1 << 16):
+            while data := await source.read(PIECE_SIZE):
+                if self.rate is not None:
+                    await asyncio.sleep(len(data) / self.rate)
                 if not forgotten.is_set():
                     sink.write(data)
         if forgotten.is_set():

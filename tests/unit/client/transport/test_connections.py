@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from distlog.client import Client
-from distlog.client.transport import connections
+from distlog.client.transport import connections, lines
 from distlog.errors import Unreachable
 from tests.support.fake_cluster import FakeCluster
 from tests.unit.client.transport.forwarder import Forwarder
@@ -25,8 +25,10 @@ async def behind_a_network() -> AsyncIterator[tuple[FakeCluster, Forwarder, Clie
 
 @pytest.fixture
 def short_pings(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connections, "PING_AFTER_S", 0.5)
-    monkeypatch.setattr(connections, "PING_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(lines, "SAMPLE_INTERVAL_S", 0.1)
+    for module in connections, lines:
+        monkeypatch.setattr(module, "PING_AFTER_S", 0.5)
+        monkeypatch.setattr(module, "PING_TIMEOUT_S", 0.2)
 
 
 @pytest.mark.usefixtures("short_pings")
@@ -44,7 +46,7 @@ async def test_ping_timeout_reconnects_tail() -> None:
 @pytest.mark.slow
 async def test_tail_leaves_a_frozen_node_behind_a_load_balancer(monkeypatch):
     """The old connection is silent, while a healthy node answers on new ones."""
-    monkeypatch.setattr(connections, "PING_TIMEOUT_S", 3600)
+    monkeypatch.setattr(lines, "PING_TIMEOUT_S", 3600)
     async with FakeCluster(node_count=3) as cluster, Forwarder(cluster.addresses[0]) as balancer:
         cluster.fill([b"a"])
         async with (

@@ -71,6 +71,8 @@ DescribeTopic orders-1          - + + + + + +
 DescribeTopic orders-2          - + + + + - +
 DescribeTopic bills             - - - - + - +
 DescribeTopic nowhere           - - - - + - +
+WatchTopic orders-2             - + + + + - +
+WatchTopic nowhere              - - - - + - +
 CreateTopic orders-new          - - - + - - +
 CreateTopic orders-1            - - - + - - +
 CreateTopic bills               - - - - - - +
@@ -187,6 +189,7 @@ REQUESTS: dict[str, Callable[[str], Any]] = {
     "GetServers": lambda topic: log_pb2.GetServersRequest(),
     "OffsetForTime": lambda topic: log_pb2.OffsetForTimeRequest(topic=topic),
     "DescribeTopic": lambda topic: log_pb2.DescribeTopicRequest(topic=topic),
+    "WatchTopic": lambda topic: log_pb2.WatchTopicRequest(topic=topic),
     "ListTopics": lambda topic: log_pb2.ListTopicsRequest(),
     "CreateTopic": lambda topic: log_pb2.CreateTopicRequest(topic=topic),
     "ConfigureTopic": lambda topic: log_pb2.ConfigureTopicRequest(topic=topic, retention_size=1),
@@ -279,7 +282,7 @@ def named(resource: str) -> str:
     return resource.removeprefix("group:")
 
 
-ANSWER_STREAMS = ("ConsumeStream", "ConsumeBatch", "Watch")
+ANSWER_STREAMS = ("ConsumeStream", "ConsumeBatch", "Watch", "WatchTopic")
 BOTH_STREAMS = ("ProduceStream", "ProduceBatch", "Backup", "Work", "ServerReflectionInfo")
 STUBS = (
     log_pb2_grpc.LogStub,

@@ -33,7 +33,8 @@ ACTIONS = {
         "SettleJobs"
     ),
     "describe": (
-        "OffsetForTime DescribeTopic Status ListTopics ListGroups DescribeGroup FetchOffsets "
+        "OffsetForTime DescribeTopic WatchTopic "
+        "Status ListTopics ListGroups DescribeGroup FetchOffsets "
         "GetOffsetLifetime ListQuotas GetQuotaUsage DescribeTransaction DescribeQueue FindSchema "
         "CheckSchema GetSchema ListShards"
     ),

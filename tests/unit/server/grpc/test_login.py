@@ -207,7 +207,7 @@ async def test_password_has_same_rights_as_certificate(
     login = Login(login_metadata(user, PASSWORD) if user else ())
     assert server.credentials is not None
     channel = Connections(
-        lambda: keeping_statuses(grpc.aio.secure_channel(server.address, server.credentials)),
+        lambda _: keeping_statuses(grpc.aio.secure_channel(server.address, server.credentials)),
         login,
     )
     for row in ROWS:

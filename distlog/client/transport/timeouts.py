@@ -1,0 +1,98 @@
+"""Timeouts that keep waiting while a slow line explains the delay (see `lines`)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from types import TracebackType
+
+# excuses(timeout_s, late_s) returns whether a wait should go on, `late_s` after its timeout.
+Excuses = Callable[[float, float], bool]
+# The interval at which a late wait asks again.
+RECHECK_S = 0.25
+
+
+class LineTimeout:
+    """Like `asyncio.timeout`, but raises TimeoutError only when the delay has no excuse."""
+
+    __slots__ = ("_excuses", "_scope", "_timeout_s", "_timer")
+
+    def __init__(self, timeout_s: float, excuses: Excuses) -> None:
+        self._timeout_s = timeout_s
+        self._excuses = excuses
+        self._scope = asyncio.Timeout(None)
+
+    async def __aenter__(self) -> None:
+        await self._scope.__aenter__()
+        self._timer = asyncio.get_running_loop().call_later(self._timeout_s, self._check, 0.0)
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        self._timer.cancel()
+        await self._scope.__aexit__(kind, error, trace)
+
+    def _check(self, late_s: float) -> None:
+        loop = asyncio.get_running_loop()
+        if self._excuses(self._timeout_s, late_s):
+            self._timer = loop.call_later(RECHECK_S, self._check, late_s + RECHECK_S)
+        else:
+            self._scope.reschedule(loop.time())
+
+
+class IdleTimeout:
+    """Cancels a stream if a message is due and none arrives for one to two times `timeout_s`.
+
+    One timer serves many messages, because starting a timer costs more than reading a message.
+    """
+
+    def __init__(
+        self,
+        timeout_s: float,
+        *,
+        progress: Callable[[], int],
+        is_waiting: Callable[[], bool],
+        excuses: Excuses,
+        cut: Callable[[], object],
+    ) -> None:
+        """Prepare a timeout, which `watch` starts.
+
+        Args:
+            progress: Returns a number that grows with every message.
+            is_waiting: Returns whether a message is due.
+            cut: Cancels the call.
+        """
+        self._timeout_s = timeout_s
+        self._progress = progress
+        self._is_waiting = is_waiting
+        self._excuses = excuses
+        self._cut = cut
+        self._timer: asyncio.TimerHandle | None = None
+
+    def watch(self) -> None:
+        """Start the timer unless it runs.  Cheap enough to call for every message."""
+        if self._timer is None:
+            loop = asyncio.get_running_loop()
+            self._timer = loop.call_later(self._timeout_s, self._check, self._progress())
+
+    def stop(self) -> None:
+        """Stop the timer."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _check(self, progress: int, late_s: float = 0.0) -> None:
+        self._timer = None
+        if not self._is_waiting():
+            # No message is due.  The next call of `watch` starts the timer again.
+            return
+        if self._progress() != progress:
+            self.watch()
+        elif self._excuses(self._timeout_s, late_s):
+            loop = asyncio.get_running_loop()
+            self._timer = loop.call_later(RECHECK_S, self._check, progress, late_s + RECHECK_S)
+        else:
+            self._cut()
