@@ -18,8 +18,9 @@ from typing import Any, NamedTuple
 import msgspec
 
 from distlog.schemas.json_values import json_text, load_json
-from distlog.server.http.json_escapes import BACKSLASH, spelling_test, unescaped_forms
+from distlog.server.http.json_escapes import escape_test, spelling_test, unescaped_forms
 
+BACKSLASH = ord("\\")
 BLANKS = b" \t\r\n"
 JSON_SIGN = re.compile(r"[{}\[\],:]")
 JSON_START = re.compile(rb"\s*[{\[]")
@@ -76,14 +77,19 @@ def plain_tests(needle: bytes, *, exact: bool, ignore_case: bool = False) -> Tes
 def escaped_tests(needle: bytes, *, exact: bool, ignore_case: bool = False) -> Tests:
     """Return the tests for a UTF-8 text, as it is or with JSON's escapes."""
     in_field, in_batch = plain_tests(needle, exact=exact, ignore_case=ignore_case)
+    has_escape = escape_test(needle.decode(), ignore_case)
     may_spell = spelling_test(needle.decode(), ignore_case)
 
     def matches(data: bytes) -> Any:
         if in_field(data):
             return True
-        return BACKSLASH in data and may_spell(data) and any(map(in_field, unescaped_forms(data)))
+        return has_escape(data) and may_spell(data) and any(map(in_field, unescaped_forms(data)))
 
-    return Tests(matches, lambda data: may_spell(data) if BACKSLASH in data else in_batch(data))
+    def may_match(data: bytes) -> Any:
+        # Most data has no backslash, and `in` finds that out fastest.
+        return may_spell(data) if BACKSLASH in data and has_escape(data) else in_batch(data)
+
+    return Tests(matches, may_match)
 
 
 def shown_tests(
