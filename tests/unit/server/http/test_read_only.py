@@ -24,7 +24,18 @@ READS = ["topics", "topics/default/records", "topics/default/export", "groups", 
 
 
 def test_only_reading_calls_count_as_reads() -> None:
-    verbs = ("Consume", "Describe", "List", "Get", "Find", "Check", "Fetch", "Status", "OffsetFor")
+    verbs = (
+        "Consume",
+        "Describe",
+        "List",
+        "Get",
+        "Find",
+        "Check",
+        "Fetch",
+        "Status",
+        "OffsetFor",
+        "Watch",
+    )
     names = [name.split(".")[-1] for name, each in OPERATIONS.items() if only_reads(each)]
     assert names
     assert [each for each in names if not each.startswith(verbs)] == []
