@@ -218,7 +218,8 @@ def test_version_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
         (
             ["consume", "--from", "now"],
             "--from: must be an offset, start, end or a time with its zone like "
-            "2026-01-31T12:00:00Z, not 'now'",
+            "2026-01-31T12:00:00Z, "
+            "or an age like 15m, not 'now'",
         ),
         (
             ["produce", "--timeout", "0"],
