@@ -51,6 +51,7 @@ from distlog.client.transport.attempts import Deadline, is_retried, read_error
 from distlog.client.transport.placement import placement_of
 from distlog.client.transport.routing import RemoteNode, Routing
 from distlog.client.transport.streams import write_request
+from distlog.client.transport.timeouts import LineTimeout
 from distlog.errors import (
     AnswerInvalid,
     DistlogError,
@@ -315,7 +316,7 @@ class QueueSession:
         pending = [job.confirmation for job in self._pending.jobs() if job.confirmation]
         waiting = self._unconfirmed() + pending
         try:
-            async with asyncio.timeout(self.settings.timeout_s):
+            async with LineTimeout(self.settings.timeout_s, self._routing.lines.excuses):
                 await self._until(lambda: all(each.is_done for each in reversed(waiting)))
         except TimeoutError:
             cause = f"no leader confirmed the outcomes within {self.settings.timeout_s:g} s"
@@ -939,7 +940,7 @@ class QueueSession:
     def _check_silence(self, stream: QueueStream) -> None:
         silence_max_s = SILENCE_MAX_S if stream.is_connected else JOIN_TIMEOUT_S
         silent_s = self._now_s - stream.heard_s
-        if stream.sent and silent_s > silence_max_s:
+        if stream.sent and stream.is_overdue(silent_s, silence_max_s):
             self._cut_call(stream)
         elif stream.held and (stream.sent or not stream.is_connected) and silent_s > DOUBT_S:
             stream.doubt.set()

@@ -27,6 +27,8 @@ pytestmark = pytest.mark.skipif(not has_counters(), reason="needs the TCP counte
 @pytest.fixture(autouse=True)
 def frequent_samples(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lines, "SAMPLE_INTERVAL_S", 0.25)
+    monkeypatch.setattr("distlog.client.consuming.queue_session.SILENCE_MAX_S", TIMEOUT_S)
+    monkeypatch.setattr("distlog.client.consuming.queue_session.IDLE_RENEW_INTERVAL_S", 1.0)
 
 
 @asynccontextmanager
@@ -54,6 +56,14 @@ async def consume_in_group(client: Client) -> bytes | None:
         return (await anext(records)).value
 
 
+async def take_job(client: Client) -> bytes | None:
+    async with client.queue(group="q") as jobs:
+        job = await anext(aiter(jobs))
+        job.accept()
+        assert job.attempt == 1
+        return job.value
+
+
 async def look_up(client: Client) -> bytes | None:
     async with client.table() as table:
         return table.get(b"k")
@@ -79,7 +89,7 @@ async def use_producer(client: Client) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("way", [consume, read, consume_in_group, look_up])
+@pytest.mark.parametrize("way", [consume, read, consume_in_group, take_job, look_up])
 @run_by(serve)
 async def test_reading_outlasts_its_timeouts(server: Serving, *, way) -> None:
     await server.log.Produce(log_pb2.ProduceRequest(record=VALUE, key=b"k"))
