@@ -76,6 +76,7 @@ from distlog.client.transaction_admin import (
     TransactionDescription,
     TransactionSummary,
 )
+from distlog.client.transport import retries
 from distlog.client.transport.attempts import (
     Deadline,
     read_error,
@@ -202,7 +203,8 @@ class AdminMethods:
 
     async def _describe(self, routing: Routing, topic: str, prefer: str = "") -> TopicRange:
         request = log_pb2.DescribeTopicRequest(topic=topic_name(topic))
-        response: log_pb2.DescribeTopicResponse = await routing.read(
+        response: log_pb2.DescribeTopicResponse = await retries.read(
+            routing,
             lambda node, timeout_s: node.cluster.DescribeTopic(request, timeout=timeout_s),
             self._deadline(),
             prefer,
@@ -227,7 +229,8 @@ class AdminMethods:
         return [topic_range_of(topic) for topic in response.topics]
 
     async def _list(self, request: log_pb2.ListTopicsRequest) -> log_pb2.ListTopicsResponse:
-        response: log_pb2.ListTopicsResponse = await self._routing.read(
+        response: log_pb2.ListTopicsResponse = await retries.read(
+            self._routing,
             lambda node, timeout_s: node.cluster.ListTopics(request, timeout=timeout_s),
             self._deadline(),
         )
@@ -301,7 +304,8 @@ class AdminMethods:
             configs={name: text for name, text in texts.items() if text is not None},
         )
         try:
-            response: log_pb2.CreateTopicResponse = await self._routing.write(
+            response: log_pb2.CreateTopicResponse = await retries.write(
+                self._routing,
                 lambda node, timeout_s: node.cluster.CreateTopic(request, timeout=timeout_s),
                 self._deadline(),
             )
@@ -359,7 +363,8 @@ class AdminMethods:
         # A leader of an older version would ignore the field.
         if request.shards not in ("", "0", "all") and await self._routing.shard_numbers() == [0]:
             raise InvalidRequest("shards", "the cluster has only shard 0: see `distlog shard list`")
-        response: log_pb2.AddPartitionsResponse | None = await self._routing.change(
+        response: log_pb2.AddPartitionsResponse | None = await retries.change(
+            self._routing,
             lambda node, timeout_s: node.cluster.AddPartitions(request, timeout=timeout_s),
             self._deadline(),
             done=InvalidRequest,
@@ -418,7 +423,8 @@ class AdminMethods:
             partition_count=partition_count,
         )
         send = partial(
-            self._routing.write,
+            retries.write,
+            self._routing,
             lambda node, timeout_s: node.cluster.ConfigureTopic(request, timeout=timeout_s),
             self._deadline(),
         )
@@ -459,8 +465,10 @@ class AdminMethods:
         deadline = self._deadline()
 
         def trim(shard: Routing) -> Awaitable[log_pb2.TrimTopicResponse]:
-            return shard.write(
-                lambda node, timeout_s: node.cluster.TrimTopic(request, timeout=timeout_s), deadline
+            return retries.write(
+                shard,
+                lambda node, timeout_s: node.cluster.TrimTopic(request, timeout=timeout_s),
+                deadline,
             )
 
         response = await at_partition(self._routing, topic, partition, deadline, trim)
@@ -480,7 +488,8 @@ class AdminMethods:
         # By id, so that a retry cannot delete a new topic of the same name.
         topic_id = (await self._placement(topic)).topic_id
         request = log_pb2.DeleteTopicRequest(topic=topic_name(topic), topic_id=topic_id)
-        await self._routing.change(
+        await retries.change(
+            self._routing,
             lambda node, timeout_s: node.cluster.DeleteTopic(request, timeout=timeout_s),
             deadline,
             done=TopicNotFound,
@@ -1013,7 +1022,8 @@ class AdminMethods:
         Without rules, everybody may do everything.
         """
         request = log_pb2.GetPolicyRequest()
-        response: log_pb2.GetPolicyResponse = await self._routing.write(
+        response: log_pb2.GetPolicyResponse = await retries.write(
+            self._routing,
             lambda node, timeout_s: node.cluster.GetPolicy(request, timeout=timeout_s),
             self._deadline(),
         )
@@ -1048,7 +1058,8 @@ class AdminMethods:
             open=flag("may_open", may_open),
             force=flag("force", force),
         )
-        response: log_pb2.ChangePolicyResponse = await self._routing.write(
+        response: log_pb2.ChangePolicyResponse = await retries.write(
+            self._routing,
             lambda node, timeout_s: node.cluster.ChangePolicy(request, timeout=timeout_s),
             self._deadline(),
         )
@@ -1071,7 +1082,8 @@ class AdminMethods:
         check_texts(name=name)
         check_type("password", password, str, "a str")
         request = user_request(name, password)
-        await self._routing.write(
+        await retries.write(
+            self._routing,
             lambda node, timeout_s: node.cluster.SetUser(request, timeout=timeout_s),
             self._deadline(),
         )
@@ -1088,7 +1100,8 @@ class AdminMethods:
         """
         check_texts(name=name)
         request = log_pb2.RemoveUserRequest(user=name)
-        await self._routing.change(
+        await retries.change(
+            self._routing,
             lambda node, timeout_s: node.cluster.RemoveUser(request, timeout=timeout_s),
             self._deadline(),
             done=UserNotFound,
@@ -1101,7 +1114,8 @@ class AdminMethods:
             NotAuthorized: The caller may not list users.
         """
         request = log_pb2.ListUsersRequest()
-        response: log_pb2.ListUsersResponse = await self._routing.write(
+        response: log_pb2.ListUsersResponse = await retries.write(
+            self._routing,
             lambda node, timeout_s: node.cluster.ListUsers(request, timeout=timeout_s),
             self._deadline(),
         )
@@ -1222,7 +1236,8 @@ class AdminMethods:
         """
         check_texts(node_id=node_id)
         request = log_pb2.TransferLeadershipRequest(node_id=node_id)
-        response: log_pb2.TransferLeadershipResponse = await self._routing.write(
+        response: log_pb2.TransferLeadershipResponse = await retries.write(
+            self._routing,
             lambda node, timeout_s: node.cluster.TransferLeadership(request, timeout=timeout_s),
             self._deadline(),
         )
@@ -1236,7 +1251,8 @@ class AdminMethods:
             Unreachable: No node answers.
         """
         request = log_pb2.MembersRequest()
-        response: log_pb2.MembersResponse = await self._routing.write(
+        response: log_pb2.MembersResponse = await retries.write(
+            self._routing,
             lambda node, timeout_s: node.cluster.Members(request, timeout=timeout_s),
             self._deadline(),
         )
@@ -1296,7 +1312,8 @@ class AdminMethods:
             InvalidRequest: The number is not allowed.
         """
         request = log_pb2.SetTargetRequest(voter_count=whole_number("voter_count", voter_count))
-        await self._routing.write(
+        await retries.write(
+            self._routing,
             lambda node, timeout_s: node.cluster.SetTarget(request, timeout=timeout_s),
             self._deadline(),
         )
@@ -1315,7 +1332,8 @@ class AdminMethods:
         """
         check_texts(node_id=node_id, peer_address=peer_address)
         request = log_pb2.AddMemberRequest(node_id=node_id, peer_address=peer_address)
-        await self._routing.write(
+        await retries.write(
+            self._routing,
             lambda node, timeout_s: node.cluster.AddMember(request, timeout=timeout_s),
             self._deadline(),
         )
@@ -1338,7 +1356,8 @@ class AdminMethods:
         """
         check_texts(node_id=node_id)
         request = log_pb2.RemoveMemberRequest(node_id=node_id, force=flag("force", force))
-        await self._routing.change(
+        await retries.change(
+            self._routing,
             lambda node, timeout_s: node.cluster.RemoveMember(request, timeout=timeout_s),
             self._deadline(),
             done=MemberNotFound,

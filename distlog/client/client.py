@@ -105,8 +105,9 @@ from distlog.client.transport.attempts import (
     OnRetry,
 )
 from distlog.client.transport.login import TokenFunction, TokenPath, login_of
+from distlog.client.transport.nodes import InProcessTransport, NodePool
 from distlog.client.transport.placement import forget_placement, read_partition
-from distlog.client.transport.routing import InProcessTransport, Routing
+from distlog.client.transport.routing import Routing
 from distlog.client.transport.waiting import Waiting
 from distlog.client.values import (
     DEFAULT_TOPIC,
@@ -232,10 +233,8 @@ class Client(AdminMethods):
             address_texts(addresses),
             retry_pause_s=duration_s("retry_pause_s", retry_pause_s),
             random=random,
-            credentials=credentials,
             on_retry=self._on_retry,
-            in_process=carrier,
-            login=login,
+            pool=NodePool(credentials, login, carrier),
         )
         self._in_process = carrier
         self._tracer = tracer_of(tracer_provider)
@@ -307,12 +306,12 @@ class Client(AdminMethods):
             await self._disconnect()
 
     def _producers(self) -> list[Producer]:
-        opened = self._open if self._routing.is_of_this_loop else []
+        opened = self._open if self._routing.pool.is_of_this_loop else []
         return [each for each in opened if isinstance(each, Producer)]
 
     async def _disconnect(self) -> None:
         # Tasks and streams of another event loop ended with that loop.
-        opened = self._open if self._routing.is_of_this_loop else []
+        opened = self._open if self._routing.pool.is_of_this_loop else []
         # Close the sessions concurrently, because each may wait for a cluster that does not answer.
         await asyncio.gather(*(each.cut_off() for each in opened if isinstance(each, Session)))
         # From now on a new session shares the closed connections, which refuse it.
@@ -328,7 +327,7 @@ class Client(AdminMethods):
             elif isinstance(each, TableFollower):
                 each.close()
         self._open.clear()
-        if self._routing.is_of_this_loop:
+        if self._routing.pool.is_of_this_loop:
             self._single.close()
             self._sharded.close()
         await self._routing.close()

@@ -23,7 +23,7 @@ from distlog.base.addresses import (
     tls_variable,
 )
 from distlog.client.arguments import address_texts
-from distlog.client.transport.routing import check_address
+from distlog.client.transport.nodes import check_address
 from distlog.errors import InvalidRequest
 
 # The default for `addresses`: those in DISTLOG_SERVER, or the local nodes if it is not set.

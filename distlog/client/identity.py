@@ -7,8 +7,10 @@ from dataclasses import dataclass
 from distlog.api.log.v1 import log_pb2
 from distlog.client.quota_admin import ClientQuota, quota_of
 from distlog.client.responses import rule_of
+from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
-from distlog.client.transport.routing import Routing, feature_attempt
+from distlog.client.transport.nodes import feature_attempt
+from distlog.client.transport.routing import Routing
 from distlog.client.values import Rule
 
 
@@ -46,7 +48,7 @@ class Identity:
 async def identity_at(routing: Routing, deadline: Deadline) -> Identity:
     """Ask any node.  `Client.whoami` documents the call."""
     attempt = feature_attempt("Calls of whoami", "cluster", "WhoAmI", log_pb2.WhoAmIRequest())
-    response: log_pb2.WhoAmIResponse = await routing.read(attempt, deadline)
+    response: log_pb2.WhoAmIResponse = await retries.read(routing, attempt, deadline)
     return Identity(
         subject=response.subject,
         login=response.login,

@@ -7,7 +7,8 @@ import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client.transport.attempts import read_error, write_error
-from distlog.client.transport.routing import ASK_TIMEOUT_S, RemoteNode
+from distlog.client.transport.nodes import RemoteNode
+from distlog.client.transport.routing import ASK_TIMEOUT_S
 from distlog.cluster.discovery.view import NodeDescription
 from distlog.errors import Unreachable
 

@@ -10,8 +10,10 @@ from typing import Any
 from distlog.api.log.v1 import log_pb2
 from distlog.client.group_values import OffsetReset, reset_of
 from distlog.client.transaction_admin import values_of
+from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
-from distlog.client.transport.routing import Routing, feature_attempt
+from distlog.client.transport.nodes import feature_attempt
+from distlog.client.transport.routing import Routing
 from distlog.errors import GroupNotFound
 
 _attempt = partial(feature_attempt, "Queues", "queues")
@@ -134,7 +136,7 @@ class QueueAdmin:
         self._routing = routing
 
     async def _call(self, method: str, request: object, deadline: Deadline) -> Any:
-        return await self._routing.write(_attempt(method, request), deadline)
+        return await retries.write(self._routing, _attempt(method, request), deadline)
 
     async def list(self, deadline: Deadline) -> Sequence[QueueSummary]:
         response = await self._call("ListQueues", log_pb2.ListQueuesRequest(), deadline)
@@ -165,7 +167,9 @@ class QueueAdmin:
 
     async def delete(self, group: str, deadline: Deadline) -> None:
         request = log_pb2.DeleteQueueRequest(group=group)
-        await self._routing.change(_attempt("DeleteQueue", request), deadline, done=GroupNotFound)
+        await retries.change(
+            self._routing, _attempt("DeleteQueue", request), deadline, done=GroupNotFound
+        )
 
     async def redrive(
         self, group: str, skips: bool, deadline: Callable[[], Deadline]

@@ -15,8 +15,10 @@ from distlog.api.client_id import CLIENT_ID
 from distlog.api.log.v1 import log_pb2
 from distlog.client.arguments import optional_number
 from distlog.client.environment import client_id_in_environment
+from distlog.client.transport import retries
 from distlog.client.transport.attempts import RETRIED, Deadline, read_error
-from distlog.client.transport.routing import POLL_TIMEOUT_S, Routing, feature_attempt
+from distlog.client.transport.nodes import feature_attempt
+from distlog.client.transport.routing import POLL_TIMEOUT_S, Routing
 from distlog.client.values import Server
 from distlog.errors import AnswerInvalid, InvalidRequest
 
@@ -111,11 +113,11 @@ class QuotaAdmin:
         self._routing = routing
 
     async def set(self, quota: ClientQuota, deadline: Deadline) -> None:
-        await self._routing.write(_attempt("SetQuota", quota_request(quota)), deadline)
+        await retries.write(self._routing, _attempt("SetQuota", quota_request(quota)), deadline)
 
     async def list(self, deadline: Deadline) -> Sequence[ClientQuota]:
-        response: log_pb2.ListQuotasResponse = await self._routing.write(
-            _attempt("ListQuotas", log_pb2.ListQuotasRequest()), deadline
+        response: log_pb2.ListQuotasResponse = await retries.write(
+            self._routing, _attempt("ListQuotas", log_pb2.ListQuotasRequest()), deadline
         )
         return [quota_of(each) for each in response.quotas]
 

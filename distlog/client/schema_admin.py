@@ -11,8 +11,10 @@ from typing import Any
 from distlog.api.log.v1 import log_pb2
 from distlog.client.arguments import check_texts, check_type, list_of
 from distlog.client.transaction_admin import values_of
+from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
-from distlog.client.transport.routing import Routing, feature_attempt
+from distlog.client.transport.nodes import feature_attempt
+from distlog.client.transport.routing import Routing
 from distlog.errors import SchemaNotFound
 
 # A text, parsed JSON, or a generated Protobuf class.
@@ -92,7 +94,7 @@ class SchemaAdmin:
         self._routing = routing
 
     async def _at_leader(self, method: str, request: object, deadline: Deadline) -> Any:
-        return await self._routing.write(_attempt(method, request), deadline)
+        return await retries.write(self._routing, _attempt(method, request), deadline)
 
     async def register(
         self, request: log_pb2.RegisterSchemaRequest, deadline: Deadline
@@ -106,20 +108,20 @@ class SchemaAdmin:
         return list((await self._at_leader("CheckSchema", request, deadline)).problems)
 
     async def get(self, request: log_pb2.GetSchemaRequest, deadline: Deadline) -> SchemaVersion:
-        response = await self._routing.read(_attempt("GetSchema", request), deadline)
+        response = await retries.read(self._routing, _attempt("GetSchema", request), deadline)
         return _version(response.found, response.dependencies)
 
     async def subjects(
         self, request: log_pb2.ListSchemasRequest, deadline: Deadline
     ) -> tuple[list[SchemaSubject], SchemaSubject]:
         """Return the subjects, and the defaults."""
-        found = await self._routing.read(_attempt("ListSchemas", request), deadline)
+        found = await retries.read(self._routing, _attempt("ListSchemas", request), deadline)
         defaults = SchemaSubject("", {}, {}, found.compatibility, found.mode)
         return [_subject(each, defaults) for each in found.subjects], defaults
 
     async def delete(self, request: log_pb2.DeleteSchemasRequest, deadline: Deadline) -> list[int]:
         attempt = _attempt("DeleteSchemas", request)
-        response = await self._routing.change(attempt, deadline, done=SchemaNotFound)
+        response = await retries.change(self._routing, attempt, deadline, done=SchemaNotFound)
         return [] if response is None else list(response.versions)
 
     async def configure(self, request: log_pb2.ConfigureSchemasRequest, deadline: Deadline) -> None:

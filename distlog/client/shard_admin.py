@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client.responses import member_of
+from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.routing import Routing
 from distlog.client.values import Member
@@ -45,8 +46,10 @@ class ShardSummary:
 async def list_shards(routing: Routing, deadline: Deadline) -> list[ShardSummary]:
     request = log_pb2.ListShardsRequest()
     try:
-        response: log_pb2.ListShardsResponse = await routing.write(
-            lambda node, timeout_s: node.cluster.ListShards(request, timeout=timeout_s), deadline
+        response: log_pb2.ListShardsResponse = await retries.write(
+            routing,
+            lambda node, timeout_s: node.cluster.ListShards(request, timeout=timeout_s),
+            deadline,
         )
     except OutcomeUnknown as error:
         # The call changes nothing, so nothing is in doubt.
@@ -71,8 +74,10 @@ async def list_shards(routing: Routing, deadline: Deadline) -> list[ShardSummary
 async def remove_shard(routing: Routing, number: int, deadline: Deadline) -> bool:
     """Remove a shard, and tell whether it existed."""
     request = log_pb2.RemoveShardRequest(number=number)
-    response: log_pb2.RemoveShardResponse = await routing.write(
-        lambda node, timeout_s: node.cluster.RemoveShard(request, timeout=timeout_s), deadline
+    response: log_pb2.RemoveShardResponse = await retries.write(
+        routing,
+        lambda node, timeout_s: node.cluster.RemoveShard(request, timeout=timeout_s),
+        deadline,
     )
     return response.has_existed
 
@@ -82,7 +87,9 @@ async def replace_shard(
 ) -> log_pb2.ReplaceShardResponse:
     """Return the plan to replace a shard, or execute the plan that has this id."""
     request = log_pb2.ReplaceShardRequest(number=number, plan_id=plan_id)
-    response: log_pb2.ReplaceShardResponse = await routing.write(
-        lambda node, timeout_s: node.cluster.ReplaceShard(request, timeout=timeout_s), deadline
+    response: log_pb2.ReplaceShardResponse = await retries.write(
+        routing,
+        lambda node, timeout_s: node.cluster.ReplaceShard(request, timeout=timeout_s),
+        deadline,
     )
     return response

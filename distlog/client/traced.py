@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import grpc.aio
 
 from distlog.base.tracing.spans import NO_TRACER, Parent, Span, SpanKind, Tracer
-from distlog.client.transport.routing import RemoteNode
+from distlog.client.transport.nodes import RemoteNode
 from distlog.client.values import DEFAULT_TOPIC
 from distlog.errors import DistlogError
 

@@ -8,6 +8,7 @@ from typing import Any
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client.arguments import topic_name
+from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.routing import Routing
 
@@ -79,7 +80,8 @@ class TransactionAdmin:
 
     async def list(self, topic: str, deadline: Deadline) -> Sequence[TransactionSummary]:
         request = log_pb2.ListTransactionsRequest(topic=topic_name(topic))
-        response: log_pb2.ListTransactionsResponse = await self._routing.write(
+        response: log_pb2.ListTransactionsResponse = await retries.write(
+            self._routing,
             lambda node, timeout_s: node.cluster.ListTransactions(request, timeout=timeout_s),
             deadline,
         )
@@ -87,7 +89,8 @@ class TransactionAdmin:
 
     async def describe(self, transactional_id: str, deadline: Deadline) -> TransactionDescription:
         request = log_pb2.DescribeTransactionRequest(transactional_id=transactional_id)
-        response: log_pb2.DescribeTransactionResponse = await self._routing.write(
+        response: log_pb2.DescribeTransactionResponse = await retries.write(
+            self._routing,
             lambda node, timeout_s: node.cluster.DescribeTransaction(request, timeout=timeout_s),
             deadline,
         )
@@ -102,7 +105,8 @@ class TransactionAdmin:
 
     async def abort(self, transactional_id: str, deadline: Deadline) -> None:
         request = log_pb2.AbortTransactionRequest(transactional_id=transactional_id)
-        await self._routing.write(
+        await retries.write(
+            self._routing,
             lambda node, timeout_s: node.cluster.AbortTransaction(request, timeout=timeout_s),
             deadline,
         )

@@ -26,7 +26,6 @@ import grpc.aio
 from distlog.api.log.v1 import log_pb2
 from distlog.api.shards import KNOWS_SHARDS
 from distlog.api.status import DETAILS_KEY
-from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.routing import Routing
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.security.authorizer import Authorizer
@@ -370,12 +369,10 @@ class SimulatedRouting(Routing):
     ) -> None:
         super().__init__(addresses, retry_pause_s=0.02, random=random)
         self._host = network.host(client)
-
-    async def write(self, call: Any, deadline: Deadline, **options: Any) -> Any:
-        return await super().write(call, deadline, **{"attempt_s": RESPONSE_TIMEOUT_S, **options})
+        self.attempt_s = RESPONSE_TIMEOUT_S
 
     def _connection(self, address: str) -> Any:
-        known: dict[str, Any] = self._nodes
+        known: dict[str, Any] = self.pool.nodes
         if address not in known:
             known[address] = SimulatedNode(self._host, address)
         return known[address]

@@ -15,7 +15,7 @@ from typing import Any
 import grpc
 
 from distlog.client import Client
-from distlog.client.transport.routing import RemoteNode
+from distlog.client.transport.nodes import RemoteNode
 from distlog.errors import OutcomeUnknown
 from distlog.node.embedded.channel import InProcessChannel
 from distlog.server.grpc.services import Services
@@ -36,7 +36,7 @@ def client_of(
     machines = {each.address: each for each in cluster.machines.values()}
     client = Client(list(machines), random=Random(cluster.random.getrandbits(64)), **options)
     client.needs_group_thread = False
-    client._routing._nodes = Connections(cluster, is_offline)
+    client._routing.pool.nodes = Connections(cluster, is_offline)
     return client
 
 

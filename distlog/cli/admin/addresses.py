@@ -87,7 +87,7 @@ async def _ask_hosts(routing: Routing, address: str) -> list[tuple[str, str]]:
                 places = [address_text(each, port) for each in hosts[:ADDRESS_COUNT_MAX]]
 
     async def ask(place: str) -> tuple[str, str]:
-        node = routing.separate_node(place, known_as="" if place == address else name)
+        node = routing.pool.separate_node(place, known_as="" if place == address else name)
         try:
             answer = await node.log.GetServers(log_pb2.GetServersRequest(), timeout=ASK_TIMEOUT_S)
         except AioRpcError:

@@ -32,6 +32,7 @@ from distlog.cli.common.stores import URL_HELP, OwnersDisk, create_directory, pa
 from distlog.cli.common.terminal import ProgressBar, print_error, print_remark, table
 from distlog.cli.common.units import kept_age_ms
 from distlog.cli.offline.node_settings import node_settings
+from distlog.client.transport import retries
 from distlog.errors import ConfigurationInvalid, DistlogError, ObjectStoreFailed
 from distlog.node.config import age_text
 from distlog.state.checkpoint import CheckpointImage, decode_checkpoint
@@ -242,7 +243,7 @@ async def _meet(routing: Routing, timeout_s: float) -> None:
     from distlog.client.transport.attempts import Deadline
 
     await routing.discover()
-    await routing.meet(Deadline(timeout_s))
+    await retries.meet(routing, Deadline(timeout_s))
 
 
 def _missing_in(repository: Repository, manifest: Manifest) -> list[Offsets]:

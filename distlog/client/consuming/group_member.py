@@ -23,8 +23,10 @@ from distlog.base.throttle import Throttle
 from distlog.client.consuming.groups import Groups, messages_of
 from distlog.client.consuming.partition_reader import WARN_AFTER_S, WARN_INTERVAL_S
 from distlog.client.group_values import GroupSettings, TopicPartition
+from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline, is_retried
-from distlog.client.transport.routing import RemoteNode, Routing
+from distlog.client.transport.nodes import RemoteNode
+from distlog.client.transport.routing import Routing
 from distlog.errors import (
     DistlogError,
     GroupGenerationOld,
@@ -223,8 +225,13 @@ class GroupMembership:
 
         failures: list[DistlogError] = []
         try:
-            return await self._routing.write(
-                call, deadline, attempt_s=answered_s, is_idle=True, failed=failures.append
+            return await retries.write(
+                self._routing,
+                call,
+                deadline,
+                attempt_s=answered_s,
+                is_idle=True,
+                failed=failures.append,
             )
         except OutcomeUnknown:
             # The leader tries to store the group only once a second, so the last attempt may time

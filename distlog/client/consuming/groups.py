@@ -25,6 +25,7 @@ from distlog.client.group_values import (
     reset_of,
     summary_of,
 )
+from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.routing import Routing
 from distlog.errors import DistlogError, GroupMemberUnknown, GroupNotFound, InvalidRequest
@@ -38,21 +39,26 @@ class Groups:
 
     async def list(self, deadline: Deadline) -> Sequence[GroupSummary]:
         request = log_pb2.ListGroupsRequest()
-        response: log_pb2.ListGroupsResponse = await self._routing.write(
-            lambda node, timeout_s: node.groups.ListGroups(request, timeout=timeout_s), deadline
+        response: log_pb2.ListGroupsResponse = await retries.write(
+            self._routing,
+            lambda node, timeout_s: node.groups.ListGroups(request, timeout=timeout_s),
+            deadline,
         )
         return [summary_of(group) for group in response.groups]
 
     async def describe(self, group: str, deadline: Deadline) -> GroupDescription:
         request = log_pb2.DescribeGroupRequest(group=group)
-        response: log_pb2.DescribeGroupResponse = await self._routing.write(
-            lambda node, timeout_s: node.groups.DescribeGroup(request, timeout=timeout_s), deadline
+        response: log_pb2.DescribeGroupResponse = await retries.write(
+            self._routing,
+            lambda node, timeout_s: node.groups.DescribeGroup(request, timeout=timeout_s),
+            deadline,
         )
         return description_of(response)
 
     async def delete(self, group: str, deadline: Deadline) -> None:
         request = log_pb2.DeleteGroupRequest(group=group)
-        await self._routing.change(
+        await retries.change(
+            self._routing,
             lambda node, timeout_s: node.groups.DeleteGroup(request, timeout=timeout_s),
             deadline,
             done=GroupNotFound,
@@ -63,8 +69,10 @@ class Groups:
     ) -> None:
         """Delete committed offsets.  Raises the error of the first refused partition."""
         request = log_pb2.DeleteOffsetsRequest(group=group, partitions=messages_of(partitions))
-        response: log_pb2.DeleteOffsetsResponse = await self._routing.write(
-            lambda node, timeout_s: node.groups.DeleteOffsets(request, timeout=timeout_s), deadline
+        response: log_pb2.DeleteOffsetsResponse = await retries.write(
+            self._routing,
+            lambda node, timeout_s: node.groups.DeleteOffsets(request, timeout=timeout_s),
+            deadline,
         )
         for refusal in response.refused:
             raise error_from_message(refusal.error)
@@ -72,14 +80,17 @@ class Groups:
     async def reset(
         self, request: log_pb2.ResetOffsetsRequest, deadline: Deadline
     ) -> Sequence[OffsetReset]:
-        response: log_pb2.ResetOffsetsResponse = await self._routing.write(
-            lambda node, timeout_s: node.groups.ResetOffsets(request, timeout=timeout_s), deadline
+        response: log_pb2.ResetOffsetsResponse = await retries.write(
+            self._routing,
+            lambda node, timeout_s: node.groups.ResetOffsets(request, timeout=timeout_s),
+            deadline,
         )
         return [reset_of(reset) for reset in response.resets]
 
     async def lifetime_ms(self, deadline: Deadline) -> int:
         request = log_pb2.GetOffsetLifetimeRequest()
-        response: log_pb2.GetOffsetLifetimeResponse = await self._routing.write(
+        response: log_pb2.GetOffsetLifetimeResponse = await retries.write(
+            self._routing,
             lambda node, timeout_s: node.groups.GetOffsetLifetime(request, timeout=timeout_s),
             deadline,
         )
@@ -87,7 +98,8 @@ class Groups:
 
     async def set_lifetime(self, lifetime_ms: int, deadline: Deadline) -> None:
         request = log_pb2.SetOffsetLifetimeRequest(lifetime_ms=lifetime_ms)
-        await self._routing.write(
+        await retries.write(
+            self._routing,
             lambda node, timeout_s: node.groups.SetOffsetLifetime(request, timeout=timeout_s),
             deadline,
         )
@@ -98,8 +110,10 @@ class Groups:
         """Leave a group.  Does nothing for a consumer that is no longer a member."""
         request = log_pb2.LeaveGroupRequest(group=group, member_id=member_id)
         try:
-            await self._routing.write(
-                lambda node, timeout_s: node.groups.LeaveGroup(request, timeout=timeout_s), deadline
+            await retries.write(
+                self._routing,
+                lambda node, timeout_s: node.groups.LeaveGroup(request, timeout=timeout_s),
+                deadline,
             )
         except GroupMemberUnknown:
             return
@@ -126,8 +140,10 @@ class Groups:
                 for (topic, partition), offset in offsets.items()
             ],
         )
-        response: log_pb2.CommitOffsetsResponse = await self._routing.write(
-            lambda node, timeout_s: node.groups.CommitOffsets(request, timeout=timeout_s), deadline
+        response: log_pb2.CommitOffsetsResponse = await retries.write(
+            self._routing,
+            lambda node, timeout_s: node.groups.CommitOffsets(request, timeout=timeout_s),
+            deadline,
         )
         return {
             TopicPartition(refusal.topic, refusal.partition): error_from_message(refusal.error)
@@ -138,8 +154,10 @@ class Groups:
         self, request: log_pb2.FetchOffsetsRequest, deadline: Deadline
     ) -> Mapping[TopicPartition, int]:
         """Return the committed offsets, without the partitions that have none."""
-        response: log_pb2.FetchOffsetsResponse = await self._routing.write(
-            lambda node, timeout_s: node.groups.FetchOffsets(request, timeout=timeout_s), deadline
+        response: log_pb2.FetchOffsetsResponse = await retries.write(
+            self._routing,
+            lambda node, timeout_s: node.groups.FetchOffsets(request, timeout=timeout_s),
+            deadline,
         )
         return {
             TopicPartition(each.topic, each.partition): each.offset for each in response.offsets

@@ -47,9 +47,11 @@ from distlog.client.delays import DELAY_MAX_S
 from distlog.client.loop_thread import call_soon
 from distlog.client.producing.backlog import Backlog, Source
 from distlog.client.responses import leader_of
+from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline, is_retried, read_error
+from distlog.client.transport.nodes import RemoteNode
 from distlog.client.transport.placement import placement_of
-from distlog.client.transport.routing import RemoteNode, Routing
+from distlog.client.transport.routing import Routing
 from distlog.client.transport.streams import write_request
 from distlog.client.transport.timeouts import LineTimeout
 from distlog.errors import (
@@ -527,7 +529,8 @@ class QueueSession:
         count = max(1, len(shards))
         request = log_pb2.CreateTopicRequest(topic=topic, partition_count=count, configs=configs)
         with contextlib.suppress(TopicExists):
-            await self._routing.change(
+            await retries.change(
+                self._routing,
                 lambda node, timeout_s: node.cluster.CreateTopic(request, timeout=timeout_s),
                 deadline,
                 done=TopicExists,

@@ -13,7 +13,8 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from distlog.client.consuming.job import Confirmation, Job
-from distlog.client.transport.routing import RemoteNode, Routing
+from distlog.client.transport.nodes import RemoteNode
+from distlog.client.transport.routing import Routing
 
 # A shard that does not answer for this long loses its turn.
 TURN_S = 0.5

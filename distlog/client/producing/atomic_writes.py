@@ -18,8 +18,9 @@ from distlog.client.producing.identities import APPEND_COUNT_MAX, Delivery, Iden
 from distlog.client.producing.partitioning import KnownPartitions, needs_partition
 from distlog.client.records import block_of, encoded, form_of
 from distlog.client.transport.attempts import Deadline, write_error
+from distlog.client.transport.nodes import RemoteNode
 from distlog.client.transport.placement import forget_placement, placement_of
-from distlog.client.transport.routing import RemoteNode, Routing
+from distlog.client.transport.routing import Routing
 from distlog.client.values import NewRecord, offset_in
 from distlog.errors import (
     InvalidRequest,

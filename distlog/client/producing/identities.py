@@ -18,8 +18,10 @@ from typing import Generic, TypeVar
 from distlog.api.log.v1 import log_pb2
 from distlog.base.tracing.spans import Span
 from distlog.client.traced import attempt
+from distlog.client.transport import retries
 from distlog.client.transport.attempts import AMBIGUOUS, Deadline
-from distlog.client.transport.routing import RemoteNode, Routing
+from distlog.client.transport.nodes import RemoteNode
+from distlog.client.transport.routing import Routing
 from distlog.client.values import DEFAULT_TOPIC
 from distlog.errors import (
     AnswerInvalid,
@@ -126,7 +128,7 @@ class IdentityPool:
                     pass
                 delivery.identity = None
             if self._assumes_no_shards:
-                await self._routing.meet(delivery.deadline)
+                await retries.meet(self._routing, delivery.deadline)
                 if self._routing.shards.by_number:
                     raise WrongShard(delivery.appends[0].topic, delivery.appends[0].partition, 0)
             identity = await open_identity(self._routing, 0, delivery.deadline, delivery.span)
@@ -160,7 +162,9 @@ class IdentityPool:
                 mismatch = error
 
         try:
-            answer = await self._routing.write(delivery.send, delivery.deadline, failed=failed)
+            answer = await retries.write(
+                self._routing, delivery.send, delivery.deadline, failed=failed
+            )
         except DistlogError as error:
             if not (is_in_doubt or isinstance(error, SPOILS_IDENTITY)):
                 self._idle.append(identity)
@@ -199,8 +203,10 @@ async def open_identity(
         epoch: The epoch that another shard has given to `producer_id`, instead of the next one.
     """
     request = log_pb2.OpenProducerRequest(producer_id=producer_id, topic=topic, epoch=epoch)
-    answer: log_pb2.OpenProducerResponse = await routing.write(
-        lambda node, timeout_s: attempt(span, node, "OpenProducer", request, timeout_s), deadline
+    answer: log_pb2.OpenProducerResponse = await retries.write(
+        routing,
+        lambda node, timeout_s: attempt(span, node, "OpenProducer", request, timeout_s),
+        deadline,
     )
     if answer.has_shards:
         routing.shards.expect(())

@@ -13,6 +13,7 @@ import itertools
 from collections.abc import Sequence
 
 from distlog.client.producing.identities import ProducerIdentity, open_identity
+from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline, is_retried
 from distlog.client.transport.placement import shards_to_call
 from distlog.client.transport.routing import Routing
@@ -40,7 +41,7 @@ async def open_for_topic(
         partition: The only partition that the producer writes to; None for all.
         producer_id: The id to take over; 0 for a new one.
     """
-    await routing.meet(deadline)
+    await retries.meet(routing, deadline)
     home = home_of(producer_id)
     if home and home not in await routing.shard_numbers():
         raise ProducerUnknown(producer_id)

@@ -48,7 +48,8 @@ from distlog.client.records import (
 )
 from distlog.client.traced import attempt, attempted, begin_send, sent
 from distlog.client.transport.attempts import RETRIED, Deadline, read_error
-from distlog.client.transport.routing import RemoteNode, Routing
+from distlog.client.transport.nodes import RemoteNode
+from distlog.client.transport.routing import Routing
 from distlog.client.transport.streams import ProduceStream
 from distlog.client.values import DEFAULT_TOPIC, NewRecord, offset_in
 from distlog.errors import (

@@ -41,7 +41,7 @@ from distlog.client.transaction import SyncTransaction
 from distlog.client.transaction_admin import TransactionDescription, TransactionSummary
 from distlog.client.transport.attempts import PAUSE_FIRST_S, OnRetry
 from distlog.client.transport.login import TokenFunction, TokenPath
-from distlog.client.transport.routing import InProcessTransport
+from distlog.client.transport.nodes import InProcessTransport
 from distlog.client.values import (
     GivenHeaders,
     Member,

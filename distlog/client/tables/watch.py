@@ -16,8 +16,10 @@ import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client.responses import topic_range_of
+from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
-from distlog.client.transport.routing import RemoteNode, Routing
+from distlog.client.transport.nodes import RemoteNode
+from distlog.client.transport.routing import Routing
 from distlog.client.values import TopicRange
 from distlog.errors import DistlogError
 
@@ -61,7 +63,7 @@ class TopicWatch:
         async def begin(node: RemoteNode, _timeout_s: float) -> Any:
             return node.watch_topic(log_pb2.WatchTopicRequest(topic=topic.name))
 
-        call = await self._routing.read(begin, Deadline(silence_s), at_any_shard=True)
+        call = await retries.read(self._routing, begin, Deadline(silence_s), at_any_shard=True)
         try:
             while (response := await call.read()) is not grpc.aio.EOF:
                 if response.HasField("topic") and differs(topic, topic_range_of(response.topic)):

@@ -15,8 +15,10 @@ from typing import NamedTuple, TypeVar
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client.responses import partition_range_of, topic_range_of
+from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
-from distlog.client.transport.routing import RemoteNode, Routing
+from distlog.client.transport.nodes import RemoteNode
+from distlog.client.transport.routing import Routing
 from distlog.client.transport.shards import Placement
 from distlog.client.values import DEFAULT_TOPIC, PartitionRange, TopicRange
 from distlog.errors import (
@@ -70,7 +72,8 @@ async def placement_of(
 async def _ask(routing: Routing, topic: str, deadline: Deadline) -> Placement:
     asked_at = asyncio.get_running_loop().time()
     request = log_pb2.DescribeTopicRequest(topic=topic, only_placement=True)
-    response: log_pb2.DescribeTopicResponse = await routing.read(
+    response: log_pb2.DescribeTopicResponse = await retries.read(
+        routing,
         lambda node, timeout_s: node.cluster.DescribeTopic(request, timeout=timeout_s),
         deadline,
         at_any_shard=True,
@@ -111,7 +114,7 @@ async def routing_for(
     routing: Routing, topic: str, partition: int, deadline: Deadline, *, age_max_s: float = math.inf
 ) -> Routing:
     """Return the routing of a partition's shard.  Raises TopicNotFound."""
-    await routing.meet(deadline)
+    await retries.meet(routing, deadline)
     if not routing.shards.by_number:
         return routing
     shards = await shards_to_call(routing, topic, deadline, age_max_s=age_max_s)
@@ -152,17 +155,21 @@ async def read_partition(
     deadline: Deadline,
     prefer: str = "",
 ) -> Result:
-    """Like `Routing.read`, at the shard of a partition."""
+    """Like `retries.read`, at the shard of a partition."""
     if not routing.has_answered:
         # Unlike `meet`, this begins at the preferred node, and fails as a read does.
-        await routing.read(_no_call, deadline, prefer, at_any_shard=True)
+        await retries.read(routing, _no_call, deadline, prefer, at_any_shard=True)
     if not routing.shards.by_number:
         try:
-            return await routing.read(call, deadline, prefer)
+            return await retries.read(routing, call, deadline, prefer)
         except WrongShard as error:
             forget_placement(routing, topic, error)
     return await at_partition(
-        routing, topic, partition, deadline, lambda shard: shard.read(call, deadline, prefer)
+        routing,
+        topic,
+        partition,
+        deadline,
+        lambda shard: retries.read(shard, call, deadline, prefer),
     )
 
 

@@ -1,4 +1,4 @@
-"""Routing: the known nodes, the connections to them, and the leader.
+"""Routing: the nodes of a shard, and its leader.
 
 A new client asks only one node (`GetServers`), so that many clients do not connect to all nodes.
 It remembers the leader until a node refuses a call or does not answer.
@@ -9,7 +9,7 @@ A client talks to one cluster: the cluster of most nodes at its addresses.
 So it ignores a node that lost its disk and formed a new cluster.
 
 Each shard has a routing of its own (`of_shard`).  The client's first routing is that of shard 0,
-whichever nodes it was given.  It owns the connections of all shards.
+whichever nodes it was given.  All routings share one NodePool.  `retries` repeats calls.
 """
 
 from __future__ import annotations
@@ -19,34 +19,21 @@ import contextlib
 import itertools
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from functools import partial
+from collections.abc import Mapping, Sequence
 from random import Random
-from typing import Any, NoReturn, Protocol, TypeVar
+from typing import NoReturn
 
 import grpc
 import grpc.aio
 
-from distlog.api.client_id import THROTTLE_NOTES
-from distlog.api.log.v1 import log_pb2, log_pb2_grpc
-from distlog.api.wake_ups import all_wake_ups_read
-from distlog.base.addresses import host_and_port, split_address
-from distlog.client.forks import FORKS
-from distlog.client.monkey_patches import check_threads, check_timers
+from distlog.api.log.v1 import log_pb2
 from distlog.client.responses import leader_of, normalized_address, servers_of
 from distlog.client.transport.attempts import (
-    AMBIGUOUS,
-    READ_ELSEWHERE,
-    Deadline,
     OnRetry,
     RetryPauses,
-    is_retried,
     read_error,
-    write_error,
 )
-from distlog.client.transport.connections import ChannelOptions, Connections
-from distlog.client.transport.lines import Lines
-from distlog.client.transport.login import NO_LOGIN, Login
+from distlog.client.transport.nodes import NodePool, RemoteNode, check_address
 from distlog.client.transport.shards import (
     KnownShard,
     KnownShards,
@@ -60,16 +47,13 @@ from distlog.errors import (
     InvalidRequest,
     NoLeader,
     NotLeader,
-    OutcomeUnknown,
     RecordTooLarge,
     ShardUnavailable,
     Unreachable,
-    UpgradeNeeded,
 )
 
 logger = logging.getLogger("distlog.client.routing")
 
-Response = TypeVar("Response")
 ADDRESS_COUNT_MAX = 64
 # Every node accepts gRPC messages of this size.  An error that names a limit of at least this size
 # is about messages; the limit for records is usually lower.
@@ -94,131 +78,6 @@ POLL_TIMEOUT_S = 3.0
 POLL_PAUSE_FACTOR = 20.0
 # The longest such pause of a client in use.
 POLL_PAUSE_MAX_S = 3.0
-PRODUCE_BATCH = "/log.v1.Log/ProduceBatch"
-CONSUME_BATCH = "/log.v1.Log/ConsumeBatch"
-WATCH_TOPIC = "/log.v1.Cluster/WatchTopic"
-WORK = "/log.v1.Queues/Work"
-BACKUP = "/log.v1.Cluster/Backup"
-
-
-def check_address(text: str) -> None:
-    """Raise InvalidRequest unless this is HOST:PORT.
-
-    gRPC accepts other texts, and connects to a default port.
-    """
-    host, _ = split_address(text) or ("", 0)
-    is_bracketed = host.startswith("[") and host.endswith("]")
-    if host_and_port(text) is None or (":" in host and not is_bracketed):
-        raise InvalidRequest(
-            "addresses",
-            f"{text!r} is not HOST:PORT, for example 127.0.0.1:8400 or [::1]:8400",
-        )
-
-
-class InProcessTransport(Protocol):
-    """Replaces gRPC for calls to a node in the same process (distlog.embedded)."""
-
-    async def start(self) -> None:
-        """Start the node."""
-
-    def channel(self) -> Any:
-        """Return an object with the methods of `grpc.aio.Channel`."""
-
-    async def close(self) -> None:
-        """Stop the node after all channels are closed.
-
-        If the node has failed earlier, raises its error.
-        """
-
-
-class RemoteNode:
-    """The connections to one node, with a generated stub for each of its services."""
-
-    def __init__(
-        self,
-        address: str,
-        credentials: grpc.ChannelCredentials | None = None,
-        known_as: str = "",
-        title: str = "",
-        in_process: InProcessTransport | None = None,
-        login: Login = NO_LOGIN,
-        lines: Lines | None = None,
-    ) -> None:
-        """Prepare the stubs.  The first call connects.
-
-        Args:
-            credentials: TLS credentials; None for unencrypted connections.
-            known_as: The host that the certificate must name; "" for the host of the address.
-            title: The name of the node in errors; "" for its address.
-            in_process: Replaces gRPC if the node runs in this process.
-            login: The metadata of each call.
-            lines: The client's other lines, if it has any.
-        """
-        self.address = address
-        self.title = title or address
-
-        def open_channel(options: ChannelOptions) -> Any:
-            if known_as:
-                options.append(("grpc.ssl_target_name_override", known_as))
-            if in_process is not None:
-                return in_process.channel()
-            with all_wake_ups_read():
-                if credentials is None:
-                    return grpc.aio.insecure_channel(address, options=options)
-                return grpc.aio.secure_channel(address, credentials, options=options)
-
-        observed = (lines or Lines()) if in_process is None else None
-        self.connections = Connections(open_channel, login, observed)
-        # By open stream of records: the function that makes its reader leave this node.
-        self.readers: dict[Any, Callable[[], None]] = {}
-        self.log: Any = log_pb2_grpc.LogStub(self.connections)
-        self.cluster: Any = log_pb2_grpc.ClusterStub(self.connections)
-        self.groups: Any = log_pb2_grpc.GroupsStub(self.connections)
-        self.queues: Any = log_pb2_grpc.QueuesStub(self.connections)
-        self.schemas: Any = log_pb2_grpc.SchemasStub(self.connections)
-        # The stubs open streams with an option that an embedded node's channel does not know.
-        self.watch_topic: Any = self.connections.unary_stream(
-            WATCH_TOPIC,
-            request_serializer=log_pb2.WatchTopicRequest.SerializeToString,
-            response_deserializer=log_pb2.WatchTopicResponse.FromString,
-        )
-        # These calls take or return bytes: `write_request` needs that, and the generated stubs
-        # would copy large messages more often.
-        produce_batch = self.connections.stream_stream(
-            PRODUCE_BATCH, response_deserializer=log_pb2.ProduceBatchResponse.FromString
-        )
-        self.produce_batch: Any = partial(produce_batch, metadata=(THROTTLE_NOTES,))
-        self.work: Any = self.connections.stream_stream(
-            WORK, response_deserializer=log_pb2.WorkResponse.FromString
-        )
-        self.backup: Any = self.connections.stream_stream(
-            BACKUP, response_deserializer=log_pb2.BackupResponse.FromString
-        )
-        self.consume_batch: Any = self.connections.unary_stream(
-            CONSUME_BATCH, request_serializer=log_pb2.ConsumeBatchRequest.SerializeToString
-        )
-
-    async def close(self) -> None:
-        await self.connections.close()
-
-
-def feature_attempt(
-    feature: str, stub: str, method: str, request: object
-) -> Callable[[RemoteNode, float], Awaitable[Any]]:
-    """Return an attempt to call a method of a node's stub.
-
-    The attempt raises UpgradeNeeded at a node that is older than the feature.
-    """
-
-    async def attempt(node: RemoteNode, timeout_s: float) -> Any:
-        try:
-            return await getattr(getattr(node, stub), method)(request, timeout=timeout_s)
-        except grpc.aio.AioRpcError as error:
-            if error.code() is grpc.StatusCode.UNIMPLEMENTED:
-                raise UpgradeNeeded(feature, f"{node.title} (an older version)") from None
-            raise
-
-    return attempt
 
 
 class Routing:
@@ -230,15 +89,12 @@ class Routing:
         *,
         retry_pause_s: float,
         random: Random | None,
-        credentials: grpc.ChannelCredentials | None = None,
         on_retry: OnRetry | None = None,
-        in_process: InProcessTransport | None = None,
-        login: Login = NO_LOGIN,
+        pool: NodePool | None = None,
     ) -> None:
         """Check the addresses, without connecting.
 
-        `RemoteNode` explains `credentials`, `in_process` and `login`.  `RetryPauses` explains
-        `retry_pause_s`, `random` and `on_retry`.
+        `RetryPauses` explains `retry_pause_s`, `random` and `on_retry`.
 
         Args:
             addresses: host:port of at least one node, which names the other nodes.
@@ -248,7 +104,6 @@ class Routing:
         for address in addresses:
             check_address(address)
         self._given = tuple(dict.fromkeys(addresses))
-        FORKS.check()
         # By address: the id of the node there, and the address of the node that announced it.
         self._announced_by: dict[str, tuple[str, str]] = {}
         # The addresses that the nodes announce; empty until one has answered.
@@ -265,13 +120,11 @@ class Routing:
         self._verified: dict[str, float] = {}
         # By address: when that node last let `GetServers` time out, on the loop's clock.
         self._silent_at: dict[str, float] = {}
-        self._nodes: dict[str, RemoteNode] = {}
-        self.lines = Lines()
+        self.pool = pool or NodePool()
+        self.lines = self.pool.lines
+        self.attempt_s = ATTEMPT_TIMEOUT_S
         self._retry_pause_s = retry_pause_s
         self._random = random
-        self._credentials = credentials
-        self._login = login
-        self._in_process = in_process
         self._on_retry = on_retry
         # Refreshes the list of nodes, from the first use on.
         self._polling: asyncio.Task[None] | None = None
@@ -283,9 +136,6 @@ class Routing:
         self._record_size_max = 0
         # Whether a node of the cluster has ever answered.
         self.has_answered = False
-        # The event loop of the first use, to which the connections belong.
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._is_closed = False
         # The number of this routing's shard.
         self.shard = 0
         self.shards = KnownShards()
@@ -300,9 +150,8 @@ class Routing:
             self._given,
             retry_pause_s=self._retry_pause_s,
             random=self._random,
-            credentials=self._credentials,
             on_retry=on_retry,
-            login=self._login,
+            pool=self.pool.copy(),
         )
         copy._announced = self._announced
         copy.cluster_id = self.cluster_id
@@ -321,9 +170,8 @@ class Routing:
                 self._given,
                 retry_pause_s=self._retry_pause_s,
                 random=self._random,
-                credentials=self._credentials,
                 on_retry=self._on_retry,
-                login=self._login,
+                pool=self.pool,
             )
             known = self.shards.by_number.get(shard, KnownShard())
             routing.shard = shard
@@ -333,8 +181,6 @@ class Routing:
             routing._announced = known.addresses
             routing._is_identified = True
             routing._first = first
-            routing._nodes = first._nodes
-            routing.lines = first.lines
             first._further[shard] = routing
         return first._further[shard]
 
@@ -358,55 +204,22 @@ class Routing:
             self._polling = asyncio.create_task(self._poll_for_ever())
         return node
 
-    def separate_node(self, address: str, known_as: str) -> RemoteNode:
-        """Return a new RemoteNode, without checking its cluster.  The caller must close it.
-
-        `RemoteNode` explains `known_as`.
-        """
-        return RemoteNode(address, self._credentials, known_as, login=self._login)
-
     def _connection(self, address: str) -> RemoteNode:
         if self._first is not None:
             node = self._first._connection(address)
             if self.shards.at.get(address) == self.shard:
                 node.title = f"{address} of shard {self.shard}"
             return node
-        self._check_use()
-        if address not in self._nodes:
-            check_address(address)
-            title = address
-            if address not in self._given and address in self._announced_by:
-                node_id, announcer = self._announced_by[address]
-                title = f"{address}, the --advertise address of {node_id} according to {announcer}"
-            self._nodes[address] = RemoteNode(
-                address,
-                self._credentials,
-                title=title,
-                in_process=self._in_process,
-                login=self._login,
-                lines=self.lines,
-            )
-        node = self._nodes[address]
+        node = self.pool.node(address, self._title_of)
         has_shards = self.shards.by_number or self._further
         node.connections.assumes_no_shards = self.has_answered and not has_shards
         return node
 
-    def _check_use(self) -> None:
-        """Raise InvalidRequest if the client is closed, or cannot work in this event loop.
-
-        Raises ClientForked in a forked child process.
-        """
-        FORKS.check()
-        loop = asyncio.get_running_loop()
-        if (self._first or self)._is_closed:
-            raise InvalidRequest("client", "it is closed: make another one")
-        if self._loop not in (None, loop):
-            problem = "it was used in another event loop before: make one in each `asyncio.run`"
-            raise InvalidRequest("client", problem)
-        if self._loop is None and self._in_process is None:
-            check_threads()
-        check_timers(loop)
-        self._loop = loop
+    def _title_of(self, address: str) -> str:
+        if address in self._given or address not in self._announced_by:
+            return address
+        node_id, announcer = self._announced_by[address]
+        return f"{address}, the --advertise address of {node_id} according to {announcer}"
 
     async def verified_node(self, address: str, *, is_idle: bool = False) -> RemoteNode:
         """Return the node at `address` after checking that it belongs to the cluster and shard.
@@ -426,7 +239,7 @@ class Routing:
                 problem += f"; a node says: {self._node_problem}"
             raise Unreachable(address, problem)
         # A stream opens without waiting, so its token must be ready.
-        await self._login.renew()
+        await self.pool.login.renew()
         return self._connection(address) if is_idle else self.node(address)
 
     def _may_be_own(self, address: str) -> bool:
@@ -452,23 +265,16 @@ class Routing:
     def retry_pauses(self) -> RetryPauses:
         return RetryPauses(self._retry_pause_s, self._random, self._on_retry)
 
-    @property
-    def is_of_this_loop(self) -> bool:
-        """Whether the running event loop owns the connections, if there are any."""
-        return self._loop in (None, asyncio.get_running_loop())
-
     async def close(self) -> None:
-        self._is_closed = True
-        if not self.is_of_this_loop:
+        self.pool.is_closed = True
+        if not self.pool.is_of_this_loop:
             # The connections belonged to a loop that has ended, and ended with it.
             return
         for routing in (self, *self._further.values()):
             if routing._polling is not None:
                 routing._polling.cancel()
                 await asyncio.gather(routing._polling, return_exceptions=True)
-        await asyncio.gather(*(node.close() for node in self._nodes.values()))
-        if self._in_process is not None:
-            await self._in_process.close()
+        await self.pool.close()
 
     # --- The nodes ---
 
@@ -525,7 +331,7 @@ class Routing:
             return
         # Any other address may be a second name of the missing member.
         connected = {each.address for each in members if each.is_connected}
-        for address, node in list(self._nodes.items()):
+        for address, node in list(self.pool.nodes.items()):
             if not node.readers or address in connected or not self._may_be_own(address):
                 continue
             try:
@@ -563,6 +369,23 @@ class Routing:
             return await self.verified_node(self._leader_address, is_idle=is_idle)
         except DistlogError as error:
             raise self.naming_shard(error) from None
+
+    def known_leader(self) -> RemoteNode | None:
+        """Return the leader if it was verified recently, otherwise None."""
+        polling = self._polling
+        verified_at = self._verified.get(self._leader_address)
+        if polling is None or polling.done() or verified_at is None or self.pool.login.is_due:
+            return None
+        self.pool.check_use()
+        if polling.get_loop().time() - verified_at > POLL_AGE_MAX_S:
+            return None
+        self._use.set()
+        return self.pool.nodes.get(self._leader_address)
+
+    def note_answer(self, node: RemoteNode) -> None:
+        """Note that a verified node has answered, so that the next call needs no new check."""
+        if node.address in self._verified:
+            self._verified[node.address] = asyncio.get_running_loop().time()
 
     async def _find_leader(self) -> None:
         answers = await self.ask_all()
@@ -667,23 +490,11 @@ class Routing:
         others = (self.shards.addresses(number) for number in self.shards.by_number)
         return tuple(dict.fromkeys(itertools.chain(self._given, *others)))
 
-    async def meet(self, deadline: Deadline) -> None:
-        """Wait for the first answer of any node, which shows whether the cluster has shards.
-
-        Raises the errors of `ask_all`.
-        """
-        pauses = None
-        while not self.has_answered:
-            try:
-                await self._identify_cluster()
-                if not self.has_answered:
-                    self._leader_address = leader_of(await self.ask_all())
-            except DistlogError as error:
-                pauses = pauses or self.retry_pauses()
-                pause_s = pauses.next_pause_s(error)
-                if not is_retried(error) or not deadline.allows(pause_s):
-                    raise
-                await asyncio.sleep(pause_s)
+    async def greet(self) -> None:
+        """Get a first answer from any node.  Raises the errors of `ask_all`."""
+        await self._identify_cluster()
+        if not self.has_answered:
+            self._leader_address = leader_of(await self.ask_all())
 
     async def discover(self) -> None:
         """Learn the other nodes once, so that the client can continue without the given nodes."""
@@ -692,7 +503,7 @@ class Routing:
                 await self.ask_all()
 
     async def _ask(self, addresses: Sequence[str]) -> tuple[list[list[Server]], list[str]]:
-        self._check_use()
+        self.pool.check_use()
         answers: dict[str, log_pb2.GetServersResponse] = {}
         problems: list[str] = []
         votes: Counter[str] = Counter()
@@ -857,103 +668,6 @@ class Routing:
             )
         raise Unreachable(addresses=address, problem=problem)
 
-    # --- Calls with an overall deadline ---
-
-    def _known_leader(self) -> RemoteNode | None:
-        """Return the leader if it was verified recently, otherwise None."""
-        polling = self._polling
-        verified_at = self._verified.get(self._leader_address)
-        if polling is None or polling.done() or verified_at is None or self._login.is_due:
-            return None
-        self._check_use()
-        if polling.get_loop().time() - verified_at > POLL_AGE_MAX_S:
-            return None
-        self._use.set()
-        return self._nodes.get(self._leader_address)
-
-    async def write(
-        self,
-        call: Callable[[RemoteNode, float], Awaitable[Response]],
-        deadline: Deadline,
-        *,
-        attempt_s: float = 0.0,
-        is_idle: bool = False,
-        failed: Callable[[DistlogError], object] | None = None,
-    ) -> Response:
-        """Return the leader's answer to `call(node, timeout_s)`, which must be safe to retry.
-
-        Raises a final error at once.  At the deadline it raises OutcomeUnknown if an attempt may
-        have taken effect, otherwise the last refusal.
-
-        Args:
-            attempt_s: The timeout of one attempt; 0 for ATTEMPT_TIMEOUT_S.
-            is_idle: See `verified_node`.
-            failed: Called with the error of each attempt that reached a node.
-        """
-        pauses: RetryPauses | None = None
-        unknown: DistlogError | None = None
-        last: DistlogError | None = None
-        # The call may have waited for its turn behind other records.
-        deadline.restart(self.lines.slow_at)
-        while True:
-            known = None if is_idle else self._known_leader()
-            try:
-                node = known or await self.leader(is_idle=is_idle)
-            except DistlogError as failure:
-                # Nothing was sent.
-                error = failure
-            else:
-                if known is None and not deadline.allows():
-                    too_late = Unreachable(node.title, "no time was left when it was found to lead")
-                    raise unknown or last or too_late
-                left_s = deadline.remaining_s()
-                timeout_s = min(attempt_s or ATTEMPT_TIMEOUT_S, left_s)
-                try:
-                    response = await call(node, timeout_s)
-                except grpc.aio.AioRpcError as failure:
-                    error = write_error(failure, node.title)
-                except DistlogError as failure:
-                    error = failure
-                else:
-                    if is_idle and node.address in self._verified:
-                        # The verified node has answered, so the next call needs no new check.
-                        self._verified[node.address] = asyncio.get_running_loop().time()
-                    return response
-                if left_s - deadline.remaining_s() >= timeout_s:
-                    # Unlike a quick refusal, this attempt may have spent its time on the line.
-                    deadline.restart(self.lines.slow_at)
-                if isinstance(error, AMBIGUOUS):
-                    unknown = _unknown_outcome(error, unknown)
-                if failed is not None:
-                    failed(error)
-            last = error
-            self.note_failure(error)
-            pauses = pauses or self.retry_pauses()
-            pause_s = pauses.next_pause_s(error)
-            if not is_retried(error) or not deadline.allows(pause_s):
-                raise unknown or self.naming_shard(error)
-            await asyncio.sleep(pause_s)
-
-    async def change(
-        self,
-        call: Callable[[RemoteNode, float], Awaitable[Response]],
-        deadline: Deadline,
-        *,
-        done: type[DistlogError],
-    ) -> Response | None:
-        """Like `write`, for a change that a node refuses with `done` if it is already made.
-
-        Returns None if an earlier attempt with an unknown outcome has made the change.
-        """
-        failures: list[DistlogError] = []
-        try:
-            return await self.write(call, deadline, failed=failures.append)
-        except DistlogError:
-            was_unknown = any(isinstance(each, AMBIGUOUS) for each in failures[:-1])
-            if was_unknown and isinstance(failures[-1], done):
-                return None
-            raise
-
     # --- Reads, from any node ---
 
     def read_order(self, prefer: str) -> tuple[str, ...]:
@@ -976,69 +690,7 @@ class Routing:
                 return index
         return 0
 
-    def _shard_order(self) -> list[int]:
-        """Return the numbers of all shards, beginning with this one unless it seems down."""
-        numbers = dict.fromkeys((self.shard, *self.shards.by_number))
-        return sorted(numbers, key=self.shards.seems_down)
-
-    async def read(
-        self,
-        call: Callable[[RemoteNode, float], Awaitable[Response]],
-        deadline: Deadline,
-        prefer: str = "",
-        *,
-        at_any_shard: bool = False,
-    ) -> Response:
-        """Return the first response of any node to `call(node, timeout_s)`, starting with `prefer`.
-
-        Raises a final error at once.
-        At the deadline it raises the last refusal, or Unreachable if there was none.
-
-        Args:
-            at_any_shard: Nodes of other shards may serve the call too, so try the shards in turn.
-        """
-        pauses = self.retry_pauses()
-        refusal: DistlogError | None = None
-        # The shards that have not had their turn in this round.
-        shards: list[int] = []
-        # By shard: the next index into its read order.
-        indexes: dict[int, int] = {}
-        deadline.restart(self.lines.slow_at)
-        while True:
-            routing = self
-            if at_any_shard and self.shards.by_number:
-                shards = shards or self._shard_order()
-                routing = self.of_shard(shards.pop(0))
-            index = indexes.get(routing.shard) or routing.first_read_index(prefer)
-            indexes[routing.shard] = index + 1
-            addresses = routing.read_order(prefer)
-            address = addresses[index % len(addresses)]
-            try:
-                node = await routing.verified_node(address)
-                return await call(node, min(ATTEMPT_TIMEOUT_S, deadline.remaining_s()))
-            except grpc.aio.AioRpcError as failure:
-                error = read_error(failure, self._connection(address).title)
-            except DistlogError as failure:
-                error = failure
-            if not isinstance(error, Unreachable):
-                refusal = routing.naming_shard(error)
-            pause_s = pauses.next_pause_s(error)
-            if not isinstance(error, READ_ELSEWHERE):
-                raise error
-            if not deadline.allows(pause_s):
-                # The last attempt had little time, so an earlier refusal says more.
-                raise refusal or routing.naming_shard(error)
-            await asyncio.sleep(pause_s)
-
 
 def _reaches_leader(members: Sequence[Server]) -> bool:
     """Tell whether the node that has listed these members leads, or is connected to a leader."""
     return any(each.is_leader and each.is_connected for each in members)
-
-
-def _unknown_outcome(error: DistlogError, earlier: DistlogError | None) -> OutcomeUnknown:
-    """Prefer an error with advice, because the deadline may cut the last attempt short."""
-    for each in (error, earlier):
-        if isinstance(each, OutcomeUnknown) and each.advice:
-            return each
-    return OutcomeUnknown(cause=str(getattr(error, "cause", error)))

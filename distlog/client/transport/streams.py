@@ -19,7 +19,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.client.batches import Batch, PartitionCount, batch_of
 from distlog.client.transport.attempts import read_error, write_error
 from distlog.client.transport.connections import CONNECT_TIMEOUT_S
-from distlog.client.transport.routing import RemoteNode
+from distlog.client.transport.nodes import RemoteNode
 from distlog.client.transport.timeouts import IdleTimeout, LineTimeout
 from distlog.errors import OutcomeUnknown, Unreachable
 

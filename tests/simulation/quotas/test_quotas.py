@@ -19,7 +19,7 @@ import pytest
 from distlog.api.log.v1 import log_pb2
 from distlog.base import runtime
 from distlog.client import Client
-from distlog.client.transport.routing import RemoteNode
+from distlog.client.transport.nodes import RemoteNode
 from distlog.errors import InvalidRequest, LoginExpired, OutcomeUnknown
 from distlog.node.embedded.channel import InProcessChannel
 from distlog.records.block import Block

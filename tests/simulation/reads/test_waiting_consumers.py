@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from distlog.client.transport.routing import RemoteNode
+from distlog.client.transport.nodes import RemoteNode
 from tests.simulation.shards.python_clients import client_at
 from tests.support.running import run_by
 from tests.support.simulated_client import MachineServices
@@ -16,7 +16,7 @@ ALIAS = "alias:8400"
 def client_with_alias(machine):
     client = client_at(machine)
     services = MachineServices(machine, lambda: False)
-    client._routing._nodes[ALIAS] = RemoteNode(ALIAS, in_process=services)
+    client._routing.pool.nodes[ALIAS] = RemoteNode(ALIAS, in_process=services)
     return client
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from distlog.api.log.v1 import log_pb2
 from distlog.api.login import login_metadata
-from distlog.client.transport.routing import RemoteNode
+from distlog.client.transport.nodes import RemoteNode
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import NotAuthenticated
 from distlog.node.embedded.channel import InProcessChannel

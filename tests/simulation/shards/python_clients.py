@@ -13,7 +13,7 @@ def client_at(machine, **options):
     random = Random(machine.cluster.random.getrandbits(64))
     client = Client(machine.address, random=random, **options)
     client.needs_group_thread = False
-    client._routing._nodes = Connections(machine.cluster, lambda: False)
+    client._routing.pool.nodes = Connections(machine.cluster, lambda: False)
     return client
 
 

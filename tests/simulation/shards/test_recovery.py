@@ -331,7 +331,7 @@ async def test_unaccepted_group_names_no_old_cluster(shards):
     await replace(shards, 0)
     await recover(shards[1], saved)
     async with Client([each.address for each in shards.machines.values()]) as client:
-        client._routing._nodes = Connections(shards[0], lambda: False)
+        client._routing.pool.nodes = Connections(shards[0], lambda: False)
         assert len(await client.list_shards()) == 2
     await replace(shards, 1)
     await require_one_catalogue(shards)

@@ -20,7 +20,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.client.tls import tls_credentials
 from distlog.client.transport.attempts import read_error
 from distlog.client.transport.connections import channel_options
-from distlog.client.transport.routing import RemoteNode
+from distlog.client.transport.nodes import RemoteNode
 from distlog.errors import ConfigurationInvalid, Unreachable
 from distlog.node.real import real_interfaces
 from distlog.security.certificates import CLIENT, TlsPaths

@@ -13,7 +13,8 @@ from distlog.api.log.v1 import log_pb2
 from distlog.client import Client
 from distlog.client.producing.identities import Delivery, IdentityPool
 from distlog.client.transport.attempts import Deadline
-from distlog.client.transport.routing import RemoteNode, Routing
+from distlog.client.transport.nodes import RemoteNode
+from distlog.client.transport.routing import Routing
 from distlog.errors import (
     OutcomeUnknown,
     RecordTooLarge,

@@ -19,7 +19,7 @@ import pytest
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.api.status import status_of
 from distlog.backup.node_stream import NodeCall, NodeFailed, NodeStream
-from distlog.client.transport.routing import RemoteNode
+from distlog.client.transport.nodes import RemoteNode
 from distlog.client.transport.streams import ProduceStream
 from distlog.errors import LoginExpired, NotAuthenticated
 from tests.support.grpc_server import open_channel, refusal

@@ -13,7 +13,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.base.tcp_counters import has_counters
 from distlog.client import Client
 from distlog.client.transport import lines
-from distlog.client.transport.routing import RemoteNode
+from distlog.client.transport.nodes import RemoteNode
 from tests.support.grpc_server import Serving, serve
 from tests.support.running import run_by
 from tests.unit.client.transport.forwarder import Forwarder

@@ -1,0 +1,222 @@
+"""The nodes that a client has used, with their stubs and connections."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Protocol
+
+import grpc
+import grpc.aio
+
+from distlog.api.client_id import THROTTLE_NOTES
+from distlog.api.log.v1 import log_pb2, log_pb2_grpc
+from distlog.api.wake_ups import all_wake_ups_read
+from distlog.base.addresses import host_and_port, split_address
+from distlog.client.forks import FORKS
+from distlog.client.monkey_patches import check_threads, check_timers
+from distlog.client.transport.connections import ChannelOptions, Connections
+from distlog.client.transport.lines import Lines
+from distlog.client.transport.login import NO_LOGIN, Login
+from distlog.errors import (
+    InvalidRequest,
+    UpgradeNeeded,
+)
+
+PRODUCE_BATCH = "/log.v1.Log/ProduceBatch"
+CONSUME_BATCH = "/log.v1.Log/ConsumeBatch"
+WATCH_TOPIC = "/log.v1.Cluster/WatchTopic"
+WORK = "/log.v1.Queues/Work"
+BACKUP = "/log.v1.Cluster/Backup"
+
+
+def check_address(text: str) -> None:
+    """Raise InvalidRequest unless this is HOST:PORT.
+
+    gRPC accepts other texts, and connects to a default port.
+    """
+    host, _ = split_address(text) or ("", 0)
+    is_bracketed = host.startswith("[") and host.endswith("]")
+    if host_and_port(text) is None or (":" in host and not is_bracketed):
+        raise InvalidRequest(
+            "addresses",
+            f"{text!r} is not HOST:PORT, for example 127.0.0.1:8400 or [::1]:8400",
+        )
+
+
+class InProcessTransport(Protocol):
+    """Replaces gRPC for calls to a node in the same process (distlog.embedded)."""
+
+    async def start(self) -> None:
+        """Start the node."""
+
+    def channel(self) -> Any:
+        """Return an object with the methods of `grpc.aio.Channel`."""
+
+    async def close(self) -> None:
+        """Stop the node after all channels are closed.
+
+        If the node has failed earlier, raises its error.
+        """
+
+
+class RemoteNode:
+    """The connections to one node, with a generated stub for each of its services."""
+
+    def __init__(
+        self,
+        address: str,
+        credentials: grpc.ChannelCredentials | None = None,
+        known_as: str = "",
+        title: str = "",
+        in_process: InProcessTransport | None = None,
+        login: Login = NO_LOGIN,
+        lines: Lines | None = None,
+    ) -> None:
+        """Prepare the stubs.  The first call connects.
+
+        Args:
+            credentials: TLS credentials; None for unencrypted connections.
+            known_as: The host that the certificate must name; "" for the host of the address.
+            title: The name of the node in errors; "" for its address.
+            in_process: Replaces gRPC if the node runs in this process.
+            login: The metadata of each call.
+            lines: The client's other lines, if it has any.
+        """
+        self.address = address
+        self.title = title or address
+
+        def open_channel(options: ChannelOptions) -> Any:
+            if known_as:
+                options.append(("grpc.ssl_target_name_override", known_as))
+            if in_process is not None:
+                return in_process.channel()
+            with all_wake_ups_read():
+                if credentials is None:
+                    return grpc.aio.insecure_channel(address, options=options)
+                return grpc.aio.secure_channel(address, credentials, options=options)
+
+        observed = (lines or Lines()) if in_process is None else None
+        self.connections = Connections(open_channel, login, observed)
+        # By open stream of records: the function that makes its reader leave this node.
+        self.readers: dict[Any, Callable[[], None]] = {}
+        self.log: Any = log_pb2_grpc.LogStub(self.connections)
+        self.cluster: Any = log_pb2_grpc.ClusterStub(self.connections)
+        self.groups: Any = log_pb2_grpc.GroupsStub(self.connections)
+        self.queues: Any = log_pb2_grpc.QueuesStub(self.connections)
+        self.schemas: Any = log_pb2_grpc.SchemasStub(self.connections)
+        # The stubs open streams with an option that an embedded node's channel does not know.
+        self.watch_topic: Any = self.connections.unary_stream(
+            WATCH_TOPIC,
+            request_serializer=log_pb2.WatchTopicRequest.SerializeToString,
+            response_deserializer=log_pb2.WatchTopicResponse.FromString,
+        )
+        # These calls take or return bytes: `write_request` needs that, and the generated stubs
+        # would copy large messages more often.
+        produce_batch = self.connections.stream_stream(
+            PRODUCE_BATCH, response_deserializer=log_pb2.ProduceBatchResponse.FromString
+        )
+        self.produce_batch: Any = partial(produce_batch, metadata=(THROTTLE_NOTES,))
+        self.work: Any = self.connections.stream_stream(
+            WORK, response_deserializer=log_pb2.WorkResponse.FromString
+        )
+        self.backup: Any = self.connections.stream_stream(
+            BACKUP, response_deserializer=log_pb2.BackupResponse.FromString
+        )
+        self.consume_batch: Any = self.connections.unary_stream(
+            CONSUME_BATCH, request_serializer=log_pb2.ConsumeBatchRequest.SerializeToString
+        )
+
+    async def close(self) -> None:
+        await self.connections.close()
+
+
+def feature_attempt(
+    feature: str, stub: str, method: str, request: object
+) -> Callable[[RemoteNode, float], Awaitable[Any]]:
+    """Return an attempt to call a method of a node's stub.
+
+    The attempt raises UpgradeNeeded at a node that is older than the feature.
+    """
+
+    async def attempt(node: RemoteNode, timeout_s: float) -> Any:
+        try:
+            return await getattr(getattr(node, stub), method)(request, timeout=timeout_s)
+        except grpc.aio.AioRpcError as error:
+            if error.code() is grpc.StatusCode.UNIMPLEMENTED:
+                raise UpgradeNeeded(feature, f"{node.title} (an older version)") from None
+            raise
+
+    return attempt
+
+
+class NodePool:
+    """The RemoteNodes of all shards, for one event loop.  `RemoteNode` explains the arguments."""
+
+    def __init__(
+        self,
+        credentials: grpc.ChannelCredentials | None = None,
+        login: Login = NO_LOGIN,
+        in_process: InProcessTransport | None = None,
+    ) -> None:
+        FORKS.check()
+        self._credentials = credentials
+        self.login = login
+        self._in_process = in_process
+        # By address.
+        self.nodes: dict[str, RemoteNode] = {}
+        self.lines = Lines()
+        # The event loop of the first use, to which the connections belong.
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self.is_closed = False
+
+    def copy(self) -> NodePool:
+        """Return an empty pool with the same credentials and login."""
+        return NodePool(self._credentials, self.login)
+
+    def node(self, address: str, title_of: Callable[[str], str]) -> RemoteNode:
+        """Return the node at `address`.  Raises the errors of `check_use`."""
+        self.check_use()
+        if address not in self.nodes:
+            check_address(address)
+            self.nodes[address] = RemoteNode(
+                address,
+                self._credentials,
+                title=title_of(address),
+                in_process=self._in_process,
+                login=self.login,
+                lines=self.lines,
+            )
+        return self.nodes[address]
+
+    def separate_node(self, address: str, known_as: str) -> RemoteNode:
+        """Return a node outside the pool, which the caller must close."""
+        return RemoteNode(address, self._credentials, known_as, login=self.login)
+
+    def check_use(self) -> None:
+        """Raise InvalidRequest if the client is closed, or cannot work in this event loop.
+
+        Raises ClientForked in a forked child process.
+        """
+        FORKS.check()
+        loop = asyncio.get_running_loop()
+        if self.is_closed:
+            raise InvalidRequest("client", "it is closed: make another one")
+        if self._loop not in (None, loop):
+            problem = "it was used in another event loop before: make one in each `asyncio.run`"
+            raise InvalidRequest("client", problem)
+        if self._loop is None and self._in_process is None:
+            check_threads()
+        check_timers(loop)
+        self._loop = loop
+
+    @property
+    def is_of_this_loop(self) -> bool:
+        """Whether the running event loop owns the connections, if there are any."""
+        return self._loop in (None, asyncio.get_running_loop())
+
+    async def close(self) -> None:
+        await asyncio.gather(*(node.close() for node in self.nodes.values()))
+        if self._in_process is not None:
+            await self._in_process.close()

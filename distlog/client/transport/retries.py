@@ -1,0 +1,194 @@
+"""Repeats a call until its deadline: a write at the leader, and a read at any node."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+import grpc
+import grpc.aio
+
+from distlog.client.transport.attempts import (
+    AMBIGUOUS,
+    READ_ELSEWHERE,
+    Deadline,
+    RetryPauses,
+    is_retried,
+    read_error,
+    write_error,
+)
+from distlog.client.transport.nodes import RemoteNode
+from distlog.client.transport.routing import Routing
+from distlog.errors import (
+    DistlogError,
+    OutcomeUnknown,
+    Unreachable,
+)
+
+Response = TypeVar("Response")
+
+
+async def meet(routing: Routing, deadline: Deadline) -> None:
+    """Wait for the first answer of any node, which shows whether the cluster has shards.
+
+    Raises the errors of `ask_all`.
+    """
+    pauses = None
+    while not routing.has_answered:
+        try:
+            await routing.greet()
+        except DistlogError as error:
+            pauses = pauses or routing.retry_pauses()
+            pause_s = pauses.next_pause_s(error)
+            if not is_retried(error) or not deadline.allows(pause_s):
+                raise
+            await asyncio.sleep(pause_s)
+
+
+async def write(
+    routing: Routing,
+    call: Callable[[RemoteNode, float], Awaitable[Response]],
+    deadline: Deadline,
+    *,
+    attempt_s: float = 0.0,
+    is_idle: bool = False,
+    failed: Callable[[DistlogError], object] | None = None,
+) -> Response:
+    """Return the leader's answer to `call(node, timeout_s)`, which must be safe to retry.
+
+    Raises a final error at once.  At the deadline it raises OutcomeUnknown if an attempt may
+    have taken effect, otherwise the last refusal.
+
+    Args:
+        attempt_s: The timeout of one attempt; 0 for the routing's.
+        is_idle: See `verified_node`.
+        failed: Called with the error of each attempt that reached a node.
+    """
+    pauses: RetryPauses | None = None
+    unknown: DistlogError | None = None
+    last: DistlogError | None = None
+    # The call may have waited for its turn behind other records.
+    deadline.restart(routing.lines.slow_at)
+    while True:
+        known = None if is_idle else routing.known_leader()
+        try:
+            node = known or await routing.leader(is_idle=is_idle)
+        except DistlogError as failure:
+            # Nothing was sent.
+            error = failure
+        else:
+            if known is None and not deadline.allows():
+                too_late = Unreachable(node.title, "no time was left when it was found to lead")
+                raise unknown or last or too_late
+            left_s = deadline.remaining_s()
+            timeout_s = min(attempt_s or routing.attempt_s, left_s)
+            try:
+                response = await call(node, timeout_s)
+            except grpc.aio.AioRpcError as failure:
+                error = write_error(failure, node.title)
+            except DistlogError as failure:
+                error = failure
+            else:
+                if is_idle:
+                    routing.note_answer(node)
+                return response
+            if left_s - deadline.remaining_s() >= timeout_s:
+                # Unlike a quick refusal, this attempt may have spent its time on the line.
+                deadline.restart(routing.lines.slow_at)
+            if isinstance(error, AMBIGUOUS):
+                unknown = _unknown_outcome(error, unknown)
+            if failed is not None:
+                failed(error)
+        last = error
+        routing.note_failure(error)
+        pauses = pauses or routing.retry_pauses()
+        pause_s = pauses.next_pause_s(error)
+        if not is_retried(error) or not deadline.allows(pause_s):
+            raise unknown or routing.naming_shard(error)
+        await asyncio.sleep(pause_s)
+
+
+async def change(
+    routing: Routing,
+    call: Callable[[RemoteNode, float], Awaitable[Response]],
+    deadline: Deadline,
+    *,
+    done: type[DistlogError],
+) -> Response | None:
+    """Like `write`, for a change that a node refuses with `done` if it is already made.
+
+    Returns None if an earlier attempt with an unknown outcome has made the change.
+    """
+    failures: list[DistlogError] = []
+    try:
+        return await write(routing, call, deadline, failed=failures.append)
+    except DistlogError:
+        was_unknown = any(isinstance(each, AMBIGUOUS) for each in failures[:-1])
+        if was_unknown and isinstance(failures[-1], done):
+            return None
+        raise
+
+
+async def read(
+    routing: Routing,
+    call: Callable[[RemoteNode, float], Awaitable[Response]],
+    deadline: Deadline,
+    prefer: str = "",
+    *,
+    at_any_shard: bool = False,
+) -> Response:
+    """Return the first response of any node to `call(node, timeout_s)`, starting with `prefer`.
+
+    Raises a final error at once.
+    At the deadline it raises the last refusal, or Unreachable if there was none.
+
+    Args:
+        at_any_shard: Nodes of other shards may serve the call too, so try the shards in turn.
+    """
+    pauses = routing.retry_pauses()
+    refusal: DistlogError | None = None
+    # The shards that have not had their turn in this round.
+    shards: list[int] = []
+    # By shard: the next index into its read order.
+    indexes: dict[int, int] = {}
+    deadline.restart(routing.lines.slow_at)
+    while True:
+        chosen = routing
+        if at_any_shard and routing.shards.by_number:
+            shards = shards or _shard_order(routing)
+            chosen = routing.of_shard(shards.pop(0))
+        index = indexes.get(chosen.shard) or chosen.first_read_index(prefer)
+        indexes[chosen.shard] = index + 1
+        addresses = chosen.read_order(prefer)
+        address = addresses[index % len(addresses)]
+        try:
+            node = await chosen.verified_node(address)
+            return await call(node, min(routing.attempt_s, deadline.remaining_s()))
+        except grpc.aio.AioRpcError as failure:
+            error = read_error(failure, routing.node(address).title)
+        except DistlogError as failure:
+            error = failure
+        if not isinstance(error, Unreachable):
+            refusal = chosen.naming_shard(error)
+        pause_s = pauses.next_pause_s(error)
+        if not isinstance(error, READ_ELSEWHERE):
+            raise error
+        if not deadline.allows(pause_s):
+            # The last attempt had little time, so an earlier refusal says more.
+            raise refusal or chosen.naming_shard(error)
+        await asyncio.sleep(pause_s)
+
+
+def _shard_order(routing: Routing) -> list[int]:
+    """Return the numbers of all shards, beginning with this one unless it seems down."""
+    numbers = dict.fromkeys((routing.shard, *routing.shards.by_number))
+    return sorted(numbers, key=routing.shards.seems_down)
+
+
+def _unknown_outcome(error: DistlogError, earlier: DistlogError | None) -> OutcomeUnknown:
+    """Prefer an error with advice, because the deadline may cut the last attempt short."""
+    for each in (error, earlier):
+        if isinstance(each, OutcomeUnknown) and each.advice:
+            return each
+    return OutcomeUnknown(cause=str(getattr(error, "cause", error)))
