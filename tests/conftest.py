@@ -198,6 +198,12 @@ def store_url(tmp_path: Path) -> str:
     return new_store_url(tmp_path / "store")
 
 
+@pytest.fixture(params=["grpcio", pytest.param("h2", marks=pytest.mark.slow)])
+def each_channel(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Run a test twice: with the default channel, and with that of a forked process."""
+    monkeypatch.setattr("distlog.client.forks.FORKS.lacks_grpcio", request.param == "h2")
+
+
 def names_of(mark: pytest.Mark) -> list[str]:
     """Return the argument names that a parametrize mark sets."""
     names = mark.args[0] if mark.args else mark.kwargs["argnames"]

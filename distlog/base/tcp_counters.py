@@ -102,6 +102,15 @@ class MarkedSocket:
                 _libc().shutdown(copy, socket.SHUT_RDWR)
             os.close(copy)
 
+    def disown(self) -> None:
+        """Replace this process's copy of the socket, without ending the connection."""
+        if not self._is_known():
+            self._search()
+        if self._is_known():
+            # The number stays taken, because the socket's owner still knows it.
+            with contextlib.suppress(OSError), socket.socket() as unconnected:
+                os.dup2(unconnected.fileno(), self._descriptor, inheritable=False)
+
     def _is_known(self) -> bool:
         return _mark_of(self._descriptor) == self.mark_ms
 

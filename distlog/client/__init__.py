@@ -26,8 +26,8 @@ Each package imports only those below it: `sync`, then `tables` and `frames`, th
            -> Table -- TableFollower -- PartitionReader of each partition
            -> Scan -- Source -- PartitionReader of one partition at a time
            -> Consumer -- PartitionReader -- BatchStream (one ConsumeBatch call, read ahead)
-                  +-----------+--> Routing (chooses the node) -> generated stubs -> Connections
-                              attempts (classifies failures, paces retries)
+                  +-----------+--> retries -> Routing (chooses the node) -> NodePool (stubs)
+                                   -> Connections -> a Channel: grpcio, h2, or in this process
 
 Invariants
 - The log holds each record at most once.  Records of one producer keep their order in each

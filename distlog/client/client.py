@@ -6,6 +6,7 @@ The administrative methods are in admin.py.
 from __future__ import annotations
 
 import asyncio
+import copy
 import math
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
@@ -238,11 +239,15 @@ class Client(AdminMethods):
         )
         self._in_process = carrier
         self._tracer = tracer_of(tracer_provider)
+        call_timeout_s = TIMEOUT_S if timeout_s is None else duration_s("timeout_s", timeout_s)
+        self._outage_timeout_s = math.inf if timeout_s is None else call_timeout_s
+        self._begin(routing, call_timeout_s)
+
+    def _begin(self, routing: Routing, call_timeout_s: float) -> None:
+        """Create everything that belongs to one process."""
         self._single = SingleRecords(routing, self._tracer, assumes_no_shards=True)
         self._sharded = ShardedRecords(routing, self._tracer)
-        call_timeout_s = TIMEOUT_S if timeout_s is None else duration_s("timeout_s", timeout_s)
         super().__init__(routing, self._single.partitions, call_timeout_s)
-        self._outage_timeout_s = math.inf if timeout_s is None else call_timeout_s
         self._atomic = AtomicWrites(self._routing, self._timeout_s)
         # Producers and consumers of this client that may still be open: their tasks and streams
         # must not outlive the connections.
@@ -251,9 +256,15 @@ class Client(AdminMethods):
         # For a program that ends without closing the client, or running its event loop to the end.
         finalize(self._backlog, warn_of_losses, self._backlog.producers)
         # Whether the sessions of groups and queues need a thread of their own.
-        self.needs_group_thread = carrier is None
+        self.needs_group_thread = self._in_process is None
         # That thread; None before the first session.
         self._group_thread: GroupThread | None = None
+
+    def _for_child(self) -> Client:
+        """Return a client with the same settings, but its own connections and producer ids."""
+        child = copy.copy(self)
+        child._begin(self._routing.copy(self._on_retry), self._timeout_s)
+        return child
 
     async def __aenter__(self) -> Self:
         if self._in_process is not None:

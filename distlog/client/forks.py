@@ -1,20 +1,24 @@
-"""Detects a fork while a client is open, so that clients in the child raise ClientForked.
+"""Keeps a forked child process away from everything that its parent's clients hold.
 
-Otherwise they would hang: gRPC's threads do not survive a fork, and its locks keep their state.
-So no client works in such a child process, not even a new client.
+A child has none of its parent's threads, but shares their sockets, and has copies of their records.
+It must not use these objects, and not even free them, because their finalizers would end the
+parent's calls.  grpcio does not work in a child of a process that has used it, so new connections
+there use the channel on h2.
 
-gRPC's fork support makes it worse: it starts threads in the child that later crash the process
+uWSGI forks without running Python's hooks.  So this module also compares process ids.
+
+gRPC's fork support starts threads in the child that later crash the process
 (`Check failed: next_worker->state == KICKED`).  So that support is switched off before gRPC starts.
-
-This is the only global state of the package, because it concerns the whole process.
 """
 
 from __future__ import annotations
 
+import ctypes
 import os
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import Protocol
 from weakref import WeakSet
 
@@ -22,34 +26,73 @@ from distlog.errors import ClientForked
 
 # gRPC reads this variable once, when it starts.
 SUPPORT_VARIABLE = "GRPC_ENABLE_FORK_SUPPORT"
+# The names of gRPC's threads on Linux begin like this.
+GRPC_THREADS = (b"event_engine", b"grpc")
 
 
 class Forked(Protocol):
-    """An object that does not work in a forked child process."""
+    """An object that belongs to one process."""
 
     def forked(self) -> None:
-        """Called in the child process: fail everything that waits."""
+        """Called in the child process, which then keeps the object for ever."""
 
 
 class Forks:
-    """The open clients of this process."""
+    """The open objects of this process."""
 
     def __init__(self) -> None:
+        self._pid = os.getpid()
         self._open: WeakSet[Forked] = WeakSet()
+        self._has_used_grpcio = False
+        # Whether an ancestor has used grpcio before its fork, and whether a client was open then.
+        self.lacks_grpcio = False
         self._was_forked_while_open = False
-        # Groups and workers connect in threads of their own.
-        self._variable_lock = threading.Lock()
-        os.register_at_fork(after_in_child=self._in_child)
+        # By process id, because the holder of an inherited lock does not exist here.
+        self._locks: dict[int, threading.RLock] = {}
+        os.register_at_fork(before=self._find_grpcio, after_in_child=self.notice)
+
+    @property
+    def lock(self) -> threading.RLock:
+        """A lock for the threads of this process."""
+        return self._locks.setdefault(os.getpid(), threading.RLock())
+
+    def pid(self) -> int:
+        """Return the id of this process, after `notice`."""
+        self.notice()
+        return self._pid
+
+    def notice(self) -> None:
+        """Disable the inherited objects, if this is a new child."""
+        pid = os.getpid()
+        if pid != self._pid:
+            with self.lock:
+                if pid != self._pid:
+                    self._disable_inherited()
+                    self._pid = pid
+
+    def check(self, owner_pid: int) -> None:
+        """Raise ClientForked in any other process than this one."""
+        if owner_pid != self.pid():
+            raise ClientForked
 
     def opened(self, each: Forked) -> None:
-        """Register an open object.  Raises ClientForked if no client works in this process."""
-        self.check()
+        self.notice()
         self._open.add(each)
+
+    def closed(self, each: Forked) -> None:
+        self._open.discard(each)
 
     @contextmanager
     def beginning(self) -> Iterator[None]:
-        """Switch off gRPC's fork support while gRPC starts, unless the variable is already set."""
-        with self._variable_lock:
+        """Switch off gRPC's fork support while gRPC starts, unless the variable is already set.
+
+        Raises ClientForked where grpcio would certainly hang.
+        """
+        if self._was_forked_while_open:
+            raise ClientForked
+        self._has_used_grpcio = True
+        # Groups and workers connect in threads of their own.
+        with self.lock:
             if SUPPORT_VARIABLE in os.environ:
                 yield
                 return
@@ -60,19 +103,22 @@ class Forks:
                 # Child programs must not inherit the variable.
                 del os.environ[SUPPORT_VARIABLE]
 
-    def closed(self, each: Forked) -> None:
-        self._open.discard(each)
+    def _find_grpcio(self) -> None:
+        """Look for gRPC's threads, which another library of the program may have started."""
+        if not self._has_used_grpcio:
+            for name in Path("/proc/self/task").glob("*/comm"):
+                with suppress(OSError):
+                    self._has_used_grpcio |= name.read_bytes().startswith(GRPC_THREADS)
 
-    def check(self) -> None:
-        """Raise ClientForked if this process was forked while a client was open."""
-        if self._was_forked_while_open:
-            raise ClientForked
-
-    def _in_child(self) -> None:
-        # The thread that holds the lock does not exist in the child.
-        self._variable_lock = threading.Lock()
-        self._was_forked_while_open = self._was_forked_while_open or bool(self._open)
-        for each in self._open:
+    def _disable_inherited(self) -> None:
+        inherited = list(self._open)
+        self._open = WeakSet()
+        self.lacks_grpcio = self._has_used_grpcio
+        if inherited and self.lacks_grpcio:
+            self._was_forked_while_open = True
+        # Python's exit would free an ordinary reference.
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(inherited))
+        for each in inherited:
             each.forked()
 
 

@@ -48,10 +48,15 @@ class LoopThread:
         self._thread: threading.Thread | None = None
         # Whether `end` was called.
         self.is_ended = False
-        # Whether this is a forked child process, which does not have the thread.
-        self._is_forked = False
+        # The process that has the thread.
+        self._pid = FORKS.pid()
         # The calls that are running.
         self._calls: set[_Call[Any]] = set()
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this is a forked child process, which does not have the thread."""
+        return self._pid != FORKS.pid()
 
     def run(self, work: Work[Result]) -> Result:
         """Run a coroutine in the loop; return its result or raise its error.
@@ -109,7 +114,7 @@ class LoopThread:
 
         Does nothing after `end`.
         """
-        if self._loop is not None and not self._is_forked:
+        if self._loop is not None and not self.is_inherited:
             call_soon(self._loop, callback)
 
     def end(self, last: Callable[[], Work[None]]) -> None:
@@ -117,12 +122,15 @@ class LoopThread:
 
         Raises the coroutine's error.  A second call does nothing.
         """
+        if self.is_inherited:
+            self.is_ended = True
+            return
         with self._lock:
             loop = self._loop
             thread = self._thread
             was_ended = self.is_ended
             self.is_ended = True
-        if loop is None or thread is None or was_ended or self._is_forked:
+        if loop is None or thread is None or was_ended:
             return
         call = _Call(self._end(last), set())
         call.outcome.add_done_callback(
@@ -151,14 +159,13 @@ class LoopThread:
             FORKS.closed(self)
 
     def forked(self) -> None:
-        """Note that this is a forked child process, which lacks the thread and must not wait."""
-        self._is_forked = True
+        """Keep the loop, whose tasks must not be finalized."""
         # A thread that does not exist in the child may have held the lock.
         self._lock = threading.RLock()
 
     def _begin(self, call: _Call[Any]) -> None:
         """Start a call in the loop.  The first call creates the loop."""
-        FORKS.check()
+        FORKS.check(self._pid)
         if threading.current_thread() is self._thread:
             problem = (
                 "it was called from one of its own callbacks, which must not wait: call it from "

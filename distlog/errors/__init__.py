@@ -1371,16 +1371,15 @@ class ProducerStopped(DistlogError):
 
 @dataclass(eq=False)
 class ClientForked(DistlogError):
-    """This process was forked while a client was open, and gRPC does not work after that.
+    """The producer, consumer, async client or embedded log belongs to the parent of this process.
 
-    Nothing was written. Start processes with `spawn`.
+    Nothing was written. Open another one after the fork.
     """
 
     reason = "CLIENT_FORKED"
     text = (
-        "this process was forked while a client was open, so none works here: start processes "
-        'with multiprocessing.get_context("spawn"), or close every client before the fork and '
-        "open another one in the child"
+        "this object belongs to the process that forked this one: open producers, consumers, async "
+        "clients and embedded logs after the fork, and make TLS credentials with tls_credentials()"
     )
 
 

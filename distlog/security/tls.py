@@ -15,6 +15,7 @@ import logging
 import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import cache, partial
 from typing import Any
 
 import grpc
@@ -31,6 +32,7 @@ from distlog.security.certificates import (
     TlsPaths,
     read_identity,
 )
+from distlog.security.client_context import client_context
 from distlog.security.files import FileReader, FileStamp
 
 logger = logging.getLogger(__name__)
@@ -343,4 +345,7 @@ def client_credentials(
     own: dict[str, Any] = {}
     if paths.cert:
         own = {"private_key": identity.key, "certificate_chain": identity.chain}
-    return grpc.ssl_channel_credentials(identity.authorities, **own)
+    credentials = grpc.ssl_channel_credentials(identity.authorities, **own)
+    # For the channel on h2.  The result stays grpcio's type, so programs can use it with grpcio.
+    credentials.tls_context = cache(partial(client_context, identity))
+    return credentials

@@ -35,7 +35,15 @@ INTERNAL = {
     "Changes": {"add", "end", "wait"},
     "Client": {"needs_group_thread"},
     "Confirmation": {"end", "outcome"},
-    "Consumer": {"check_complete", "cut_off", "take_batch", "take_record", "take_records", "wait"},
+    "Consumer": {
+        "check_complete",
+        "cut_off",
+        "forked",
+        "take_batch",
+        "take_record",
+        "take_records",
+        "wait",
+    },
     "DistlogError": {"text"},
     "Encoder": {"schema"},
     "Job": {

@@ -232,7 +232,7 @@ class Consumer:
 
         Raises the errors of `__anext__`.  Cancelling this call loses no record.
         """
-        FORKS.check()
+        self._routing.pool.check_process()
         found_count = self._count_arrived()
         if not (self.is_closed or self._is_stopped) and timeout_s < math.inf:
             # A short timeout would cancel the lookups of the start again and again.
@@ -366,6 +366,7 @@ class Consumer:
         """Open the first readers, unless they are open."""
         if self._readers:
             return
+        FORKS.opened(self)
         if self._start or self._end:
             await self._find_offsets()
         self._open_first()
@@ -526,6 +527,11 @@ class Consumer:
         self._records = iter(())
         self._last = None
 
+    def forked(self) -> None:
+        """Drop the parent's records, so that the next request raises ClientForked."""
+        self._advance(None)
+        self._arrived.clear()
+
     def cut_off(self) -> None:
         """Close, because the client closes."""
         self._is_cut_off = not self.is_closed
@@ -534,6 +540,9 @@ class Consumer:
     def close(self) -> None:
         """Close all streams.  Further iteration ends at once."""
         self.is_closed = True
+        if self._routing.pool.is_inherited:
+            return
+        FORKS.closed(self)
         self._advance(None)
         self._arrived.clear()
         self._closed.set()

@@ -50,6 +50,7 @@ from distlog.client.transport.attempts import RETRIED
 from distlog.client.transport.routing import Routing
 from distlog.client.values import Record, TopicRange
 from distlog.errors import (
+    ClientForked,
     DistlogError,
     InvalidRequest,
     OffsetOutOfRange,
@@ -452,7 +453,7 @@ class GroupSession:
 
         Raises the errors of `GroupConsumer.__anext__`.
         """
-        FORKS.check()
+        self._routing.pool.check_process()
         self._put_back_portion()
         self._portion = None
         self._waiting_count += 1
@@ -467,7 +468,7 @@ class GroupSession:
 
     async def collect(self, count_max: int, timeout_s: float) -> None:
         """Fill the portion until it is full, or the time is up.  Otherwise like `wait`."""
-        FORKS.check()
+        self._routing.pool.check_process()
         portion = self._portion
         assert portion is not None, "`begin_portion` comes first"
         # A cancelled call may have left records.
@@ -843,6 +844,7 @@ class GroupSession:
         if self.is_closed:
             return
         if not self._tasks:
+            FORKS.opened(self)
             self._loop = asyncio.get_running_loop()
             self._heartbeats = [self._start_task(self._run_membership)]
             works = (self._follow_assignment, self._commit_periodically, self._watch_handler)
@@ -1134,6 +1136,7 @@ class GroupSession:
             await self._backlog.flush_briefly()
 
     async def _leave_for_good(self) -> None:
+        FORKS.closed(self)
         if self._has_pending_inputs():
             logger.warning(
                 "a consumer closes without committing its last records, because their results "
@@ -1148,6 +1151,9 @@ class GroupSession:
         """Close, because the client closes."""
         self._is_cut_off = self._is_cut_off or not self.is_closed
         await self.close(calls_back=False)
+
+    def forked(self) -> None:
+        self._failure = ClientForked()
 
     def abandon(self) -> None:
         """Close in the background, because the program has dropped the consumer."""

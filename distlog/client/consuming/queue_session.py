@@ -44,6 +44,7 @@ from distlog.client.consuming.job import (
 from distlog.client.consuming.pending_jobs import PendingJobs
 from distlog.client.consuming.queue_streams import QueueStream, Sent, Turns
 from distlog.client.delays import DELAY_MAX_S
+from distlog.client.forks import FORKS
 from distlog.client.loop_thread import call_soon
 from distlog.client.producing.backlog import Backlog, Source
 from distlog.client.responses import leader_of
@@ -56,6 +57,7 @@ from distlog.client.transport.streams import write_request
 from distlog.client.transport.timeouts import LineTimeout
 from distlog.errors import (
     AnswerInvalid,
+    ClientForked,
     DistlogError,
     GroupMemberUnknown,
     InvalidRequest,
@@ -184,6 +186,7 @@ class QueueSession:
 
     def take(self) -> Job | None:
         """Return a job if one has arrived.  Raises the failure of the session."""
+        FORKS.notice()
         if self.failure is not None:
             raise self.failure
         if self.is_stopped:
@@ -295,6 +298,9 @@ class QueueSession:
         self.is_stopped = True
         self._is_abandoned = True
 
+    def forked(self) -> None:
+        self.failure = ClientForked()
+
     def _call_soon(self, callback: Callable[[], object]) -> None:
         if self._loop is not None:
             call_soon(self._loop, callback)
@@ -304,6 +310,7 @@ class QueueSession:
     async def join(self) -> None:
         """Start the session if needed, and wait until it has joined.  Raises its failure."""
         if self._task is None and not self.has_left:
+            FORKS.opened(self)
             self._loop = asyncio.get_running_loop()
             self._task = asyncio.create_task(self._run(), name=f"queue {self.settings.group}")
             # A task that is cancelled before its first step never runs the `finally` of `_run`.
@@ -420,6 +427,7 @@ class QueueSession:
             self._end()
 
     def _end(self) -> None:
+        FORKS.closed(self)
         self.is_stopped = True
         self.has_left = True
         for job in self._pending.take_all():

@@ -49,6 +49,7 @@ class Scan:
         self.schema = schema
         self.ends = ends
         self._steps = steps
+        self._pid = FORKS.pid()
         self._loop = asyncio.get_running_loop()
         # Keeps a SyncClient open while the scan is in use.
         self._client: object = None
@@ -141,7 +142,7 @@ class Scan:
             raise InvalidRequest("scan", problem)
 
     def _check_open(self) -> None:
-        FORKS.check()
+        FORKS.check(self._pid)
         if not self._loop.is_running():
             raise _closed()
 

@@ -500,6 +500,7 @@ class Producer:
 
     def warn_of_losses(self) -> None:
         """Log the failed and the unacknowledged records, because no call will raise for them."""
+        FORKS.notice()
         count = sum(map(len, self.pipeline.windows)) + len(self.intake.items)
         if count and self.pipeline.failure is None:
             logger.warning(
@@ -867,6 +868,7 @@ class Producer:
             ProducerStopped: The producer has failed, or is closed.
             ClientForked: This is a forked child process.
         """
+        FORKS.notice()
         if self.pipeline.failure is not None:
             self.pipeline.untold_failure = None
             if isinstance(self.pipeline.failure, ClientForked):

@@ -11,21 +11,21 @@ async client's method in the LoopThread, and waits for the result.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from types import TracebackType
 from typing import Any, Self, Unpack
-from weakref import finalize
 
-from distlog.client.callback_thread import CallbackThread
 from distlog.client.client import Client
 from distlog.client.consuming.consumer import Consumer
 from distlog.client.consuming.group_consumer import GroupConsumer, session_of
 from distlog.client.consuming.job import QueueOptions
 from distlog.client.consuming.queue_session import QueueSession
+from distlog.client.forks import FORKS
 from distlog.client.frames.scan import Scan
 from distlog.client.loop_thread import LoopThread, Work
 from distlog.client.producing.producer import is_orderly
 from distlog.client.schema_values import Encoded, decoded, framed_of
-from distlog.client.sync.exits import close_with_child, is_ending_by_error
+from distlog.client.sync.parts import Parts
 from distlog.client.sync.sync_consumer import SyncConsumer
 from distlog.client.sync.sync_group_consumer import (
     Callbacks,
@@ -46,19 +46,24 @@ class SyncBase:
     """Owns the async client and its thread.  `SyncClient` is the only subclass."""
 
     def __init__(self, client: Client) -> None:
-        self._client = client
-        # The program cannot block the event loop of this client.
-        client.needs_group_thread = False
-        self._callbacks = CallbackThread()
-        self._thread = LoopThread(self._callbacks)
+        self._parts = Parts(self, client)
 
-        def close() -> Work[None]:
-            return client._abort() if is_ending_by_error() else client.close()
+    def _own(self) -> Parts:
+        """Return the parts of this process.  A forked child gets new ones at its first call."""
+        parts = self._parts
+        if parts.pid != FORKS.pid() and not (parts.thread.is_ended or parts.client._in_process):
+            with FORKS.lock:
+                if self._parts is parts:
+                    self._parts = Parts(self, parts.client._for_child())
+        return self._parts
 
-        # Closes the client even if the program forgets to: at exit, or when the client is
-        # garbage-collected.  So `close` must not refer to `self`.
-        self._close = finalize(self, self._thread.end, close)
-        close_with_child(self, self._close)
+    @property
+    def _client(self) -> Client:
+        return self._own().client
+
+    @property
+    def _thread(self) -> LoopThread:
+        return self._own().thread
 
     def __enter__(self) -> Self:
         return self
@@ -72,7 +77,7 @@ class SyncBase:
         if is_orderly(kind):
             self.close()
         else:
-            self._close.detach()
+            self._own().close.detach()
             self._thread.end(self._client._abort)
 
     def close(self) -> None:
@@ -81,7 +86,7 @@ class SyncBase:
         Raises:
             DistlogError: Records of a producer have failed, and no call has raised that yet.
         """
-        self._close()
+        self._own().close()
 
     @property
     def record_size_max(self) -> int:
@@ -93,7 +98,7 @@ class SyncBase:
 
     def _open_producer(self, topic: str, **options: Any) -> SyncProducer:
         opened = self._thread.run(self._client.open_producer(topic, **options))
-        return SyncProducer(self, self._thread, self._callbacks, opened)
+        return SyncProducer(self, self._thread, self._own().callbacks, opened)
 
     def _producer(self, topic: str, **options: Any) -> SyncProducer:
         return self._open_producer(topic, **options)
@@ -108,10 +113,12 @@ class SyncBase:
             raise not_own_consumer()
         session = None if consumer is None else sync_session_of(consumer)
         # The bound method `_run` keeps this client open while the transaction is in use.
-        return SyncTransaction(self._client.transaction(), session, self._run)
+        # It stays with this thread, so that a forked child cannot send its parent's transaction.
+        run = partial(self._run, self._thread)
+        return SyncTransaction(self._client.transaction(), session, run)
 
-    def _run(self, work: Work[None]) -> None:
-        self._thread.run(work)
+    def _run(self, thread: LoopThread, work: Work[None]) -> None:
+        thread.run(work)
 
     def _consume(self, topic: Any, **options: Any) -> SyncConsumer | SyncGroupConsumer:
         callbacks = Callbacks()

@@ -22,7 +22,6 @@ from weakref import WeakSet
 
 from distlog.client.arguments import bytes_of, topic_name
 from distlog.client.consuming.partition_reader import ReadSettings
-from distlog.client.forks import FORKS
 from distlog.client.tables.changes import Change, Changes
 from distlog.client.tables.load import Moment, TopicLoad, failure_of
 from distlog.client.tables.watch import TopicWatch, differs
@@ -94,7 +93,7 @@ class TableFollower:
 
         Raises the error of that round.
         """
-        FORKS.check()
+        self.routing.pool.check_process()
         if self.is_closed:
             raise self.failure or _closed()
         if self._task is None:

@@ -16,6 +16,7 @@ import grpc
 import grpc.aio
 
 from distlog.api.status import DETAILS_KEY, error_from_status
+from distlog.client.transport.channel import CallFailed
 from distlog.client.transport.lines import LATE_MAX_S
 from distlog.errors import (
     AnswerInvalid,
@@ -78,14 +79,14 @@ NEVER_SENT = re.compile(
 # gRPC's text before the reason, with every address that it tried.
 CONNECT_FAILED = re.compile(r".*Failed to connect to remote host: ")
 
-# gRPC's text for a failed connection, and the explanation for the user.  The first match counts.
+# A channel's text for a failed connection, and the explanation for users.  The first match counts.
 CONNECT_PROBLEMS = (
     (
         re.compile(r"HTTP status 421\b"),
         "this port is for the other nodes: take the one for clients (--listen of the node)",
     ),
     (
-        re.compile("Trying to connect an http1.x server"),
+        re.compile("Trying to connect an http1.x server|it speaks HTTP/1"),
         "it speaks HTTP/1, like the port for monitoring: take the one for clients (--listen of "
         "the node)",
     ),
@@ -94,7 +95,7 @@ CONNECT_PROBLEMS = (
         "its name has no address: check the spelling, and what the name server says",
     ),
     (
-        re.compile("WRONG_VERSION_NUMBER|HTTP_REQUEST"),
+        re.compile("WRONG_VERSION_NUMBER|RECORD_LAYER_FAILURE|HTTP_REQUEST"),
         "it does not speak TLS: leave out --tls-ca, --tls-cert and --tls-key (DISTLOG_TLS_*), or "
         "take its client address",
     ),
@@ -120,7 +121,9 @@ CONNECT_PROBLEMS = (
         "its certificate is not signed by an authority of --tls-ca: compare the two",
     ),
     (
-        re.compile("failed to connect to all addresses; last error: .*Socket closed"),
+        re.compile(
+            "failed to connect to all addresses; last error: .*Socket closed|^closed before"
+        ),
         "it closed the connection before the first call: it has as many connections as it takes "
         "(its log names the limit), or it speaks TLS, and wants a certificate that it trusts "
         "(--tls-ca, --tls-cert, --tls-key), or it is not the port for clients",
@@ -151,6 +154,8 @@ def write_error(error: grpc.aio.AioRpcError, address: str) -> DistlogError:
 
 def was_never_sent(error: grpc.aio.AioRpcError) -> bool:
     """Return whether a call failed before anything was sent."""
+    if isinstance(error, CallFailed):
+        return not error.is_sent
     is_unavailable = error.code() is grpc.StatusCode.UNAVAILABLE
     return is_unavailable and NEVER_SENT.match(error.details() or "") is not None
 

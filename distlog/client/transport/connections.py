@@ -34,19 +34,22 @@ from distlog.base.tcp_counters import MarkedSocket, Traffic, has_counters
 from distlog.client.forks import FORKS
 from distlog.client.monkey_patches import is_wall_clock_patched
 from distlog.client.transport.attempts import read_error
+from distlog.client.transport.channel import (
+    PING_TIMEOUT_MAX_S,
+    CallFailed,
+    Channel,
+    Stream,
+    Timeouts,
+)
 from distlog.client.transport.lines import PING_AFTER_S, PING_TIMEOUT_S, UNSEEN_MAX_S, Line, Lines
 from distlog.client.transport.login import NO_LOGIN, Login
 from distlog.client.transport.timeouts import LineTimeout
 from distlog.errors import InvalidRequest
 
-MESSAGE_SIZE_MAX = 64 << 20
 # How long the client waits for a connection.
 CONNECT_TIMEOUT_S = 2.0
 # Concurrent calls on one connection.  A node accepts 100; a proxy may accept fewer.
 CALL_COUNT_MAX = 80
-# gRPC's limit for the answer to a ping, if a `Line` finds dead connections.  gRPC also pings while
-# data flows, and the answer waits behind all buffers of the node.
-PING_TIMEOUT_MAX_S = 600.0
 # For this long after a sign of a slow line, new calls and connections expect one.
 SLOW_MEMORY_S = 60.0
 # A connection searches this often in a row for its socket.
@@ -63,49 +66,31 @@ WITH_RECORDS = {CONSUME, "/log.v1.Log/Produce", "/log.v1.Log/Transact"}
 HEARTBEAT = "/log.v1.Groups/AttendGroup"
 # Nodes of all versions answer this call at once, and without a login.
 PROBE = "/grpc.health.v1.Health/Check"
-ChannelOptions = list[tuple[str, int | str]]
 
 
-def channel_options(
+def channel_timeouts(
     *, mark_ms: int = 0, ping_timeout_s: float = 0.0, allowance_s: float = 0.0
-) -> ChannelOptions:
-    """Return the options of a channel to a node.
+) -> Timeouts:
+    """Return the timeouts of a channel to a node.
 
     Args:
-        mark_ms: The kernel's timeout for sent data; 0 for PING_TIMEOUT_S.  See `MarkedSocket`.
-        ping_timeout_s: gRPC's timeout for pings; 0 for PING_TIMEOUT_S.
+        mark_ms: The kernel's timeout for sent data; 0 for PING_TIMEOUT_S.  See `tcp_counters`.
+        ping_timeout_s: The timeout for pings; 0 for PING_TIMEOUT_S.
         allowance_s: More time for connecting.
     """
-    return [
-        # Only this package retries calls, because it knows which records the log may already hold.
-        ("grpc.enable_retries", 0),
-        ("grpc.enable_http_proxy", 0),
-        # Clients of one process share no connections.
-        ("grpc.use_local_subchannel_pool", 1),
-        # The client finds a restarted node at once, instead of after gRPC's two minutes.
-        ("grpc.initial_reconnect_backoff_ms", 100),
-        ("grpc.max_reconnect_backoff_ms", 1000),
-        # In spite of its name, this is the timeout for connecting.
-        ("grpc.min_reconnect_backoff_ms", round(1000 * (CONNECT_TIMEOUT_S + allowance_s))),
-        ("grpc.dns_min_time_between_resolutions_ms", 1000),
-        ("grpc.max_receive_message_length", MESSAGE_SIZE_MAX),
-        ("grpc.max_send_message_length", MESSAGE_SIZE_MAX),
-        ("grpc.keepalive_time_ms", round(1000 * PING_AFTER_S)),
-        # The first option sets the kernel's timeout for sent data; only the second one limits a
-        # ping.
-        ("grpc.keepalive_timeout_ms", mark_ms or round(1000 * PING_TIMEOUT_S)),
-        ("grpc.http2.ping_timeout_ms", round(1000 * (ping_timeout_s or PING_TIMEOUT_S))),
-        # The node's answer to new settings waits as long as that to a ping.
-        ("grpc.http2.settings_timeout", round(1000 * PING_TIMEOUT_MAX_S)),
-        ("grpc.http2.max_pings_without_data", 0),
-    ]
+    return Timeouts(
+        connect_s=CONNECT_TIMEOUT_S + allowance_s,
+        send_ms=mark_ms or round(1000 * PING_TIMEOUT_S),
+        ping_after_s=PING_AFTER_S,
+        ping_s=ping_timeout_s or PING_TIMEOUT_S,
+    )
 
 
 @dataclass(slots=True, eq=False)
 class ClientConnection:
-    """A gRPC channel with its state."""
+    """A channel with its state."""
 
-    channel: Any
+    channel: Channel
     # Whether the connection is only for small calls.
     is_side: bool = False
     # None if the kernel has no counters.
@@ -155,7 +140,7 @@ class ClientConnection:
     async def probe(self, timeout_s: float) -> None:
         with contextlib.suppress(grpc.aio.AioRpcError, TimeoutError):
             async with asyncio.timeout(timeout_s):
-                await self.channel.unary_unary(PROBE)(b"")
+                await self.channel.unary_unary(PROBE, None, None)(b"")
 
     def shut_down(self) -> None:
         if self.socket is not None and self.traffic() is not None:
@@ -170,14 +155,14 @@ class Connections:
 
     def __init__(
         self,
-        open_channel: Callable[[ChannelOptions], Any],
+        open_channel: Callable[[Timeouts], Channel],
         login: Login = NO_LOGIN,
         lines: Lines | None = None,
     ) -> None:
         """Begin without a connection.
 
         Args:
-            open_channel: Returns a new `grpc.aio.Channel` to the node.
+            open_channel: Returns a new channel to the node.
             login: The metadata that goes with each call.
             lines: The lines of the client; None if no network leads to the node.
         """
@@ -220,7 +205,10 @@ class Connections:
         FORKS.closed(self)
 
     def forked(self) -> None:
-        """Keep the channels: gRPC cannot close them in a forked child process."""
+        """Let go of the parent's sockets, which would hide its death from the node."""
+        for connection in (*self._connections, *self._given_up):
+            if connection.socket is not None:
+                connection.socket.disown()
 
     # --- What the stubs call ---
 
@@ -302,12 +290,12 @@ class Connections:
             return settings
         return {**settings, "metadata": (*(settings.get("metadata") or ()), *added)}
 
-    def _ended(self, stream: Any) -> None:
+    def _ended(self, stream: Stream) -> None:
         self._release(self._streams[stream])
 
     # --- Which connection ---
 
-    def doubt(self, stream: Any, silent_s: float = 0.0) -> None:
+    def doubt(self, stream: Stream, silent_s: float = 0.0) -> None:
         """Stop using the connection of `stream`, which failed or is silent, for new calls.
 
         Args:
@@ -317,19 +305,19 @@ class Connections:
         self._note_timeout(connection)
         self._doubt(connection, asyncio.get_running_loop().time() - silent_s)
 
-    def excuses(self, stream: Any, timeout_s: float, late_s: float) -> bool:
+    def excuses(self, stream: Stream, timeout_s: float, late_s: float) -> bool:
         """Return whether a slow line explains that a message of `stream` is late."""
         return self._streams[stream].excuses(timeout_s, late_s)
 
-    def has_given_up(self, stream: Any) -> bool:
+    def has_given_up(self, stream: Stream) -> bool:
         """Return whether the connection of `stream` seems dead."""
         return self._streams[stream].is_given_up
 
-    def heard(self, stream: Any) -> None:
+    def heard(self, stream: Stream) -> None:
         """Record that the node has sent a message on `stream`."""
         self._streams[stream].heard_at = asyncio.get_running_loop().time()
 
-    def learn_from(self, stream: Any, failure: grpc.aio.AioRpcError) -> None:
+    def learn_from(self, stream: Stream, failure: grpc.aio.AioRpcError) -> None:
         """Stop using the connection of `stream` if the stream's failure suggests it is dead."""
         now = asyncio.get_running_loop().time()
         self._learn_from(failure, self._streams[stream], now)
@@ -376,17 +364,16 @@ class Connections:
                 break
         else:
             FORKS.opened(self)
-            with FORKS.beginning():
-                connection = self._connect(is_side=is_side)
+            connection = self._connect(is_side=is_side)
             self._connections.append(connection)
         connection.call_count += 1
         return connection
 
     def _connect(self, *, is_side: bool) -> ClientConnection:
         if self._lines is None:
-            return ClientConnection(self._open_channel(channel_options()))
+            return ClientConnection(self._open_channel(channel_timeouts()))
         assumes_unseen = not is_side and asyncio.get_running_loop().time() < self._unseen_until
-        options = partial(channel_options, allowance_s=self._lines.allowance_s)
+        options = partial(channel_timeouts, allowance_s=self._lines.allowance_s)
         socket = MarkedSocket(round(1000 * PING_TIMEOUT_S)) if has_counters() else None
         if socket is None:
             chosen = options(ping_timeout_s=UNSEEN_MAX_S if assumes_unseen else PING_TIMEOUT_S)
@@ -443,7 +430,7 @@ async def _as_heartbeat(connection: ClientConnection, answer: Awaitable[Any]) ->
         task = asyncio.current_task()
         if task is None or task.cancelling():
             raise
-        raise _failure(grpc.StatusCode.CANCELLED, "the heartbeat waited behind records") from None
+        raise CallFailed(grpc.StatusCode.CANCELLED, "the heartbeat waited behind records") from None
     finally:
         connection.heartbeats.discard(heartbeat)
 
@@ -466,14 +453,9 @@ async def _with_own_timer(
         async with LineTimeout(timeout, connection.excuses):
             return await method(*arguments, **settings)
     except TimeoutError:
-        raise _failure(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded") from None
+        raise CallFailed(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded") from None
 
 
 def cancelled_elsewhere() -> grpc.aio.AioRpcError:
     """Return the failure of a call whose task was cancelled by code outside the client."""
-    return _failure(grpc.StatusCode.CANCELLED, "somebody cancelled the task of the call")
-
-
-def _failure(code: grpc.StatusCode, details: str) -> grpc.aio.AioRpcError:
-    nothing = grpc.aio.Metadata()
-    return grpc.aio.AioRpcError(code, nothing, nothing, details=details)
+    return CallFailed(grpc.StatusCode.CANCELLED, "somebody cancelled the task of the call")

@@ -22,6 +22,7 @@ from concurrent.futures import Future
 from distlog.api.login import TOKEN, TOKEN_SIZE_MAX, login_metadata, token_metadata
 from distlog.base.texts import decode_text
 from distlog.client.arguments import check_texts, check_type
+from distlog.client.forks import FORKS
 from distlog.errors import InvalidRequest, LoginExpired, NotAuthenticated
 
 logger = logging.getLogger("distlog.client.routing")
@@ -117,6 +118,7 @@ class TokenSource(Login):
         # Resolves when the latest call of the function has ended.
         self._asking: Future[None] | None = None
         self._lock = threading.Lock()
+        self._pid = FORKS.pid()
 
     @property
     def is_due(self) -> bool:
@@ -135,6 +137,11 @@ class TokenSource(Login):
             raise error(f"the token function failed: {self._problem}")
 
     def _ask_if_due(self) -> Future[None] | None:
+        if self._pid != FORKS.pid():
+            # The thread that was asking, or held the lock, does not exist in a forked child.
+            self._lock = threading.Lock()
+            self._asking = None
+            self._pid = FORKS.pid()
         with self._lock:
             if time.time() < self._due_at_s:
                 return None

@@ -12,11 +12,12 @@ import grpc.aio
 
 from distlog.api.client_id import THROTTLE_NOTES
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
-from distlog.api.wake_ups import all_wake_ups_read
 from distlog.base.addresses import host_and_port, split_address
 from distlog.client.forks import FORKS
 from distlog.client.monkey_patches import check_threads, check_timers
-from distlog.client.transport.connections import ChannelOptions, Connections
+from distlog.client.transport.channel import Channel, Stream, Timeouts
+from distlog.client.transport.connections import Connections
+from distlog.client.transport.grpcio_channel import grpcio_channel
 from distlog.client.transport.lines import Lines
 from distlog.client.transport.login import NO_LOGIN, Login
 from distlog.errors import (
@@ -51,8 +52,8 @@ class InProcessTransport(Protocol):
     async def start(self) -> None:
         """Start the node."""
 
-    def channel(self) -> Any:
-        """Return an object with the methods of `grpc.aio.Channel`."""
+    def channel(self) -> Channel:
+        """Return a new channel to the node."""
 
     async def close(self) -> None:
         """Stop the node after all channels are closed.
@@ -73,6 +74,7 @@ class RemoteNode:
         in_process: InProcessTransport | None = None,
         login: Login = NO_LOGIN,
         lines: Lines | None = None,
+        avoids_grpcio: bool = False,
     ) -> None:
         """Prepare the stubs.  The first call connects.
 
@@ -83,19 +85,23 @@ class RemoteNode:
             in_process: Replaces gRPC if the node runs in this process.
             login: The metadata of each call.
             lines: The client's other lines, if it has any.
+            avoids_grpcio: Whether to use the channel on h2 even where grpcio works.
         """
         self.address = address
         self.title = title or address
 
-        def open_channel(options: ChannelOptions) -> Any:
-            if known_as:
-                options.append(("grpc.ssl_target_name_override", known_as))
+        def open_channel(timeouts: Timeouts) -> Channel:
             if in_process is not None:
                 return in_process.channel()
-            with all_wake_ups_read():
-                if credentials is None:
-                    return grpc.aio.insecure_channel(address, options=options)
-                return grpc.aio.secure_channel(address, credentials, options=options)
+            # Only grpcio can read the credentials that a program has made with grpcio.
+            tls_context = getattr(credentials, "tls_context", None)
+            if (avoids_grpcio or FORKS.lacks_grpcio) and (credentials is None or tls_context):
+                # Imported here, because most programs never need h2.
+                from distlog.client.transport.h2_channel import Http2Channel
+                from distlog.client.transport.h2_connection import Target
+
+                return Http2Channel(Target(address, tls_context, known_as), timeouts)
+            return grpcio_channel(address, credentials, known_as, timeouts)
 
         observed = (lines or Lines()) if in_process is None else None
         self.connections = Connections(open_channel, login, observed)
@@ -107,7 +113,7 @@ class RemoteNode:
         self.queues: Any = log_pb2_grpc.QueuesStub(self.connections)
         self.schemas: Any = log_pb2_grpc.SchemasStub(self.connections)
         # The stubs open streams with an option that an embedded node's channel does not know.
-        self.watch_topic: Any = self.connections.unary_stream(
+        self.watch_topic: Callable[..., Stream] = self.connections.unary_stream(
             WATCH_TOPIC,
             request_serializer=log_pb2.WatchTopicRequest.SerializeToString,
             response_deserializer=log_pb2.WatchTopicResponse.FromString,
@@ -117,14 +123,16 @@ class RemoteNode:
         produce_batch = self.connections.stream_stream(
             PRODUCE_BATCH, response_deserializer=log_pb2.ProduceBatchResponse.FromString
         )
-        self.produce_batch: Any = partial(produce_batch, metadata=(THROTTLE_NOTES,))
-        self.work: Any = self.connections.stream_stream(
+        self.produce_batch: Callable[..., Stream] = partial(
+            produce_batch, metadata=(THROTTLE_NOTES,)
+        )
+        self.work: Callable[..., Stream] = self.connections.stream_stream(
             WORK, response_deserializer=log_pb2.WorkResponse.FromString
         )
-        self.backup: Any = self.connections.stream_stream(
+        self.backup: Callable[..., Stream] = self.connections.stream_stream(
             BACKUP, response_deserializer=log_pb2.BackupResponse.FromString
         )
-        self.consume_batch: Any = self.connections.unary_stream(
+        self.consume_batch: Callable[..., Stream] = self.connections.unary_stream(
             CONSUME_BATCH, request_serializer=log_pb2.ConsumeBatchRequest.SerializeToString
         )
 
@@ -160,7 +168,6 @@ class NodePool:
         login: Login = NO_LOGIN,
         in_process: InProcessTransport | None = None,
     ) -> None:
-        FORKS.check()
         self._credentials = credentials
         self.login = login
         self._in_process = in_process
@@ -169,11 +176,17 @@ class NodePool:
         self.lines = Lines()
         # The event loop of the first use, to which the connections belong.
         self._loop: asyncio.AbstractEventLoop | None = None
+        # The process of the first use; 0 before it.
+        self._pid = 0
         self.is_closed = False
+        # Set by a program that may fork later, and wants no threads of grpcio.
+        self.avoids_grpcio = False
 
     def copy(self) -> NodePool:
         """Return an empty pool with the same credentials and login."""
-        return NodePool(self._credentials, self.login)
+        pool = NodePool(self._credentials, self.login)
+        pool.avoids_grpcio = self.avoids_grpcio
+        return pool
 
     def node(self, address: str, title_of: Callable[[str], str]) -> RemoteNode:
         """Return the node at `address`.  Raises the errors of `check_use`."""
@@ -187,6 +200,7 @@ class NodePool:
                 in_process=self._in_process,
                 login=self.login,
                 lines=self.lines,
+                avoids_grpcio=self.avoids_grpcio,
             )
         return self.nodes[address]
 
@@ -199,7 +213,7 @@ class NodePool:
 
         Raises ClientForked in a forked child process.
         """
-        FORKS.check()
+        self.check_process()
         loop = asyncio.get_running_loop()
         if self.is_closed:
             raise InvalidRequest("client", "it is closed: make another one")
@@ -211,10 +225,19 @@ class NodePool:
         check_timers(loop)
         self._loop = loop
 
+    def check_process(self) -> None:
+        """Raise ClientForked if another process has used the pool."""
+        self._pid = self._pid or FORKS.pid()
+        FORKS.check(self._pid)
+
+    @property
+    def is_inherited(self) -> bool:
+        return self._pid not in (0, FORKS.pid())
+
     @property
     def is_of_this_loop(self) -> bool:
         """Whether the running event loop owns the connections, if there are any."""
-        return self._loop in (None, asyncio.get_running_loop())
+        return not self.is_inherited and self._loop in (None, asyncio.get_running_loop())
 
     async def close(self) -> None:
         await asyncio.gather(*(node.close() for node in self.nodes.values()))

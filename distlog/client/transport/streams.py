@@ -58,7 +58,7 @@ class ProduceStream:
         """Open the call.  `on_throttle` is called when the node reports a delay by a quota."""
         self.node = node
         self._on_throttle = on_throttle
-        self._call: Any = node.produce_batch()
+        self._call = node.produce_batch()
         self._is_connected = False
         # Why the client ended the stream; None while it has not.
         self._problem: str | None = None
@@ -191,7 +191,7 @@ class BatchStream:
         """
         self._title = node.title
         self._connections = node.connections
-        self._call: Any = node.consume_batch(request)
+        self._call = node.consume_batch(request)
         # The offset after the last batch that has arrived.
         self._next_offset = request.offset
         self._partition = request.partition

@@ -17,10 +17,10 @@ from typing import Any, NamedTuple
 import grpc
 import grpc.aio
 
+from distlog.client.transport.channel import CallFailed, Metadata
+
 # When a pipe holds this many bytes, its writer waits.  A single message may be larger.
 PIPE_SIZE_MAX = 64 << 10
-
-Metadata = Sequence[tuple[str, str | bytes]]
 
 
 class Route(NamedTuple):
@@ -30,7 +30,7 @@ class Route(NamedTuple):
 
 
 class InProcessChannel:
-    """Implements the part of `grpc.aio.Channel` that the client uses."""
+    """Implements `Channel`."""
 
     def __init__(self, services: Sequence[grpc.GenericRpcHandler]) -> None:
         self._services = services
@@ -54,7 +54,7 @@ class InProcessChannel:
                 async with asyncio.timeout(timeout):
                     response = await found.unary_unary(request_serializer(request), context)
             except TimeoutError:
-                raise failure(
+                raise CallFailed(
                     grpc.StatusCode.DEADLINE_EXCEEDED, "the node did not answer in time"
                 ) from None
             except grpc.aio.AbortError:
@@ -132,7 +132,7 @@ class CallContext:
     async def abort(
         self, code: grpc.StatusCode, details: str = "", trailing_metadata: Metadata = ()
     ) -> None:
-        self._refusal = failure(code, details, trailing_metadata)
+        self._refusal = CallFailed(code, details, trailing_metadata)
         raise grpc.aio.AbortError
 
     def refusal(self) -> grpc.aio.AioRpcError:
@@ -203,7 +203,9 @@ class InProcessStream:
 
     def _end(self, task: asyncio.Task[None]) -> None:
         if task.cancelled():
-            self._failure = failure(grpc.StatusCode.CANCELLED, "the task of the call was cancelled")
+            self._failure = CallFailed(
+                grpc.StatusCode.CANCELLED, "the task of the call was cancelled"
+            )
         elif isinstance(error := task.exception(), grpc.aio.AbortError):
             self._failure = self._context.refusal()
         elif error is not None:
@@ -279,10 +281,3 @@ class Pipe:
         self._is_ended = True
         self._readable.set()
         self._writable.set()
-
-
-def failure(code: grpc.StatusCode, details: str, trailers: Metadata = ()) -> grpc.aio.AioRpcError:
-    """Return the error that gRPC raises for a failed call."""
-    return grpc.aio.AioRpcError(
-        code, grpc.aio.Metadata(), grpc.aio.Metadata(*trailers), details=details
-    )

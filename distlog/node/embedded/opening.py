@@ -12,6 +12,7 @@ from distlog.base.runtime import ThreadWorker
 from distlog.client import Client, SyncClient
 from distlog.client.callback_thread import divert_loggers
 from distlog.client.monkey_patches import check_timers
+from distlog.client.transport.channel import Channel
 from distlog.node.embedded.address import ADDRESS
 
 if TYPE_CHECKING:
@@ -129,7 +130,7 @@ class NodeTransport:
         divert_loggers()
         self._node = await module.EmbeddedNode.open(self._path, self._durability)
 
-    def channel(self) -> Any:
+    def channel(self) -> Channel:
         assert self._node is not None, "it is entered before it is used"
         return self._node.channel()
 

@@ -69,6 +69,7 @@ class Torture:
 
 
 @pytest.mark.timeout(0)
+@pytest.mark.usefixtures("each_channel")
 async def test_kill_9_keeps_acknowledged_records_exact(
     make_cluster: MakeCluster, rounds: int, figure: Callable[[str], None]
 ) -> None:
@@ -89,6 +90,7 @@ async def test_kill_9_keeps_acknowledged_records_exact(
     figure(f"torture: {history.acknowledged_count} records, killed {', '.join(torture.victims)}")
 
 
+@pytest.mark.usefixtures("each_channel")
 async def test_paused_deposed_leader_changes_nothing(cluster: ProcessCluster) -> None:
     cluster.start()
     async with Load(cluster, producer_count=2, tail_count=2, seed=0) as load:

@@ -1,104 +1,170 @@
-"""The programs that test_forks.py runs in processes of their own."""
+"""The programs that test_forks.py runs, each as the first user of gRPC in its process.
 
-from __future__ import annotations
+python -m tests.unit.client.forked PROGRAM TOPIC
+"""
 
 import asyncio
+import gc
 import os
-import subprocess
+import signal
 import sys
-from collections.abc import Callable, Coroutine
-from typing import Any
+import threading
+from collections import Counter
+from contextlib import suppress
 
-from distlog.client import Client, Producer, SyncClient
+import grpc
+
+import distlog
+from distlog import Client, SyncClient
 from distlog.errors import ClientForked
-from tests.support.fake_cluster import FakeCluster
-from tests.support.running import run
 
-FAILED = 1
-FORKED = 3
-DONE = 4
-Action = Callable[[], Coroutine[Any, Any, object]]
+CHILD_TIMEOUT_S = 60
 
 
-def status_of_child(action: Action) -> int:
-    """Run `action` in a forked process and return its status: FORKED if it raised ClientForked."""
-    child = os.fork()
-    if child:
-        return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
-    status = FAILED
+def in_child(action, fork=os.fork):
+    """Run a function in a child, which then ends as an ordinary Python program does."""
+    if pid := fork():
+        assert os.waitpid(pid, 0)[1] == 0
+        return
+    signal.alarm(CHILD_TIMEOUT_S)
+    action()
+    gc.collect()
+    sys.exit()
+
+
+def fork_unnoticed():
+    """Fork as uWSGI does, whose children learn of the fork only by their process id."""
+    getpid = os.getpid
+    parent = getpid()
+    os.getpid = lambda: parent
     try:
-        asyncio.run(asyncio.wait_for(action(), 5))
-        status = DONE
-    except ClientForked:
-        status = FORKED
+        return os.fork()
     finally:
-        os._exit(status)
+        os.getpid = getpid
 
 
-def use_in_children() -> None:
-    code = "from tests.unit.client.forked import serve; serve()"
-    with subprocess.Popen(
-        [sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-    ) as server:
-        assert server.stdout is not None
-        address = server.stdout.readline().strip()
-        # A client that was created but not used before the fork works in the child.
-        client = Client(address)
-        assert status_of_child(lambda: client.produce(b"a")) == DONE
-        run(use_at(address))
-        use_without_async(address)
+def refuse(*actions):
+    for action in actions:
+        with suppress(ClientForked):
+            action()
+            raise AssertionError(f"{action} works in a child")
 
 
-def serve() -> None:
-    async def until_told() -> None:
-        async with FakeCluster(node_count=1) as cluster:
-            print(cluster.addresses[0], flush=True)
-            await asyncio.to_thread(sys.stdin.read)
-
-    asyncio.run(until_told())
+def values_in(log, topic):
+    return Counter(record.value for record in log.consume(topic, end="latest"))
 
 
-async def use_at(address: str) -> None:
-    async with Client(address) as client, await client.open_producer() as producer:
-        await (await producer.produce(b"b"))
-        follower = client.consume()
-        assert (await anext(follower)).value == b"a"
+def children_write(topic):
+    retries = []
+    log = SyncClient(on_retry=retries.append)
+    log.create_topic(topic, partition_count=2, shards="all")
+    written = Counter()
+    is_over = threading.Event()
 
-        async def open_another() -> None:
-            await Client(address).produce(b"child")
+    def keep_writing():
+        while not is_over.is_set():
+            log.produce(topic, b"parent")
+            written[b"parent"] += 1
 
-        actions: list[Action] = [
-            open_another,
-            lambda: client.produce(b"child"),
-            lambda: client.read(0),
-            lambda: follower.__anext__(),
-            lambda: write(producer),
-            producer.flush,
-        ]
-        loop = asyncio.get_running_loop()
-        asyncio._set_running_loop(None)
-        try:
-            statuses = [status_of_child(action) for action in actions]
-        finally:
-            asyncio._set_running_loop(loop)
-        assert statuses == [FORKED] * len(actions)
-        # The parent's client still works.
-        assert await client.produce(b"c") == 2
+    def write():
+        for partition in range(2):
+            log.produce(topic, b"child", partition=partition)
+        SyncClient().producer(topic, linger_s=600).produce(b"child")
 
+    def write_with_grandchild():
+        write()
+        in_child(write)
+        write()
 
-def use_without_async(address: str) -> None:
-    with SyncClient(address) as log:
-        log.produce(b"d")
-
-        async def write() -> None:
-            log.produce(b"child")
-
-        async def close() -> None:
-            log.close()
-
-        assert [status_of_child(action) for action in (write, close)] == [FORKED, DONE]
-        assert log.produce(b"e") == 4
+    write()
+    retries.clear()
+    writer = threading.Thread(target=keep_writing)
+    writer.start()
+    in_child(write, fork_unnoticed)
+    in_child(write_with_grandchild)
+    is_over.set()
+    writer.join()
+    assert values_in(log, topic) == written + Counter({b"child": 15})
+    assert not retries
 
 
-async def write(producer: Producer) -> None:
-    await (await producer.produce(b"child"))
+def parent_keeps_its_objects(topic):
+    log = SyncClient()
+    log.create_topic(topic)
+    producer = log.producer(topic, linger_s=600)
+    producer.produce_batch([b"a"] * 3).result()
+    readers = log.consume(topic), log.consume(topic, group=topic, commit_interval_s=600)
+    for reader in readers * 2:
+        next(reader)
+    jobs = log.queue(topic, group=f"{topic}-jobs")
+    job = next(jobs)
+    transaction = log.transaction().__enter__()
+    transaction.produce(topic, b"never")
+    embedded = distlog.open(os.environ["LOG_DIRECTORY"], durability="os")
+    embedded.produce(b"a")
+    producer.produce(b"held")
+
+    def use():
+        refuse(*(each.__next__ for each in (*readers, jobs)), readers[1].commit, job.accept)
+        refuse(producer.flush, lambda: producer.produce(b"never"), lambda: embedded.produce(b"b"))
+        refuse(lambda: transaction.__exit__(None, None, None))
+        log.close()
+
+    in_child(use)
+    group = log.describe_group(topic)
+    assert (len(group.members), group.partitions[0].offset or 0) == (1, 0)
+    assert values_in(log, topic) == {b"a": 3}
+    producer.close()
+    job.accept().wait()
+    assert values_in(log, topic) == {b"a": 3, b"held": 1}
+    assert embedded.produce(b"b") == 1
+
+
+def async_clients(topic):
+    async def write(client):
+        async with client:
+            await client.create_topic(topic, exist_ok=True)
+            await client.produce(topic, b"a")
+
+    used = Client()
+    unused = Client()
+    asyncio.run(write(used))
+    in_child(lambda: refuse(lambda: asyncio.run(write(used))))
+    in_child(lambda: asyncio.run(write(unused)))
+
+
+def other_library_has_used_grpcio(topic):
+    channel = grpc.insecure_channel(os.environ["DISTLOG_SERVER"].partition(",")[0])
+    channel.unary_unary("/grpc.health.v1.Health/Check")(b"")
+
+    def write():
+        SyncClient().create_topic(topic)
+        assert "h2" in sys.modules
+        os._exit(0)
+
+    in_child(write)
+
+
+def token_function_runs_at_fork(topic):
+    parent = os.getpid()
+    is_asked = threading.Event()
+
+    def token():
+        if os.getpid() == parent:
+            is_asked.set()
+            threading.Event().wait()
+        os._exit(0)
+
+    def ask():
+        log.describe_topic(topic)
+        raise AssertionError("the child has not asked for a token")
+
+    log = SyncClient(token=token, insecure_passwords=True)
+    threading.Thread(target=ask, daemon=True).start()
+    is_asked.wait()
+    in_child(ask)
+    os._exit(0)
+
+
+if __name__ == "__main__":
+    globals()[sys.argv[1]](sys.argv[2])

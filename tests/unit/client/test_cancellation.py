@@ -14,6 +14,8 @@ from distlog.errors import ProducerStopped
 from tests.support.fake_cluster import FakeCluster
 from tests.unit.client.cancelling import cancel_tasks_of
 
+pytestmark = pytest.mark.usefixtures("each_channel")
+
 
 async def test_client_survives_and_producer_stops() -> None:
     async with (

@@ -1,18 +1,40 @@
-"""Processes that are forked while a client is open, as some servers and process pools do."""
+"""Processes that are forked while a client is open, as servers and process pools do."""
 
-from __future__ import annotations
-
+import os
 import subprocess
 import sys
 
 import pytest
 
+from distlog import testing
 
-@pytest.mark.slow
-def test_client_in_child_raises_helpful_error() -> None:
-    # Use a new process, so that the client is the first user of gRPC.
-    code = "from tests.unit.client.forked import use_in_children; use_in_children()"
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def shards():
+    with testing.node(shards=2) as cluster:
+        yield cluster
+
+
+@pytest.mark.parametrize(
+    "program",
+    [
+        pytest.param("children_write", marks=pytest.mark.quick),
+        "parent_keeps_its_objects",
+        "async_clients",
+        "other_library_has_used_grpcio",
+        "token_function_runs_at_fork",
+    ],
+)
+def test_fork(program, shards, tmp_path):
+    variables = {"DISTLOG_SERVER": shards.address, "LOG_DIRECTORY": str(tmp_path)}
+    done = subprocess.run(
+        [sys.executable, "-m", "tests.unit.client.forked", program, program],
+        env={**os.environ, **variables, "GRPC_ENABLE_FORK_SUPPORT": "0"},
+        capture_output=True,
+        text=True,
+    )
     assert done.returncode == 0, done.stderr
-
-    # The server exits when its stdin closes.
+    assert "Traceback" not in done.stderr
+    assert "unacknowledged" not in done.stderr

@@ -7,6 +7,7 @@ import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import grpc
@@ -19,11 +20,13 @@ from cryptography.hazmat.primitives.asymmetric.types import CertificateIssuerPri
 from distlog.api.log.v1 import log_pb2
 from distlog.client.tls import tls_credentials
 from distlog.client.transport.attempts import read_error
-from distlog.client.transport.connections import channel_options
+from distlog.client.transport.connections import channel_timeouts
+from distlog.client.transport.grpcio_channel import channel_options
 from distlog.client.transport.nodes import RemoteNode
 from distlog.errors import ConfigurationInvalid, Unreachable
 from distlog.node.real import real_interfaces
 from distlog.security.certificates import CLIENT, TlsPaths
+from distlog.security.client_context import client_context as h2_context
 from distlog.security.subject import subject_of
 from distlog.security.tls import Credentials
 from distlog.server.common.limits import ServerLimits
@@ -75,7 +78,10 @@ async def told(port: int, credentials: grpc.ChannelCredentials | None) -> str:
 def channel(paths: TlsPaths) -> grpc.ChannelCredentials:
     """Return channel credentials from a client's files, without validating them."""
     key, chain, roots = (Path(each).read_bytes() for each in (paths.key, paths.cert, paths.ca))
-    return grpc.ssl_channel_credentials(roots, key, chain)
+    credentials = grpc.ssl_channel_credentials(roots, key, chain)
+    identity = SimpleNamespace(authorities=roots, key=key, chain=chain)
+    credentials.tls_context = lambda: h2_context(identity)
+    return credentials
 
 
 def with_own_authority(pki: Pki) -> grpc.ChannelCredentials:
@@ -102,6 +108,7 @@ CLIENTS: dict[str, tuple[Certificate, str]] = {
 
 
 @pytest.mark.parametrize("who", CLIENTS)
+@pytest.mark.usefixtures("each_channel")
 async def test_only_certificates_of_ca_are_accepted(who: str, tmp_path: Path) -> None:
     certificate, problem = CLIENTS[who]
     pki = Pki(tmp_path)
@@ -130,6 +137,7 @@ def swapped(pki: Pki, paths: TlsPaths) -> Credentials:
     return Swapped(pki.paths("good"), good._files, good._clock)
 
 
+@pytest.mark.usefixtures("each_channel")
 async def test_intermediate_ca_suffices_without_root(tmp_path: Path) -> None:
     pki = Pki(tmp_path, name="issuing")
     pki.put_below(Pki(tmp_path / "root"))
@@ -171,6 +179,7 @@ NODES: dict[str, tuple[Callable[[Pki], Credentials | None], str]] = {
 
 
 @pytest.mark.parametrize("what", NODES)
+@pytest.mark.usefixtures("each_channel")
 async def test_client_explains_bad_node_certificate(what: str, tmp_path: Path) -> None:
     credentials, problem = NODES[what]
     pki = Pki(tmp_path)
@@ -220,7 +229,9 @@ async def test_subject_comes_from_certificate(how: str, tmp_path: Path) -> None:
     port = server.add_secure_port(f"{LOOPBACK}:0", credentials)
     await server.start()
     address = f"{LOOPBACK}:{port}"
-    async with grpc.aio.secure_channel(address, channel(sign(pki)), channel_options()) as opened:
+    async with grpc.aio.secure_channel(
+        address, channel(sign(pki)), channel_options(channel_timeouts())
+    ) as opened:
         call = opened.unary_unary("/test.Test/Who")
         assert await call(b"", timeout=CALL_TIMEOUT_S) == subject.encode()
     await server.stop(0)

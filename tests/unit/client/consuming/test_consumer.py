@@ -11,6 +11,8 @@ from distlog.client.transport.streams import BatchStream
 from distlog.errors import AnswerInvalid, OffsetOutOfRange, TopicNotFound, Unreachable
 from tests.support.fake_cluster import TIMESTAMP_MS, FakeCluster
 
+pytestmark = pytest.mark.usefixtures("each_channel")
+
 
 def client_of(cluster: FakeCluster, timeout_s: float = 20.0) -> Client:
     return Client(cluster.addresses, retry_pause_s=0.001, timeout_s=timeout_s)

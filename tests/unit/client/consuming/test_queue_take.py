@@ -9,7 +9,7 @@ import pytest
 from distlog import Client, SyncClient
 from distlog.errors import InvalidRequest
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("each_channel")]
 
 
 @pytest.fixture

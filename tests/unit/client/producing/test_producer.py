@@ -29,6 +29,8 @@ from tests.support.running import run
 from tests.support.sample import examples
 from tests.unit.client.quick_clients import client_of, numbered, open_producer, produce_all
 
+pytestmark = pytest.mark.usefixtures("each_channel")
+
 # --- Exactly once, in order ---
 
 # If the cluster keeps refusing a sequence, it has lost data, and the producer stops.

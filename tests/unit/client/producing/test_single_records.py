@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from itertools import chain
 
+import pytest
+
 from distlog.client import NewRecord, partition_of
 from distlog.client.producing.single_records import SingleRecords
 from distlog.client.producing.window import BATCH_SIZE
@@ -15,6 +17,8 @@ from tests.support.client_faults import Fault
 from tests.support.fake_cluster import FakeCluster
 from tests.unit.client.cancelling import cancel_tasks_of
 from tests.unit.client.quick_clients import PATIENT_S, PAUSE_S, client_of, numbered
+
+pytestmark = pytest.mark.usefixtures("each_channel")
 
 
 async def test_waiting_calls_share_a_block() -> None:

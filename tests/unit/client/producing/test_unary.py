@@ -27,6 +27,8 @@ from tests.support.fake_cluster import RECORD_SIZE_MAX, FakeCluster
 from tests.support.running import run
 from tests.support.sample import examples
 
+pytestmark = pytest.mark.usefixtures("each_channel")
+
 # Faults that end an attempt by themselves; the others need a deadline.
 ENDING = [fault for fault in Fault if fault not in (Fault.MUTE, Fault.NOT_CAUGHT_UP)]
 

@@ -19,6 +19,8 @@ from distlog.testing import Cluster
 from tests.support.commands import distlog as command
 from tests.support.running import run
 
+pytestmark = pytest.mark.usefixtures("each_channel")
+
 
 @pytest.fixture(scope="module")
 def log(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SyncClient]:

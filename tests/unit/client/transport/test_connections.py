@@ -14,6 +14,8 @@ from distlog.errors import Unreachable
 from tests.support.fake_cluster import FakeCluster
 from tests.unit.client.transport.forwarder import Forwarder
 
+pytestmark = pytest.mark.usefixtures("each_channel")
+
 
 @asynccontextmanager
 async def behind_a_network() -> AsyncIterator[tuple[FakeCluster, Forwarder, Client]]:

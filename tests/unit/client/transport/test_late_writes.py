@@ -24,6 +24,8 @@ from distlog.client.transport.streams import ProduceStream
 from distlog.errors import LoginExpired, NotAuthenticated
 from tests.support.grpc_server import open_channel, refusal
 
+pytestmark = pytest.mark.usefixtures("each_channel")
+
 # gRPC's own write loses the refusal in most rounds, not in all.
 ROUND_COUNT = 50
 

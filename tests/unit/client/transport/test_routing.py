@@ -27,6 +27,8 @@ from distlog.errors import (
 )
 from tests.support.fake_cluster import FakeCluster, FakeNode
 
+pytestmark = pytest.mark.usefixtures("each_channel")
+
 
 def client_of(cluster: FakeCluster, timeout_s: float = 20.0) -> Client:
     return Client(cluster.addresses, retry_pause_s=0.001, timeout_s=timeout_s)

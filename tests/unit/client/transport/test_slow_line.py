@@ -21,7 +21,10 @@ from tests.unit.client.transport.forwarder import Forwarder
 VALUE = Random(1).randbytes(800_000)
 TIMEOUT_S = 2.0
 TRANSFER_S = 5.0
-pytestmark = pytest.mark.skipif(not has_counters(), reason="needs the TCP counters of Linux")
+pytestmark = [
+    pytest.mark.skipif(not has_counters(), reason="needs the TCP counters of Linux"),
+    pytest.mark.usefixtures("each_channel"),
+]
 
 
 @pytest.fixture(autouse=True)

@@ -16,6 +16,8 @@ from distlog.errors import OutcomeUnknown
 from tests.support.fake_cluster import FakeCluster
 from tests.unit.client.quick_clients import client_of
 
+pytestmark = pytest.mark.usefixtures("each_channel")
+
 CALL_COUNT = 3
 
 

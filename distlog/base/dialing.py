@@ -1,0 +1,85 @@
+"""Opens a TCP connection to whichever address of a host answers first (RFC 8305).
+
+asyncio can do that too, but uvloop cannot.  Both resolve names in a pool of threads, which takes no
+work while Python exits, and a client may have to connect then for its last records.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import threading
+from concurrent.futures import Future
+from typing import Any
+
+# The next address gets its attempt after this time, or as soon as an attempt fails.
+STAGGER_S = 0.25
+
+
+async def dial(
+    protocol: asyncio.Protocol, host: str, port: int, *, send_timeout_ms: int, **tls: Any
+) -> None:
+    """Connect a protocol.  Raises OSError.  The caller must limit the time.
+
+    Args:
+        send_timeout_ms: The kernel's timeout for unacknowledged data, where it has one.
+        tls: `ssl` and `server_hostname`, as for asyncio.
+    """
+    connected = await _first_of(await _resolve(host, port))
+    with contextlib.suppress(AttributeError, OSError):
+        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, send_timeout_ms)
+    await asyncio.get_running_loop().create_connection(lambda: protocol, sock=connected, **tls)
+
+
+async def _resolve(host: str, port: int) -> list[Any]:
+    with contextlib.suppress(socket.gaierror):
+        return socket.getaddrinfo(
+            host.encode(), port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST
+        )
+    found = Future[list[Any]]()
+    found.set_running_or_notify_cancel()
+
+    def ask() -> None:
+        try:
+            found.set_result(socket.getaddrinfo(host.encode(), port, type=socket.SOCK_STREAM))
+        except OSError as error:
+            found.set_exception(OSError(f"DNS resolution failed: {error.strerror}"))
+
+    threading.Thread(target=ask, name="distlog resolver", daemon=True).start()
+    return await asyncio.wrap_future(found)
+
+
+async def _first_of(addresses: list[Any]) -> socket.socket:
+    running: set[asyncio.Task[socket.socket]] = set()
+    failure = OSError("the name has no address")
+    try:
+        while addresses or running:
+            if addresses:
+                running.add(asyncio.create_task(_connect(*addresses.pop(0))))
+            done, _ = await asyncio.wait(
+                running, timeout=STAGGER_S, return_when=asyncio.FIRST_COMPLETED
+            )
+            for task in done:
+                running.remove(task)
+                try:
+                    return task.result()
+                except OSError as error:
+                    failure = error
+        raise failure
+    finally:
+        for task in running:
+            if not (task.cancel() or task.cancelled() or task.exception()):
+                task.result().close()
+
+
+async def _connect(family: int, kind: int, proto: int, _name: str, address: Any) -> socket.socket:
+    attempt = socket.socket(family, kind, proto)
+    try:
+        attempt.setblocking(False)
+        attempt.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        await asyncio.get_running_loop().sock_connect(attempt, address)
+    except BaseException:
+        attempt.close()
+        raise
+    return attempt

@@ -1,0 +1,94 @@
+"""What the client needs of a channel to a node.  The names are those of `grpc.aio`.
+
+    grpcio_channel    the default
+    h2_channel        for processes in which grpcio cannot work (see `forks`)
+    node/embedded     for a node in the same event loop
+
+All channels report a failed call as AioRpcError.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, NamedTuple, Protocol
+
+import grpc
+import grpc.aio
+
+MESSAGE_SIZE_MAX = 64 << 20
+# gRPC's limit for the answer to a ping, if a `Line` finds dead connections.  gRPC also pings while
+# data flows, and the answer waits behind all buffers of the node.
+PING_TIMEOUT_MAX_S = 600.0
+
+Metadata = Sequence[tuple[str, str | bytes]]
+# None: the messages are bytes.
+Serializer = Callable[[Any], bytes] | None
+Deserializer = Callable[[bytes], Any] | None
+
+
+class Timeouts(NamedTuple):
+    """When a channel gives up its connection."""
+
+    connect_s: float
+    # The kernel's timeout for sent data, which also marks the socket (see `tcp_counters`).
+    send_ms: int
+    # The silence before a ping, and the time for its answer.
+    ping_after_s: float
+    ping_s: float
+
+
+class Stream(Protocol):
+    """A streaming call."""
+
+    async def wait_for_connection(self) -> None:
+        """Wait until requests can be written."""
+
+    async def write(self, request: bytes) -> None:
+        """Send a request, one at a time.  Raises InvalidStateError if the call has ended."""
+
+    async def read(self) -> Any:
+        """Return the next response, or EOF.  Raises CancelledError after `cancel`."""
+
+    def cancel(self) -> object: ...
+
+    def done(self) -> bool: ...
+
+    def add_done_callback(self, callback: Callable[[Stream], object]) -> None: ...
+
+
+class UnaryMethod(Protocol):
+    def __call__(
+        self, request: Any, *, timeout: float | None = None, metadata: Metadata = ()
+    ) -> Awaitable[Any]: ...
+
+
+class Channel(Protocol):
+    """Connects at its first call, and again after its connection has ended."""
+
+    def get_state(self) -> grpc.ChannelConnectivity: ...
+
+    def unary_unary(
+        self, path: str, request_serializer: Serializer, response_deserializer: Deserializer
+    ) -> UnaryMethod: ...
+
+    def unary_stream(
+        self, path: str, request_serializer: Serializer, response_deserializer: Deserializer
+    ) -> Callable[..., Stream]: ...
+
+    def stream_stream(
+        self, path: str, request_serializer: None, response_deserializer: Deserializer
+    ) -> Callable[..., Stream]: ...
+
+    async def close(self) -> None:
+        """Cancel all calls."""
+
+
+class CallFailed(grpc.aio.AioRpcError):  # type: ignore[misc]
+    """A failure that distlog's own code reports.  Unlike grpcio, it knows what was sent."""
+
+    def __init__(
+        self, code: grpc.StatusCode, details: str, trailers: Metadata = (), *, is_sent: bool = True
+    ) -> None:
+        super().__init__(code, grpc.aio.Metadata(), grpc.aio.Metadata(*trailers), details=details)
+        # False only if the node has certainly processed no request of the call.
+        self.is_sent = is_sent

@@ -1,0 +1,36 @@
+"""The TLS context of a client that connects without grpcio."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import ssl
+import tempfile
+from collections.abc import Iterator
+
+from distlog.security.certificates import CertificateSet
+
+
+def client_context(identity: CertificateSet) -> ssl.SSLContext:
+    """Return a context that verifies the certificate and the host name.  Raises OSError."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    # Like grpcio, trust an intermediate authority without its root.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context.set_alpn_protocols(["h2"])
+    context.load_verify_locations(cadata=identity.authorities.decode("ascii"))
+    if identity.chain:
+        # `ssl` takes only paths, and a forked worker may have lost the right to read the files.
+        with _as_file(identity.chain) as chain, _as_file(identity.key) as key:
+            context.load_cert_chain(chain, key, lambda: "")
+    return context
+
+
+@contextlib.contextmanager
+def _as_file(data: bytes) -> Iterator[str]:
+    """Yield a path to these bytes, in a file that no directory lists."""
+    is_linux = hasattr(os, "memfd_create")
+    with open(os.memfd_create("tls"), "wb") if is_linux else tempfile.TemporaryFile() as file:
+        file.write(data)
+        file.seek(0)
+        yield f"/dev/fd/{file.fileno()}"
