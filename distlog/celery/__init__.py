@@ -1,7 +1,7 @@
 """Makes distlog a broker for Celery.  After this import, `distlog://HOST:PORT` is a broker's URL.
 
-Celery forks while it is connected, and gRPC survives no fork.  So the client runs in a process of
-its own, the *bridge*, which a program shares with the children that it forks.
+The client runs in the *bridge*.  A worker shares one bridge process with its pool.
+A sender runs the bridge in a thread, so that its first task costs no start of Python.
 
     Celery's processes                           the bridge
     transport -> channel -> link  == sockets ==  session -> broker -> Client
@@ -18,7 +18,8 @@ its own, the *bridge*, which a program shares with the children that it forks.
     bridge/     exchanges and queues, made of topics
 
 Invariants
-- Celery's processes load no gRPC and start no thread for distlog, so gevent works too.
+- Celery's processes never start grpcio for distlog, so they may fork at any time.
+- Workers and programs with gevent start no thread for distlog.
 - The bridge listens at no address.  Only the program and its children can use its login.
 - A requeued task is the same job with one more attempt, never a copy.
 
@@ -30,5 +31,8 @@ try:
 except ModuleNotFoundError as error:
     error.add_note("distlog.celery needs the extra `celery`: pip install '.[celery]' in a clone")
     raise
+
+# Imported now, or each short-lived child of a program would import the client for its first task.
+import distlog.celery.transport  # noqa: F401
 
 TRANSPORT_ALIASES["distlog"] = "distlog.celery.transport:Transport"

@@ -1,19 +1,26 @@
 """Starts the bridge, and passes the sockets of new connections to it.
 
-The sockets go through the *control socket*, which forked children inherit.  So a new child connects
-without starting anything.  The bridge ends when the last of these processes has ended.
+A worker's bridge is a process, which renews locks while a task holds the GIL.  So is the bridge of
+a program with gevent or eventlet.  All other programs run the bridge in a thread.
+
+The sockets go to a process through its *control socket*, which forked children inherit.  So a new
+child connects without starting anything.  The bridge ends when nobody has that socket any more.
 """
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import socket
 import subprocess
 import sys
 from collections.abc import Sequence
+from typing import Any
 
-from distlog.celery.protocol import ClientSettings, frame
+from distlog.celery.bridge.thread import BridgeThread
+from distlog.celery.protocol import END_TIMEOUT_S, ClientSettings, frame
+from distlog.client.monkey_patches import patcher_of
 
 # systemd signals all processes of a service, but a warm shutdown needs the bridge until its end.
 PROGRAM = """\
@@ -32,6 +39,7 @@ class Bridge:
     def __init__(self, control: socket.socket) -> None:
         self.control = control
         self.process: subprocess.Popen[bytes] | None = None
+        self._owner_pid = os.getpid()
         self._identity = os.fstat(control.fileno())
 
     def hand_over(self, sockets: Sequence[socket.socket]) -> bool:
@@ -48,6 +56,17 @@ class Bridge:
             return False
         return True
 
+    def end(self) -> None:
+        """Wait for the bridge, because a container's first process may never reap an orphan."""
+        if self._is_intact():
+            self.control.close()
+        else:
+            self.control.detach()
+        if self.process is not None and self._owner_pid == os.getpid():
+            # Forked children may still need the bridge, or it may wait for its cluster.
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                self.process.wait(END_TIMEOUT_S)
+
     def _is_intact(self) -> bool:
         """Tell whether the descriptor is still the control socket.
 
@@ -62,6 +81,29 @@ class Bridge:
 # Global, because kombu gives its connections nothing in common.  It has no lock, which a fork or
 # gevent's patches could leave locked for ever.
 BRIDGES: dict[ClientSettings, Bridge] = {}
+# By process id and settings.
+THREADS: dict[tuple[int, ClientSettings], BridgeThread] = {}
+# The workers of this process, or of the one that has forked it.
+WORKERS: list[Any] = []
+
+
+def note_worker(sender: Any, **_: object) -> None:
+    """Start a worker's bridge before its pool forks.  Otherwise each child would start one."""
+    WORKERS.append(sender)
+    with sender.app.connection_for_read() as connection:
+        connection.create_transport()
+
+
+def needs_process() -> bool:
+    return bool(WORKERS or patcher_of("threading", "thread", "socket", "select"))
+
+
+def end_bridges() -> None:
+    """End the bridges of this process, after its connections are closed."""
+    for bridges in THREADS, BRIDGES:
+        while bridges:
+            _, bridge = bridges.popitem()
+            bridge.end()
 
 
 def start_bridge(settings: ClientSettings) -> Bridge:
@@ -90,6 +132,11 @@ def start_bridge(settings: ClientSettings) -> Bridge:
 
 def hand_over(settings: ClientSettings, sockets: Sequence[socket.socket]) -> None:
     """Pass a connection's sockets to its bridge, and replace a dead bridge.  Raises OSError."""
+    if not needs_process():
+        key = os.getpid(), settings
+        thread = THREADS.get(key) or THREADS.setdefault(key, BridgeThread(settings))
+        thread.hand_over(sockets)
+        return
     for _ in range(2):
         bridge = start_bridge(settings)
         if bridge.hand_over(sockets):

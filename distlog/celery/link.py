@@ -6,6 +6,7 @@ here may be interrupted, or entered again by the same thread.
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import itertools
 import os
@@ -18,7 +19,7 @@ from weakref import WeakSet
 from amqp.exceptions import ChannelError, RecoverableConnectionError, error_for_code
 
 from distlog.celery import protocol
-from distlog.celery.launcher import hand_over
+from distlog.celery.launcher import end_bridges, hand_over
 from distlog.celery.protocol import ClientSettings, Delivery, Failure, Request, frame, pop_frame
 
 READ_SIZE = 1 << 16
@@ -147,7 +148,7 @@ class Link:
         self.is_open = False
         with contextlib.suppress(OSError):
             self._requests.shutdown(socket.SHUT_RDWR)
-        text = f"{OUTAGE_PREFIX}lost the bridge process: {problem}"
+        text = f"{OUTAGE_PREFIX}lost the bridge: {problem}"
         error: Exception = RecoverableConnectionError(text)
         return error
 
@@ -160,11 +161,17 @@ class Link:
 LINKS: WeakSet[Link] = WeakSet()
 
 
-def _close_inherited() -> None:
-    """Close a child's copies of the sockets: they would hide the parent's death from the bridge."""
+def _close_all() -> None:
     for link in list(LINKS):
         with contextlib.suppress(OSError):
             link.close()
 
 
-os.register_at_fork(after_in_child=_close_inherited)
+def _end_program() -> None:
+    _close_all()
+    end_bridges()
+
+
+# A child's copies of the sockets would hide the parent's death from the bridge.
+os.register_at_fork(after_in_child=_close_all)
+atexit.register(_end_program)

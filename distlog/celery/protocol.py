@@ -18,6 +18,8 @@ SIZE = struct.Struct("<I")
 NO_REPLY = 0
 # The end of the names of the exchanges and queues for `celery control` and `celery inspect`.
 CONTROL_SUFFIX = ".pidbox"
+# How long an ending program waits for its bridge.
+END_TIMEOUT_S = 5.0
 
 
 class Struct(msgspec.Struct, frozen=True, array_like=True, tag=True):

@@ -10,18 +10,18 @@ from typing import Any
 
 import kombu
 from amqp.exceptions import RecoverableConnectionError
-from celery.signals import task_received
+from celery.signals import task_received, worker_init
 from kombu.asynchronous import Hub
 from kombu.transport import base
 
 from distlog.base.version import __version__
 from distlog.celery.channel import Channel
-from distlog.celery.launcher import start_bridge
+from distlog.celery.launcher import needs_process, note_worker, start_bridge
 from distlog.celery.link import Link
 from distlog.celery.outages import watch_request
 from distlog.celery.settings import DEFAULT_HOST, DEFAULT_PORT, settings_of
 
-# kombu imports this module when a program first uses the broker.
+worker_init.connect(note_worker)
 task_received.connect(watch_request)
 
 
@@ -40,9 +40,8 @@ class Transport(base.Transport):  # type: ignore[misc]
     def __init__(self, client: kombu.Connection, **options: Any) -> None:
         super().__init__(client, **options)
         settings, _ = settings_of(client)
-        # A worker makes its transport before it forks its pool, but connects afterwards.  Without
-        # this start, each child would start a bridge of its own.
-        start_bridge(settings)
+        if needs_process():
+            start_bridge(settings)
 
     def driver_version(self) -> str:
         return __version__

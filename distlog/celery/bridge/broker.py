@@ -14,6 +14,7 @@ from distlog.celery.bridge.revocations import Revocations
 from distlog.celery.bridge.task_queues import TaskQueue
 from distlog.celery.bridge.topics import FOREVER, ensure_topic, try_correction
 from distlog.client import Client
+from distlog.client.admin import routing_of
 from distlog.errors import DistlogError, InvalidRequest
 
 logger = logging.getLogger("distlog.client.celery")
@@ -202,7 +203,8 @@ class Broker:
 class Brokers:
     """The brokers that have sessions or private queues, and their client."""
 
-    def __init__(self, settings: protocol.ClientSettings) -> None:
+    def __init__(self, settings: protocol.ClientSettings, *, avoids_grpcio: bool = False) -> None:
+        self._avoids_grpcio = avoids_grpcio
         self._settings = settings
         self.has_token_file = settings.token_file is not None
         # Made by the first session, which can report an error in the settings.
@@ -210,7 +212,9 @@ class Brokers:
         self._open: dict[protocol.Open, Broker] = {}
 
     def acquire(self, settings: protocol.Open) -> Broker:
-        self._client = self._client or _client_of(self._settings)
+        if self._client is None:
+            self._client = _client_of(self._settings)
+            routing_of(self._client).pool.avoids_grpcio = self._avoids_grpcio
         if settings not in self._open:
             self._open[settings] = Broker(self._client, settings)
         broker = self._open[settings]

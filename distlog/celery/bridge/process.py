@@ -13,10 +13,8 @@ import msgspec
 import uvloop
 
 from distlog.celery.bridge.broker import Brokers
-from distlog.celery.bridge.session import Session
+from distlog.celery.bridge.session import serve
 from distlog.celery.protocol import SIZE, ClientSettings
-
-logger = logging.getLogger("distlog.client.celery")
 
 
 def main() -> None:
@@ -40,20 +38,5 @@ async def _accept(control: socket.socket, brokers: Brokers) -> None:
             if not data:
                 break
             sockets = [socket.socket(fileno=each) for each in descriptors]
-            sessions.create_task(_serve(brokers, sockets))
+            sessions.create_task(serve(brokers, sockets))
     await brokers.close()
-
-
-async def _serve(brokers: Brokers, sockets: list[socket.socket]) -> None:
-    streams = []
-    try:
-        for each in sockets:
-            streams.append(await asyncio.open_unix_connection(sock=each))
-        (requests, replies), (_, deliveries) = streams
-        await Session(brokers, deliveries).run(requests, replies)
-    except Exception:
-        # The other connections keep their tasks, and kombu replaces this one.
-        logger.exception("a connection of Celery failed: please report this")
-    finally:
-        for _, writer in streams:
-            writer.transport.abort()

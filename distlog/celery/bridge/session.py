@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import logging
+import socket
 
 from distlog.celery import protocol
 from distlog.celery.bridge.broker import Broker, Brokers
@@ -14,6 +16,24 @@ from distlog.celery.bridge.subscription import Subscription
 from distlog.celery.protocol import SIZE, Reply, Request, frame
 from distlog.client import QueueWorker
 from distlog.errors import DistlogError
+
+logger = logging.getLogger("distlog.client.celery")
+
+
+async def serve(brokers: Brokers, sockets: list[socket.socket]) -> None:
+    """Serve the two sockets of a connection until it ends."""
+    streams = []
+    try:
+        for each in sockets:
+            streams.append(await asyncio.open_unix_connection(sock=each))
+        (requests, replies), (_, deliveries) = streams
+        await Session(brokers, deliveries).run(requests, replies)
+    except Exception:
+        # The other connections keep their tasks, and kombu replaces this one.
+        logger.exception("a connection of Celery failed: please report this")
+    finally:
+        for _, writer in streams:
+            writer.transport.abort()
 
 
 class Session:

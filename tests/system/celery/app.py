@@ -3,13 +3,12 @@
 import json
 import os
 import signal
-import sys
 import time
 from pathlib import Path
 
 from celery import Celery
 
-import distlog.celery  # noqa: F401
+import distlog.celery
 
 app = Celery()
 app.conf.update(json.loads(os.environ["TEST_CELERY"]))
@@ -26,7 +25,7 @@ def note(value):
 @app.task(name="add", bind=True)
 def add(task, first, second):
     """Succeed at the first retry, so that each run also sends a task."""
-    assert "grpc" not in sys.modules
+    assert not distlog.celery.launcher.THREADS
     if not task.request.retries:
         raise task.retry(countdown=0.05)
     return first + second

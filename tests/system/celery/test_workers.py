@@ -60,7 +60,16 @@ def test_preloaded_gunicorn_sends(project, log):
             assert client.getresponse().read() == b"sent"
             client.close()
     assert log.describe_topic(project.queue).high_watermark == 4
-    assert len(bridges_below(server.pid)) == 1
+    assert not bridges_below(server.pid)
+
+
+def test_worker_reaps_its_bridge(project):
+    worker = project.worker()
+    project.send("note", "first").get(TIMEOUT_S)
+    (bridge,) = bridges_below(worker.pid)
+    worker.terminate()
+    worker.wait(TIMEOUT_S)
+    assert not os.path.exists(f"/proc/{bridge}")
 
 
 def test_killer_becomes_dead_letter_and_returns(project, log):

@@ -272,7 +272,12 @@ def test_interrupted_call_confuses_no_later_one(connection, distlog):
     assert JOBS(connection).queue_declare().message_count == 2
 
 
-def test_dead_bridge_is_replaced(connection):
+@pytest.fixture
+def as_worker(monkeypatch):
+    monkeypatch.setattr("distlog.celery.launcher.WORKERS", [None])
+
+
+def test_dead_bridge_is_replaced(as_worker, connection):
     send(connection, 1)
     process = start_bridge(settings_of(connection)[0]).process
     process.kill()
