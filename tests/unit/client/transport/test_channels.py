@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from random import Random
 
 import grpc
@@ -11,6 +11,7 @@ from h2 import events
 from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.errors import ErrorCodes
+from h2.settings import SettingCodes, Settings
 
 from distlog.client.transport import h2_connection
 from distlog.client.transport.attempts import was_never_sent
@@ -29,7 +30,7 @@ async def served(kind, **handlers):
     """Yield a gRPC server with these methods, and a channel to it."""
     server = grpc.aio.server(
         handlers=[grpc.method_handlers_generic_handler("s", handlers)],
-        options=[("grpc.max_concurrent_streams", 4), ("grpc.max_receive_message_length", -1)],
+        options=[("grpc.max_receive_message_length", -1)],
     )
     address = f"localhost:{server.add_insecure_port('127.0.0.1:0')}"
     await server.start()
@@ -50,7 +51,7 @@ async def echo(request, _context):
 
 
 @both
-async def test_messages_of_all_sizes_share_few_streams(kind):
+async def test_messages_of_all_sizes_share_a_connection(kind):
     requests = [Random(size).randbytes(size) for size in (0, 1, 5, 70_000, 300_000, 9 << 20) * 2]
     async with served(kind, echo=echo) as (_, channel):
         assert await asyncio.gather(*map(channel.unary_unary("/s/echo"), requests)) == requests
@@ -153,10 +154,10 @@ async def call_peer(answer, timeouts=PATIENT):
 
 
 def response(data, status="0"):
-    def answer(h2):
-        h2.send_headers(1, [(":status", "200")])
-        h2.send_data(1, data)
-        h2.send_headers(1, [("grpc-status", status), ("a-bin", "AA")], end_stream=True)
+    def answer(h2, stream_id=1):
+        h2.send_headers(stream_id, [(":status", "200")])
+        h2.send_data(stream_id, data)
+        h2.send_headers(stream_id, [("grpc-status", status), ("a-bin", "AA")], end_stream=True)
         return h2.data_to_send()
 
     return answer
@@ -190,6 +191,27 @@ async def test_failure_says_whether_request_was_sent(answer, problem, is_sent):
     with pytest.raises(CallFailed, match=problem) as caught:
         await call_peer(answer)
     assert was_never_sent(caught.value) != is_sent
+
+
+async def test_calls_wait_for_the_peers_limit_of_streams():
+    async def serve(reader, writer):
+        # h2 raises if the client exceeds the limit.
+        h2 = H2Connection(H2Configuration(client_side=False))
+        h2.local_settings = Settings(False, {SettingCodes.MAX_CONCURRENT_STREAMS: 1})
+        h2.initiate_connection()
+        with closing(writer), suppress(ConnectionError):
+            while data := await reader.read(1 << 16):
+                for event in h2.receive_data(data):
+                    if isinstance(event, events.StreamEnded):
+                        writer.write(response(PREFIX.pack(0, 0))(h2, event.stream_id))
+                writer.write(h2.data_to_send())
+
+    async with await asyncio.start_server(serve, "127.0.0.1") as server:
+        channel = Http2Channel(Target(f"127.0.0.1:{server.sockets[0].getsockname()[1]}"), PATIENT)
+        try:
+            assert await asyncio.gather(*map(channel.unary_unary("/s/m"), [b"a"] * 3)) == [b""] * 3
+        finally:
+            await channel.close()
 
 
 async def test_silent_peer_fails_the_ping():
