@@ -149,6 +149,18 @@ def divert_loggers() -> None:
         is_used = name.partition(".")[0] in LOGGING_PACKAGES
         if is_used and isinstance(each, logging.Logger):
             each.addFilter(_is_handled_here)
+            if type(each).isEnabledFor is logging.Logger.isEnabledFor:
+                vars(each).setdefault("isEnabledFor", partial(_is_enabled, each))
+
+
+def _is_enabled(source: logging.Logger, level: int) -> bool:
+    """Answer like `Logger.isEnabledFor`, but without the global lock of `logging`.
+
+    `dictConfig` holds that lock while it creates and closes handlers, which may wait for a client.
+    """
+    if source.disabled or level <= source.manager.disable:
+        return False
+    return level >= source.getEffectiveLevel()
 
 
 def _is_handled_here(line: logging.LogRecord) -> bool:
@@ -156,3 +168,8 @@ def _is_handled_here(line: logging.LogRecord) -> bool:
     if callbacks is not None:
         callbacks.offer(lambda: logging.getLogger(line.name).handle(line))
     return callbacks is None
+
+
+def is_main_thread() -> bool:
+    """Tell whether signal handlers, such as that of Ctrl-C, run in the calling thread."""
+    return threading.current_thread() is threading.main_thread()

@@ -235,8 +235,10 @@ class Consumer:
         self._routing.pool.check_process()
         found_count = self._count_arrived()
         if not (self.is_closed or self._is_stopped) and timeout_s < math.inf:
-            # A short timeout would cancel the lookups of the start again and again.
+            # A short timeout would cancel the lookups of offsets again and again.
             await self._begin()
+            if (bound := self._start or self._end) and _seconds_until(bound) <= 0:
+                await self._pass_time()
         is_over = False
         with suppress(TimeoutError):
             async with asyncio.timeout(None if timeout_s == math.inf else timeout_s) as limit:
@@ -441,9 +443,7 @@ class Consumer:
         while (self._start or self._end) and not self.is_closed:
             wait_s = _seconds_until(self._start or self._end)
             if wait_s <= 0:
-                await self._find_offsets()
-                self._close_readers()
-                self._open_first()
+                await self._pass_time()
                 continue
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(wait_s, CLOCK_INTERVAL_S)):
@@ -460,6 +460,12 @@ class Consumer:
                 self._close_readers()
                 self._open_first()
         return None if self.is_closed else await self._next_of_any()
+
+    async def _pass_time(self) -> None:
+        """Open new readers, because the clock has reached the start or the end."""
+        await self._find_offsets()
+        self._close_readers()
+        self._open_first()
 
     def _open_all(self, count: PartitionCount) -> None:
         """Open readers for all `count` partitions."""
@@ -509,7 +515,9 @@ class Consumer:
                     self._tasks[partition] = asyncio.create_task(reader.next())
             if not self._tasks:
                 return None
-            await asyncio.wait(self._tasks.values(), return_when=asyncio.FIRST_COMPLETED)
+            # `asyncio.wait` yields even for a finished task, and a timeout of 0 would cancel it.
+            if not (is_timed and any(task.done() for task in self._tasks.values())):
+                await asyncio.wait(self._tasks.values(), return_when=asyncio.FIRST_COMPLETED)
             if self.is_closed:
                 return None
             ready = next(partition for partition, task in self._tasks.items() if task.done())

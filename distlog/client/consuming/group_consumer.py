@@ -156,12 +156,12 @@ class GroupConsumer:
             The records.  There may be none after the timeout, and there are none if `has_ended`.
         """
         wait_s = portion_timeout_s(count_max, timeout_s)
+        self._session.begin_portion()
         if self._loop is None or self._loop.time() >= self._yield_at:
             await self._yield()
-        self._session.begin_portion()
         if not self.is_closed:
             await self._wait_for(self._session.collect(count_max, wait_s))
-        records = self._session.take_portion()
+        records = self._session.take_portion(is_in_block=self._is_in_block)
         if not records:
             await self._check_end()
         return records

@@ -37,6 +37,7 @@ from itertools import islice
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client.batches import Batch, PartitionCount
+from distlog.client.callback_thread import is_main_thread
 from distlog.client.consuming.consumer import LATEST, PREFETCH_SIZE_MIN, closed_before_end
 from distlog.client.consuming.group_member import LEAVE_TIMEOUT_S, OUTDATED, GroupMembership
 from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings
@@ -143,6 +144,17 @@ class Portion:
     starts: dict[HeldPartition, int] = field(default_factory=dict)
     # Whether the program has the records.  After a cancelled call it does not.
     is_returned: bool = False
+    # Whether an interruption at Python's prompt, or of a notebook's cell, concerns the records.
+    is_watched: bool = False
+    # The last uncaught exception before the program got the records.
+    earlier_error: object = None
+
+    @property
+    def is_interrupted(self) -> bool:
+        """Whether an uncaught interruption has ended the program's work on the records."""
+        error = getattr(sys, "last_value", None)
+        is_new = self.is_watched and error is not self.earlier_error
+        return is_new and isinstance(error, KeyboardInterrupt | asyncio.CancelledError)
 
     @property
     def is_leaving(self) -> bool:
@@ -330,6 +342,7 @@ class GroupSession:
 
     def begin_loop(self) -> None:
         """Rewind to the records that an earlier loop left in progress, by `break` or an error."""
+        self._recall_interrupted_portion()
         current = self._current
         if current is None or not current.is_in_loop:
             return
@@ -409,14 +422,21 @@ class GroupSession:
 
     def begin_portion(self) -> None:
         """Mark the records in progress as processed, before a call of `collect`."""
+        self._recall_interrupted_portion()
         self.mark_processed()
         self._portion = self._portion or Portion()
 
-    def take_portion(self) -> list[Record]:
+    def _recall_interrupted_portion(self) -> None:
+        if self._portion is not None and self._portion.is_interrupted:
+            self._portion.is_returned = False
+
+    def take_portion(self, *, is_in_block: bool) -> list[Record]:
         """Return the records that `collect` has gathered.  They are then in progress."""
         portion = self._portion
         if portion is None or self.is_closed:
             return []
+        portion.earlier_error = getattr(sys, "last_value", None)
+        portion.is_watched = is_main_thread() and not is_in_block
         portion.is_returned = True
         if not portion.records:
             self._portion = None
@@ -472,7 +492,8 @@ class GroupSession:
         portion = self._portion
         assert portion is not None, "`begin_portion` comes first"
         # A cancelled call may have left records.
-        if portion.is_leaving or len(portion.records) > count_max or self._has_new_losses:
+        is_stale = portion.is_leaving or portion.is_interrupted or self._has_new_losses
+        if is_stale or len(portion.records) > count_max:
             self._put_back_portion()
         self._waiting_count += 1
         try:
@@ -534,6 +555,7 @@ class GroupSession:
                 self._rewind(held, start)
             self._portion.starts = {}
             self._portion.records = []
+            self._portion.is_watched = False
 
     def _rewind(self, held: HeldPartition, offset: int | None) -> None:
         if self._current is not None and self._current.held is held:
@@ -877,10 +899,13 @@ class GroupSession:
     def starts_at_end(self) -> bool:
         return self._start == LATEST
 
+    async def describe_topics(self) -> list[TopicRange]:
+        return [await self._describe(topic) for topic in self.topics]
+
     async def find_ends(self) -> None:
         """Find the offsets to stop at, if there is an end."""
         if self._end == LATEST and not self._ends:
-            ranges = [await self._describe(topic) for topic in self.topics]
+            ranges = await self.describe_topics()
             self._ends = {
                 TopicPartition(topic, each.partition): each.stable_offset
                 for topic, found in zip(self.topics, ranges, strict=True)
@@ -891,6 +916,9 @@ class GroupSession:
         """Open the assigned partitions, and release the revoked ones, until cancelled."""
         while True:
             self._due.clear()
+            portion = self._portion
+            if portion is not None and portion.is_returned and portion.is_interrupted:
+                self._begin_absence()
             await self._release_revoked()
             await self._open_assigned()
             with contextlib.suppress(TimeoutError):

@@ -50,7 +50,7 @@ from distlog.client.consuming.job_threads import (
 from distlog.client.consuming.queue_session import QueueSession
 from distlog.client.loop_thread import call_soon
 from distlog.client.monkey_patches import green_threads
-from distlog.errors import WorkerStuck
+from distlog.errors import ProducerStopped, WorkerStuck
 
 logger = logging.getLogger("distlog.client.queues")
 
@@ -348,6 +348,8 @@ def handler_ended(session: QueueSession, job: Job, error: BaseException | None) 
             session.finish(job)
         elif not job.is_late:
             job.retry(reason=error)
+    if isinstance(error, ProducerStopped):
+        session.note_refusal(error)
 
 
 def handler_exited(session: QueueSession, job: Job, error: BaseException) -> None:

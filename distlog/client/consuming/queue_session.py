@@ -64,6 +64,7 @@ from distlog.errors import (
     JobLockLost,
     NoLeader,
     OutcomeUnknown,
+    ProducerStopped,
     TopicExists,
     TopicNotFound,
     Unreachable,
@@ -260,6 +261,17 @@ class QueueSession:
 
     def begin_run(self) -> None:
         self._shared_producers = tuple(self._backlog.producers)
+
+    def note_refusal(self, refusal: ProducerStopped) -> None:
+        """End `run` if a handler has failed because a shared producer has stopped."""
+        for producer in self._shared_producers:
+            if producer.failure is not None and str(producer.failure) == refusal.cause:
+                self._end_run_with(producer.failure)
+
+    def _end_run_with(self, error: DistlogError) -> None:
+        # Otherwise all further jobs would fail, and become dead letters.
+        self._result_failure = error
+        self.stop()
 
     def stop(self) -> None:
         self.is_stopped = True
@@ -569,9 +581,7 @@ class QueueSession:
                 failed[0],
             )
             if any(producer.failure in failed for producer in self._shared_producers):
-                # Otherwise all further jobs would fail, and become dead letters.
-                self._result_failure = failed[0]
-                self.stop()
+                self._end_run_with(failed[0])
         self._wake_senders()
 
     def _decide(self, job: Job, outcome: Outcome) -> None:

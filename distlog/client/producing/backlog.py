@@ -29,6 +29,9 @@ from distlog.errors import DistlogError
 LAST_FLUSH_S = 5.0
 # The least time for each of the nested `with` blocks that share one last flush.
 LAST_FLUSH_MIN_S = 0.2
+# A cancellation this early in a last flush is no second Ctrl-C.  If a program cancels a task and
+# returns, `asyncio.run` cancels that task again at once.
+SAME_STOP_S = 0.1
 # Older losses are merged.  A merged loss may repeat more inputs, but never fewer.
 LOSS_COUNT_MAX = 256
 
@@ -132,15 +135,34 @@ class Backlog:
             await self.until_settled(serial)
 
     async def flush_briefly(self) -> None:
-        """Wait for all records so far as a last flush does, because a consumer closes."""
+        """Wait for all records so far as a last flush does."""
         serial = self.next_serial()
-        await self.last_flush(self.until_settled(serial), self.oldest_serial())
+        await self.last_flush(lambda: self.until_settled(serial), self.oldest_serial())
 
-    async def last_flush(self, flush: Awaitable[object], oldest_serial: float) -> None:
+    async def last_flush(self, flush: Callable[[], Awaitable[None]], oldest_serial: float) -> None:
+        """Await `flush` like `within_limit`.  A cancellation uses up the time of all blocks.
+
+        One cancellation within SAME_STOP_S is raised only after the flush.
+        """
+        now = asyncio.get_running_loop().time
+        began_at = now()
+        try:
+            await self.within_limit(flush(), oldest_serial)
+        except asyncio.CancelledError:
+            if now() < began_at + SAME_STOP_S:
+                try:
+                    await self.within_limit(flush(), oldest_serial)
+                except asyncio.CancelledError:
+                    self._flush_end = now()
+            else:
+                self._flush_end = now()
+            raise
+
+    async def within_limit(self, flush: Awaitable[None], oldest_serial: float) -> None:
         """Await `flush` for about LAST_FLUSH_S.
 
         An exception leaves the `with` blocks of producers, consumers and the client in turn.  All
-        these blocks share the time, and a cancellation uses it up.
+        these blocks share the time.
 
         Args:
             oldest_serial: The oldest record that `flush` waits for.
@@ -150,14 +172,9 @@ class Backlog:
             self._flush_serial = self.next_serial()
             self._flush_end = now + LAST_FLUSH_S
         self.hurry()
-        try:
+        with contextlib.suppress(TimeoutError):
             async with asyncio.timeout_at(max(self._flush_end, now + LAST_FLUSH_MIN_S)):
                 await flush
-        except TimeoutError:
-            pass
-        except asyncio.CancelledError:
-            self._flush_end = now
-            raise
 
     @contextlib.contextmanager
     def _watching(self) -> Iterator[asyncio.Event]:
@@ -180,7 +197,7 @@ def warn_of_losses(producers: Sequence[Source]) -> None:
 
 
 class BlockSerials:
-    """The first serial of each unacknowledged block of one producer."""
+    """The lowest serial of each unacknowledged block of one producer, in ascending order."""
 
     def __init__(self) -> None:
         self._serials: OrderedDict[int, None] = OrderedDict()
@@ -190,9 +207,13 @@ class BlockSerials:
 
     def add(self, serial: int) -> None:
         if not self._serials:
-            self.oldest = serial
             self._added.set()
+        # A record from the intake may be older than blocks of callers that have waited for room.
+        later = list(itertools.takewhile(serial.__lt__, reversed(self._serials)))
         self._serials[serial] = None
+        for each in reversed(later):
+            self._serials.move_to_end(each)
+        self.oldest = min(self.oldest, serial)
 
     def remove(self, serial: int) -> None:
         self._serials.pop(serial, None)

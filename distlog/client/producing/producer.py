@@ -37,7 +37,7 @@ from distlog.client.arguments import (
 from distlog.client.delays import delayed
 from distlog.client.forks import FORKS
 from distlog.client.loop_thread import call_soon
-from distlog.client.producing.backlog import LAST_FLUSH_S, Backlog
+from distlog.client.producing.backlog import LAST_FLUSH_S, SAME_STOP_S, Backlog
 from distlog.client.producing.intake import INTAKE_SIZE_MAX, Given, Intake, copy_outcome
 from distlog.client.producing.partitioning import Turns
 from distlog.client.producing.pipeline import FORM_SIZE_MAX, Pipeline
@@ -158,8 +158,8 @@ class Producer:
         )
         self._turns = Turns()
         self._has_nulls = False
-        # Whether a cancellation of the task ends it at once, without a last flush.
-        self._is_giving_up = False
+        # When `give_up` began, on the loop's clock.
+        self._gave_up_at = math.inf
         # Whether the producer itself has cancelled its task.
         self._is_dropped = False
         # Records before this serial skip the batching delay when they leave the intake.
@@ -476,9 +476,9 @@ class Producer:
         background, until its time is up or the client closes.
         """
         self.is_closed = True
-        self._is_giving_up = True
+        self._gave_up_at = min(self._gave_up_at, self._loop.time())
         timer = self._loop.call_later(LAST_FLUSH_S, self.drop)
-        await self._backlog.last_flush(self._until_idle(), self.oldest_serial)
+        await self._backlog.last_flush(self._until_idle, self.oldest_serial)
         timer.cancel()
         self.drop()
         await self.abort()
@@ -492,7 +492,6 @@ class Producer:
     def _cancel(self) -> None:
         FORKS.closed(self)
         self.is_closed = True
-        self._is_giving_up = True
         self._is_dropped = True
         for sender in self.pipeline.senders.values():
             sender.stop_linger()
@@ -897,7 +896,8 @@ class Producer:
         try:
             await self.pipeline.deliver()
         except asyncio.CancelledError:
-            if not self._is_giving_up and self.oldest_serial < math.inf:
+            is_second_stop = self._loop.time() >= self._gave_up_at + SAME_STOP_S
+            if not (self._is_dropped or is_second_stop) and self.oldest_serial < math.inf:
                 # `asyncio.run` cancels all tasks at its end, and then waits for them.
                 await self._deliver_last()
             raise
@@ -906,7 +906,7 @@ class Producer:
         self.pipeline.note_interruption()
         async with asyncio.TaskGroup() as tasks:
             delivering = tasks.create_task(self.pipeline.deliver())
-            await self._backlog.last_flush(self._until_idle(), self.oldest_serial)
+            await self._backlog.within_limit(self._until_idle(), self.oldest_serial)
             delivering.cancel()
 
     def _ended(self, task: asyncio.Task[None]) -> None:

@@ -357,8 +357,12 @@ class Window:
             block = self._begin_block(partition, form, serial)
             is_new = True
         elif serial > block.last_serial:
-            # The records of several threads may arrive out of order.
             block.last_serial = serial
+        elif serial < block.first_serial:
+            # The records of several threads may arrive out of order.
+            self._serials.add(serial)
+            self._serials.remove(block.first_serial)
+            block.first_serial = serial
         if waiter is not None:
             block.waiters.append((len(block.records), waiter))
         block.records.append(record)

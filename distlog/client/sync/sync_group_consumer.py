@@ -132,7 +132,7 @@ class SyncGroupConsumer:
         wait_s = portion_timeout_s(count_max, timeout_s)
         self._session.begin_portion()
         self._wait_for(partial(self._session.collect, count_max, wait_s))
-        records = self._session.take_portion()
+        records = self._session.take_portion(is_in_block=self._is_in_block)
         if not records:
             self._check_end()
         return records
@@ -239,27 +239,40 @@ class SyncGroupConsumer:
 
     def _run(self, work: Coroutine[Any, Any, Result]) -> Result:
         """Run `work` in the event loop and return its result.  Meanwhile run callbacks here."""
+        task: asyncio.Task[Result] | None = None
 
-        async def begin() -> asyncio.Task[Result]:
-            return asyncio.create_task(work)
+        async def begin() -> None:
+            nonlocal task
+            task = asyncio.create_task(work)
+
+        def end() -> None:
+            # After Ctrl-C, only the event loop knows whether `work` has begun.
+            if task is None:
+                work.close()
+            else:
+                task.cancel()
 
         try:
-            task = self._thread.run(begin())
-        except BaseException:
-            work.close()
-            raise
-        try:
+            self._thread.run(begin())
+            assert task is not None, "`begin` has run"
             while not self._thread.run(self._callbacks.is_done(task)):
                 self._callbacks.call_next(self._thread)
             return task.result()
+        except DistlogError:
+            if task is None:
+                # The event loop has refused the call, and will not run `end` either.
+                work.close()
+            raise
         finally:
-            self._thread.call_soon(task.cancel)
+            self._thread.call_soon(end)
 
 
 async def fix_bounds(session: GroupSession, callbacks: Callbacks) -> None:
     """Decide now what "latest" means.  Only a member can set the start of its group."""
     await session.find_ends()
     if session.starts_at_end:
+        # A refused join is final, but the program may create a topic before its first request.
+        await session.describe_topics()
         joining = asyncio.create_task(session.join())
         try:
             # `on_assigned` waits for the first request, because it may refer to the consumer.

@@ -8,6 +8,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from concurrent.futures import Future
 from functools import partial
@@ -328,10 +329,19 @@ class SyncProducer:
 
     def _finish(self, work: Work[None]) -> None:
         """Wait for a flush, and then for the callbacks of its records."""
+        if self._thread.is_ended and self._is_complete():
+            # At exit, `logging` flushes and closes its handlers after the client has closed.
+            work.close()
+            return
         try:
             self._thread.run(work)
         finally:
             self._callbacks.catch_up(FLUSH_PATIENCE_S)
+
+    def _is_complete(self) -> bool:
+        """Tell whether all records are acknowledged."""
+        producer = self._producer
+        return producer.oldest_serial == math.inf and producer.pipeline.last_failure is None
 
     def _wait_for_callbacks(self, patience_s: float) -> None:
         if not (self._callbacks.is_current or self._callbacks.catch_up(patience_s)):

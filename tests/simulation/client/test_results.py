@@ -2,12 +2,14 @@
 
 import asyncio
 from collections import Counter
+from concurrent.futures import Future
 from contextlib import AsyncExitStack, suppress
 
 import pytest
 
 from distlog.client.consuming.pending_inputs import PendingInputs
 from distlog.client.consuming.pending_jobs import PendingJobs
+from distlog.client.values import NewRecord
 from distlog.errors import DistlogError, RecordTooLarge, TopicNotFound
 from tests.simulation.shards.python_clients import any_client, values_in
 from tests.support.running import run_by
@@ -263,3 +265,36 @@ async def test_stopped_producer_ends_run(cluster):
         await producer.abort()
         async with client.queue("in", group="g") as jobs:
             assert (await anext(jobs)).attempt == 2
+
+
+@one_node
+async def test_stopped_producer_ends_run_of_waiting_handler(cluster):
+    async def handle(job):
+        await (await producer.produce(job.value))
+
+    async with client_of(cluster) as client:
+        await fill(client, 10)
+        producer = await client.producer("missing")
+        with pytest.raises(TopicNotFound):
+            await client.queue("in", group="g", attempts=1, until_empty=True).run(handle)
+        assert len(await values_in(client, "in.dead")) == 2
+
+
+@pytest.mark.parametrize("partition", [0, 1])
+@one_node
+async def test_overtaken_record_still_holds_commits(cluster, *, partition):
+    def values():
+        # Another thread of a `SyncProducer` produces a result, and ends its input.
+        producer.give(NewRecord(b"result"), partition, None, Future())
+        ends.append(client._backlog.next_serial())
+        yield b"overtakes"
+
+    ends = []
+    async with client_of(cluster) as client:
+        await client.create_topic("out", partition_count=2)
+        producer = await client.producer("out", linger_s=600)
+        await producer.produce_many(values())
+        await asyncio.sleep(1)
+        assert producer.oldest_serial < ends[0]
+        await producer.flush()
+        assert producer.oldest_serial == float("inf")

@@ -128,3 +128,33 @@ async def test_cancelled_consumer_leaves_and_joins_again(cluster):
         assert (await client.describe_group("g")).members == ()
         await client.produce("t", b"next")
         assert (await anext(records)).value == b"next"
+
+
+@both_kinds
+@one_node
+async def test_take_without_waiting_gets_records(cluster, *, group):
+    async with client_of(cluster) as client:
+        await fill(client, 5)
+        async with client.consume("t", group=group, end="latest") as records:
+            found = []
+            for _ in range(20):
+                found += await records.take(2, timeout_s=0)
+                await asyncio.sleep(0.1)
+            assert len(found) == 5
+            assert records.has_ended
+
+
+@pytest.mark.parametrize("pause_s", [0, 3])
+@one_node
+async def test_interrupted_cell_repeats_its_portion(cluster, *, pause_s, monkeypatch):
+    async with client_of(cluster) as client:
+        await fill(client, 6, 1)
+        records = client.consume("t", group="g")
+        await records.take(2)
+        (await records.take(2)).clear()
+        monkeypatch.setattr("sys.last_value", KeyboardInterrupt(), raising=False)
+        await asyncio.sleep(pause_s)
+        if pause_s:
+            assert (await client.describe_group("g")).members == ()
+        for offsets in [2, 3], [4, 5]:
+            assert [each.offset for each in await records.take(2, timeout_s=9)] == offsets

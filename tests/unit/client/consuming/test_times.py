@@ -126,3 +126,12 @@ async def test_future_start_delays_neither_errors_nor_close(tmp_path: Path) -> N
             reading = asyncio.create_task(days_of(records))
             await write(client, 1)
         assert await reading == []
+
+
+async def test_take_without_waiting_reaches_a_future_end(tmp_path: Path, clock: Clock) -> None:
+    async with with_topic(tmp_path, 1) as client, client.consume("t", end=day(6)) as records:
+        await write(client, 7)
+        clock.now = day(7)
+        for _ in range(10):
+            assert await records.take(1, timeout_s=0) == []
+        assert records.has_ended

@@ -1,5 +1,6 @@
 """Programs without `async`, at a real node: callbacks, interruptions, and the end of a process."""
 
+import asyncio
 import logging
 import signal
 import subprocess
@@ -170,3 +171,69 @@ def test_child_process_writes_at_its_end(distlog, topic):
     subprocess.run(command, check=True, timeout=TEST_TIMEOUT_S)
     with SyncClient(distlog.address) as log:
         assert values_in(log, topic) == [b"a", b"b"]
+
+
+LOGGING = """
+import logging.config, sys
+from distlog import SyncClient
+
+class ToTopic(logging.Handler):
+    def __init__(self):
+        super().__init__()
+        self.producer = SyncClient(sys.argv[1]).producer(sys.argv[2], linger_s=600)
+
+    def emit(self, line):
+        self.producer.produce(line.getMessage().encode())
+
+    def flush(self):
+        self.producer.flush()
+
+for text in "ab":
+    loggers = {"program": {"handlers": ["h"]}}
+    config = {"version": 1, "handlers": {"h": {"()": ToTopic}}, "loggers": loggers}
+    logging.config.dictConfig({**config, "disable_existing_loggers": False})
+    logging.getLogger("program").warning(text)
+"""
+
+
+@pytest.mark.slow
+def test_dict_config_opens_and_flushes_handler(distlog, topic):
+    command = [sys.executable, "-c", LOGGING, distlog.address, topic]
+    ended = subprocess.run(command, check=True, timeout=TEST_TIMEOUT_S, capture_output=True)
+    assert b"Traceback" not in ended.stderr
+    with SyncClient(distlog.address) as log:
+        assert values_in(log, topic) == [b"a", b"b"]
+
+
+def test_topic_may_be_created_after_consume(log, topic):
+    late = f"{topic}-late"
+    records = log.consume(late, group=topic, start="latest")
+    log.create_topic(late)
+    with records:
+        log.produce(late, b"a")
+        assert next(records).value == b"a"
+
+
+def test_early_interruption_cancels_the_wait(log, topic, monkeypatch):
+    ends = []
+    began = threading.Event()
+
+    async def wait():
+        began.set()
+        try:
+            await asyncio.Event().wait()
+        except BaseException as error:
+            ends.append(type(error))
+            raise
+
+    def interrupt():
+        monkeypatch.undo()
+        began.wait(TEST_TIMEOUT_S)
+        raise KeyboardInterrupt
+
+    with log.consume(topic, group=topic) as records:
+        # This is the last step of the call that starts the wait.
+        monkeypatch.setattr(log._callbacks, "catch_up", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            records._run(wait())
+    assert ends == [asyncio.CancelledError]

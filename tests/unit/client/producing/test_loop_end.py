@@ -1,0 +1,33 @@
+"""`asyncio.run` ends while a background task still has records in a producer."""
+
+import asyncio
+
+import pytest
+
+from distlog import Client, SyncClient
+
+
+@pytest.mark.parametrize("cancels_first", [False, True])
+def test_background_task_writes_its_records(distlog, cancels_first, monkeypatch):
+    # A busy machine may pause between the two cancellations.
+    for module in "backlog", "producer":
+        monkeypatch.setattr(f"distlog.client.producing.{module}.SAME_STOP_S", 60)
+
+    async def work(taken):
+        async with Client(distlog.address) as client:
+            producer = await client.producer(distlog.topic, linger_s=600)
+            async with producer:
+                await producer.produce(b"a")
+                taken.set()
+                await asyncio.Event().wait()
+
+    async def main():
+        taken = asyncio.Event()
+        task = asyncio.create_task(work(taken))
+        await taken.wait()
+        if cancels_first:
+            task.cancel()
+
+    asyncio.run(main())
+    with SyncClient(distlog.address) as log:
+        assert [each.value for each in log.consume(distlog.topic, end="latest")] == [b"a"]
