@@ -1,0 +1,58 @@
+"""This version continues with the two shards and the Celery tasks that a release has stored."""
+
+import asyncio
+import tarfile
+
+import pytest
+
+from distlog import SyncClient
+from distlog.cli.main import main
+from tests.compat.write_cluster import VALUES, archive_of, cluster_in, project_of
+from tests.support.released import RELEASES
+
+# Shards came with level 6.
+VERSIONS = [version for version, release in RELEASES.items() if release.level >= 6]
+
+
+@pytest.fixture(params=VERSIONS)
+def cluster(request, tmp_path):
+    with tarfile.open(archive_of(request.param)) as archive:
+        # Python has extraction filters since 3.11.4.
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)
+        archive.extractall(tmp_path)
+    stored = cluster_in(tmp_path)
+    for node in stored:
+        assert main(["verify", str(node.data_dir)]) == 0
+    try:
+        stored.start()
+        asyncio.run(stored.all_ready())
+        yield stored
+    finally:
+        stored.close()
+        print(*(node.says() for node in stored))
+
+
+@pytest.mark.quick
+def test_both_shards_keep_and_take_records(cluster):
+    with SyncClient(cluster["n1"].address) as log:
+        assert sorted(log.describe_topic("spread").shards) == [0, 1]
+        for partition, values in enumerate(VALUES):
+            assert log.produce("spread", b"new", partition=partition) == len(values)
+            records = log.consume("spread", partition=partition, end="latest")
+            assert [record.value for record in records] == [*values, b"new"]
+        log.create_topic("later", shards=[1])
+        assert log.produce("later", b"first") == 0
+
+
+def test_worker_runs_only_the_unfinished_tasks(cluster, tmp_path):
+    with SyncClient(cluster["n1"].address) as log, project_of(cluster, tmp_path) as project:
+        assert log.describe_topic(project.queue).shards == (1,)
+        project.worker()
+        assert sorted(project.await_notes(3)) == ["chained", "chained", "waiting"]
+
+        project.send("note", "by the binding", exchange="shop", routing_key="orders.new")
+        assert project.await_notes(4)[3:] == ["by the binding"]
+
+        (tmp_path / "go").touch()
+        log.redrive_queue(project.queue)
+        assert project.await_notes(5)[4:] == ["dead"]
