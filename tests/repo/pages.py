@@ -8,6 +8,7 @@ from tests.support.paths import ROOT
 
 PAGES = [
     *(ROOT / name for name in ("README.md", "ARCHITECTURE.md", "CHANGELOG.md", "SECURITY.md")),
+    ROOT / "CONTRIBUTING.md",
     *sorted((ROOT / "docs").glob("*.md")),
     *sorted((ROOT / "docs" / "use").glob("*.md")),
     *sorted((ROOT / "docs" / "operate").glob("*.md")),
