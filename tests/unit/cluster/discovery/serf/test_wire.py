@@ -143,8 +143,27 @@ ANY_BODY = st.recursive(
 )
 
 
+@pytest.mark.parametrize(
+    ("read", "body", "problem"),
+    [
+        (members_of, [], "instead of a map"),
+        (members_of, {}, "without Members"),
+        (members_of, {b"Members": 1}, "not a list"),
+        (members_of, {b"Members": [1]}, "instead of a map"),
+        (event_of, {b"Members": []}, "without Event"),
+        (event_of, {b"Event": b"user", b"Members": []}, "unknown event"),
+        (event_of, {b"Event": b"member-join"}, "without Members"),
+        (stats_of, [], "instead of a map"),
+        (stats_of, {b"agent": 1}, "instead of a map"),
+    ],
+)
+def test_body_of_wrong_shape_is_refused(read, body: object, problem: str) -> None:
+    with pytest.raises(MalformedResponse, match=problem):
+        read(body)
+
+
 @given(ANY_BODY)
-def test_body_of_wrong_shape_is_refused(body: object) -> None:
+def test_any_body_raises_only_known_errors(body: object) -> None:
     for read in (members_of, event_of, stats_of):
         try:
             read(body)
