@@ -21,6 +21,7 @@ PAGE_TOOLS := $(VENV)/page/node_modules/.bin
 PROCFILE ?= Procfile
 
 # The sizes of the long test targets.
+MINUTES ?= 30
 SEEDS ?= 500
 FIRST_SEED ?= 0
 ROUNDS ?= 60
@@ -44,10 +45,12 @@ export PYTHONUNBUFFERED := 1
 # Always cache bytecode.  Without it, test collection takes three times as long, and every process starts more slowly.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help up up-serf up-tls up-shards s1n1 s1n2 s1n3 n1 n2 n3 n1-tls n2-tls n3-tls test test-fast test-rest test-full test-clients test-applications test-s3 test-deploy test-newest check check-page fix lock upgrade metrics reference api docs proto chart kafka-tools java-avro kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
+.PHONY: help up up-serf up-tls up-shards s1n1 s1n2 s1n3 n1 n2 n3 n1-tls n2-tls n3-tls test test-replication test-fast test-rest test-all soak test-full test-clients test-applications test-s3 test-deploy test-newest check check-page fix lock upgrade metrics reference api docs proto chart kafka-tools java-avro kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
 
 help:
-	@sed -n 's/^\([a-z0-9 -]*\):.*## /\1: /p' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^##@/ { print gap substr($$0, 5); gap = "\n" } /^[a-z].*:.*## / { printf "  %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+
+##@ Run a cluster
 
 up: $(VENV)/installed ## start the three nodes of the Procfile on loopback; Ctrl-C stops them
 	@exec honcho -f $(PROCFILE) start
@@ -61,32 +64,74 @@ up-tls: $(VENV)/installed data/pki/ca.pem ## start three nodes with mutual TLS; 
 up-shards: ## start the three nodes of `make up`, and three more as shard 1
 	@exec $(MAKE) --no-print-directory up PROCFILE=deploy/Procfile.shards
 
-s1n1 s1n2 s1n3: $(VENV)/installed ## restart one node of shard 1
-	@exec honcho -f deploy/Procfile.shards start $@
-
-data/pki/ca.pem: | $(VENV)/installed
-	@distlog certs data/pki
-
 n1 n2 n3: $(VENV)/installed ## restart one node of the Procfile
 	@exec honcho -f $(PROCFILE) start $@
+
+s1n1 s1n2 s1n3: $(VENV)/installed ## restart one node of shard 1
+	@exec honcho -f deploy/Procfile.shards start $@
 
 n1-tls n2-tls n3-tls: $(VENV)/installed data/pki/ca.pem
 	@exec honcho start -f deploy/Procfile.tls $(@:-tls=)
 
-test: $(VENV)/installed-dev ## run the tests in parallel, with a sample of the long ones; TESTS=tests/unit/storage runs some in one process
+data/pki/ca.pem: | $(VENV)/installed
+	@distlog certs data/pki
+
+##@ Test
+
+test: $(VENV)/installed-dev ## run the quick tests, in about five minutes; TESTS=tests/unit/storage runs all tests there, in one process
 	@exec python -m pytest $(or $(TESTS),$(SUITE) -m quick)
 
-test-rest: $(VENV)/installed-dev ## run the tests that `make test` leaves out, with the same sample of seeds; TESTS=tests/page selects
-	@exec python -m pytest $(or $(TESTS),$(SUITE)) -m 'not quick'
+test-replication: $(VENV)/installed-dev ## run the specification of replication, in about a minute
+	@exec python -m pytest tests/replication --verbose
 
-test-fast: $(VENV)/installed-dev ## run the unit tests without the marker `slow`; takes about a minute
+test-fast: $(VENV)/installed-dev ## run only the quick unit tests
 	@exec python -m pytest $(IN_WORKERS) tests/unit -m quick
 
-test-full: $(VENV)/installed-dev ## run the tests with all seeds, and with those that `make test` leaves out
+test-rest: $(VENV)/installed-dev ## run exactly the tests that `make test` leaves out; TESTS=tests/page selects
+	@exec python -m pytest $(or $(TESTS),$(SUITE)) -m 'not quick'
+
+test-all: $(VENV)/installed-dev ## run the tests of both `make test` and `make test-rest`
+	@exec python -m pytest $(or $(TESTS),$(SUITE))
+
+##@ Search for rare faults
+
+soak: $(VENV)/installed-dev ## try new seeds on all cores for MINUTES=30; ONLY=simulation,fuzz,torture,crash-matrix selects
+	@exec python -m tests.soak.run --minutes='$(MINUTES)' --only='$(ONLY)'
+
+simulate: $(VENV)/installed-dev ## run SEEDS=500 schedules and all seeded and property tests in full; SEED=17 runs one schedule; ABLATE=all disables each rule
+	@python -m tests.simulation.campaign --seeds $(SEEDS) --first-seed $(FIRST_SEED) \
+	    $(if $(SEED),--seed $(SEED)) $(if $(ABLATE),--ablate $(ABLATE))
+	$(if $(SEED)$(ABLATE),,python -m pytest $(IN_WORKERS) --full-counts -k 'seed or hypothesis or simulation' \
+	    --ignore tests/simulation/schedules/test_cluster_simulation.py --timeout 0)
+
+fuzz: $(VENV)/installed-dev ## fuzz the parsers and the HTTP API (INPUTS=100000) and the peer port (FRAME_SEEDS=200), and flood nodes with valid requests (FLOOD_SEEDS=3)
+	python -m pytest tests/fuzz/parsers -s --inputs $(INPUTS) --first-seed $(FIRST_SEED) --timeout 0
+	python -m pytest tests/system/http/test_http_api.py -k description --full-counts --inputs $(INPUTS) --first-seed $(FIRST_SEED) --timeout 0
+	python -m pytest tests/fuzz --ignore tests/fuzz/parsers --ignore tests/fuzz/flood --full-counts --seeds $(FRAME_SEEDS) --first-seed $(FIRST_SEED) --timeout 0
+	python -m pytest tests/fuzz/flood --full-counts --full-limits --seeds $(FLOOD_SEEDS) --first-seed $(FIRST_SEED) --timeout 0
+
+torture: $(VENV)/installed-dev ## run the replication and system tests with ROUNDS=60 of kill -9 and a lag of MISSED_MIB=1536
+	python -m pytest tests/replication tests/system --full-counts --rounds $(ROUNDS) --missed-mib $(MISSED_MIB) --timeout 0
+	python -m pytest tests/system/shards/drills.py --timeout 0
+
+crash-matrix: $(VENV)/installed-dev ## run the whole crash matrix: damage every byte, and crash at every disk operation
+	python -m pytest tests/crash tests/unit/storage/test_log_model.py tests/unit/storage/test_verified.py \
+	    tests/unit/storage/journal/test_journal_recovery.py tests/unit/offline/test_verify_after_crash.py tests/simulation/failover/test_offline.py \
+	    --full-matrix --full-counts --timeout 0
+
+small-disk: $(VENV)/installed-dev ## test catch-up on a small disk after a lag of MISSED_MIB=1536; needs root and twice that much memory
+	python -m pytest tests/system/failover/test_catch_up.py -k no_space --full-counts --missed-mib $(MISSED_MIB) --timeout 0
+
+test-full: $(VENV)/installed-dev ## run the tests of `make test-all` with all their seeds
 	@exec python -m pytest $(or $(TESTS),$(SUITE)) --full-counts --timeout 1200
+
+##@ Test with other programs
 
 test-clients: $(VENV)/installed-dev ## install other Kafka clients and run programs with each; needs Go, Node.js, Java and Maven
 	@exec python -m pytest tests/clients --timeout 1200
+
+test-applications: $(VENV)/installed-dev kafka-broker ## install Streams, Flink, Connect, MirrorMaker, Debezium, Quix and Faust, and run each; SHARDS=3 spreads their topics; needs Java, Maven and PostgreSQL
+	@exec python -m pytest $(or $(TESTS),tests/applications) --timeout 1800
 
 test-s3: $(VENV)/installed-dev ## run the tests of backups and archives against a real S3 server; needs SeaweedFS, and says how to install it
 	@exec python -m tests.support.s3_server $(TESTS)
@@ -94,14 +139,25 @@ test-s3: $(VENV)/installed-dev ## run the tests of backups and archives against 
 test-deploy: $(BIN)/python ## run the manual's commands on Docker, systemd and Kubernetes; SCENARIOS=compose selects; needs root, and names what else
 	@PYTHON=$(CURDIR)/$(BIN)/python exec tests/system/deploy/engines/run.sh $(VENV)/engines $(SCENARIOS)
 
-test-applications: $(VENV)/installed-dev kafka-broker ## install Streams, Flink, Connect, MirrorMaker, Debezium, Quix and Faust, and run each; SHARDS=3 spreads their topics; needs Java, Maven and PostgreSQL
-	@exec python -m pytest $(or $(TESTS),tests/applications) --timeout 1800
+kafka-parity: $(VENV)/installed-dev kafka-broker ## record the answers of Kafka 4 and 3.9 again, and compare distlog's; APIS=Fetch selects; needs Java and Maven
+	mvn --quiet --batch-mode --file benchmarks/kafka_broker/pom.xml dependency:copy-dependencies \
+	    -Dkafka.version=3.9.1 -DoutputDirectory=$(CURDIR)/$(VENV)/kafka-broker-3.9
+	python -m tests.compat.kafka_parity.record $(APIS)
+	python -m pytest tests/compat/kafka_parity
 
-test-newest: $(UV) ## run all tests in a separate environment with the newest allowed dependencies
-	@mkdir -p $(VENV)/newest
-	@$(RESOLVE) $(VENV)/newest/$(LOCK) --upgrade
-	@diff $(LOCK) $(VENV)/newest/$(LOCK) | grep == || echo "$(LOCK) has the newest versions"
-	@exec $(MAKE) --no-print-directory test test-rest VENV=$(VENV)/newest LOCK=$(VENV)/newest/$(LOCK)
+kafka-tools: $(BIN)/python ## fetch Kafka's own command line tools for the tests; needs Java and Maven
+	mvn --quiet --batch-mode --file tests/system/java/pom.xml dependency:copy-dependencies \
+	    -DoutputDirectory=$(CURDIR)/$(VENV)/kafka-tools
+
+java-avro: $(BIN)/python ## fetch Java's Avro, which the tests compare with the registry's rules; needs Java and Maven
+	mvn --quiet --batch-mode --file tests/unit/schemas/java/pom.xml dependency:copy-dependencies \
+	    -DoutputDirectory=$(CURDIR)/$(VENV)/java-avro
+
+kafka-broker: $(BIN)/python ## fetch the Kafka broker that `make bench` compares distlog with; needs Java and Maven
+	mvn --quiet --batch-mode --file benchmarks/kafka_broker/pom.xml dependency:copy-dependencies \
+	    -DoutputDirectory=$(CURDIR)/$(VENV)/kafka-broker
+
+##@ Check and format
 
 check: $(VENV)/installed-dev ## check style, tidiness, types, generated code, the public API and the manual's links; changes no files
 	ruff check
@@ -123,76 +179,43 @@ fix: $(VENV)/installed-dev ## format the code and apply the linter's fixes
 	ruff check --fix
 	ruff format
 
-lock: $(UV) ## lock changed dependencies of pyproject.toml and keep all other versions
-	@$(RESOLVE) $(LOCK)
-
-upgrade: $(UV) ## lock the newest allowed versions; try them first with `make test-newest`
-	@$(RESOLVE) $(LOCK) --upgrade
-
-metrics: $(VENV)/installed-dev ## write docs/operate/metrics.md from the table of metrics
-	@exec python -m docs.generate.metrics_page
-
-reference: $(VENV)/installed-dev ## write the manual's pages of settings, limits and errors from the code
-	@exec python -m docs.generate.reference
+##@ Generate files
 
 api: $(VENV)/installed-dev ## write SyncClient from Client, and record the public API in docs/reference/api.txt
 	python -m docs.generate.sync_client
 	python -m docs.generate.public_api
 
-docs: $(VENV)/installed-dev ## build the manual as a site with search and reference, in build/docs/html
-	@exec python -m docs.site.build
-
 proto: $(VENV)/installed-dev ## generate distlog/api from proto/, and Kafka's messages from kio
 	python proto/generate.py
 	python proto/kafka_messages.py
 
-kafka-tools: $(BIN)/python ## fetch Kafka's own command line tools for the tests; needs Java and Maven
-	mvn --quiet --batch-mode --file tests/system/java/pom.xml dependency:copy-dependencies \
-	    -DoutputDirectory=$(CURDIR)/$(VENV)/kafka-tools
+reference: $(VENV)/installed-dev ## write the manual's pages of settings, limits and errors from the code
+	@exec python -m docs.generate.reference
 
-java-avro: $(BIN)/python ## fetch Java's Avro, which the tests compare with the registry's rules; needs Java and Maven
-	mvn --quiet --batch-mode --file tests/unit/schemas/java/pom.xml dependency:copy-dependencies \
-	    -DoutputDirectory=$(CURDIR)/$(VENV)/java-avro
-
-kafka-broker: $(BIN)/python ## fetch the Kafka broker that `make bench` compares distlog with; needs Java and Maven
-	mvn --quiet --batch-mode --file benchmarks/kafka_broker/pom.xml dependency:copy-dependencies \
-	    -DoutputDirectory=$(CURDIR)/$(VENV)/kafka-broker
-
-kafka-parity: $(VENV)/installed-dev kafka-broker ## record the answers of Kafka 4 and 3.9 again, and compare distlog's; APIS=Fetch selects; needs Java and Maven
-	mvn --quiet --batch-mode --file benchmarks/kafka_broker/pom.xml dependency:copy-dependencies \
-	    -Dkafka.version=3.9.1 -DoutputDirectory=$(CURDIR)/$(VENV)/kafka-broker-3.9
-	python -m tests.compat.kafka_parity.record $(APIS)
-	python -m pytest tests/compat/kafka_parity
+metrics: $(VENV)/installed-dev ## write docs/operate/metrics.md from the table of metrics
+	@exec python -m docs.generate.metrics_page
 
 chart: $(VENV)/installed-dev ## render the Helm chart for its tests; needs Helm 3
 	@exec python -m tests.system.deploy.charts
 
-release: $(VENV)/installed-dev ## build wheel, source archive and image context in dist/, and try the wheel in an empty environment
-	@exec python deploy/release.py
+docs: $(VENV)/installed-dev ## build the manual as a site with search and reference, in build/docs/html
+	@exec python -m docs.site.build
 
-simulate: $(VENV)/installed-dev ## run SEEDS=500 schedules and all seeded and property tests in full; SEED=17 runs one schedule; ABLATE=all disables each rule
-	@python -m tests.simulation.campaign --seeds $(SEEDS) --first-seed $(FIRST_SEED) \
-	    $(if $(SEED),--seed $(SEED)) $(if $(ABLATE),--ablate $(ABLATE))
-	$(if $(SEED)$(ABLATE),,python -m pytest $(IN_WORKERS) --full-counts -k 'seed or hypothesis or simulation' \
-	    --ignore tests/simulation/schedules/test_cluster_simulation.py --timeout 0)
+##@ Update dependencies
 
-fuzz: $(VENV)/installed-dev ## fuzz the parsers and the HTTP API (INPUTS=100000) and the peer port (FRAME_SEEDS=200), and flood nodes with valid requests (FLOOD_SEEDS=3)
-	python -m pytest tests/fuzz/parsers -s --inputs $(INPUTS) --first-seed $(FIRST_SEED) --timeout 0
-	python -m pytest tests/system/http/test_http_api.py -k description --full-counts --inputs $(INPUTS) --first-seed $(FIRST_SEED) --timeout 0
-	python -m pytest tests/fuzz --ignore tests/fuzz/parsers --ignore tests/fuzz/flood --full-counts --seeds $(FRAME_SEEDS) --first-seed $(FIRST_SEED) --timeout 0
-	python -m pytest tests/fuzz/flood --full-counts --full-limits --seeds $(FLOOD_SEEDS) --first-seed $(FIRST_SEED) --timeout 0
+lock: $(UV) ## lock changed dependencies of pyproject.toml and keep all other versions
+	@$(RESOLVE) $(LOCK)
 
-torture: $(VENV)/installed-dev ## run the system tests with ROUNDS=60 of kill -9 and a lag of MISSED_MIB=1536
-	python -m pytest tests/system --full-counts --rounds $(ROUNDS) --missed-mib $(MISSED_MIB) --timeout 0
-	python -m pytest tests/system/shards/drills.py --timeout 0
+test-newest: $(UV) ## run all tests in a separate environment with the newest allowed dependencies
+	@mkdir -p $(VENV)/newest
+	@$(RESOLVE) $(VENV)/newest/$(LOCK) --upgrade
+	@diff $(LOCK) $(VENV)/newest/$(LOCK) | grep == || echo "$(LOCK) has the newest versions"
+	@exec $(MAKE) --no-print-directory test-all VENV=$(VENV)/newest LOCK=$(VENV)/newest/$(LOCK)
 
-small-disk: $(VENV)/installed-dev ## test catch-up on a small disk after a lag of MISSED_MIB=1536; needs root and twice that much memory
-	python -m pytest tests/system/failover/test_catch_up.py -k no_space --full-counts --missed-mib $(MISSED_MIB) --timeout 0
+upgrade: $(UV) ## lock the newest allowed versions; try them first with `make test-newest`
+	@$(RESOLVE) $(LOCK) --upgrade
 
-crash-matrix: $(VENV)/installed-dev ## run the whole crash matrix: damage every byte, and crash at every disk operation
-	python -m pytest tests/crash tests/unit/storage/test_log_model.py tests/unit/storage/test_verified.py \
-	    tests/unit/storage/journal/test_journal_recovery.py tests/unit/offline/test_verify_after_crash.py tests/simulation/failover/test_offline.py \
-	    --full-matrix --full-counts --timeout 0
+##@ Measure, release and clean up
 
 bench: $(VENV)/installed-dev ## run all benchmarks, and write the tables of docs/operate/performance.md; BENCH=--full or BENCH=--quick
 	python -m benchmarks.usual --write $(BENCH)
@@ -219,6 +242,9 @@ bench: $(VENV)/installed-dev ## run all benchmarks, and write the tables of docs
 	python -m benchmarks.schemas $(BENCH)
 	python -m benchmarks.where_time_goes $(BENCH)
 	python -m benchmarks.request_growth
+
+release: $(VENV)/installed-dev ## build wheel, source archive and image context in dist/, and try the wheel in an empty environment
+	@exec python deploy/release.py
 
 clean: ## delete .venv, build output, caches, and the data of the three nodes
 	rm -rf $(VENV) build dist *.egg-info data .pytest_cache .mypy_cache .ruff_cache .hypothesis

@@ -24,6 +24,15 @@ from tests.support.crash_tally import CrashTally
 from tests.support.stores import new_store_url
 
 UNIT_TESTS = Path(__file__).parent / "unit"
+MARKERS = (
+    "quick: runs in `make test`, and not in `make test-rest`",
+    "slow: a unit test or replication test that is not `quick`",
+    "torture: kills real processes under load; `make soak` repeats it",
+    "seeded: takes `seed` or `first_seed`, so `make soak` can vary it; set automatically",
+    "object_store: takes `store_url`, so `make test-s3` runs it; set automatically",
+    "seeds(count, sample=, quick=): the number of seeds in full (default: 20), in CI (default: a "
+    "quarter), and how many of these are `quick`",
+)
 # These tests have the marker `quick`, unless they are marked `slow`.
 QUICK_BY_DEFAULT = ("tests/unit/", "tests/replication/")
 # The long tests.  Tests with real processes wait for half of their time.  The others only compute.
@@ -34,6 +43,8 @@ FREEZE_MODULE_COUNT = 100
 frozen_key = pytest.StashKey[int]()
 # Otherwise NumPy starts threads that spin for a while, in every process that imports it.
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+# gRPC's threads also log between tests, when pytest captures nothing.
+os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 # These install other programs, and have targets of their own.
 collect_ignore = ["clients", "applications"]
 
@@ -96,14 +107,8 @@ def pytest_configure(config: pytest.Config) -> None:
     sample.configure_hypothesis(config)
     config.pluginmanager.register(counted)
     config.pluginmanager.register(overdue)
-    config.addinivalue_line("markers", "object_store: takes `store_url`, so `make test-s3` runs it")
-    config.addinivalue_line("markers", "quick: runs in `make test`, and not in `make test-rest`")
-    config.addinivalue_line("markers", "slow: a unit test or replication test that is not `quick`")
-    config.addinivalue_line(
-        "markers",
-        "seeds(count, sample): the number of seeds in full (default: 20) and in CI "
-        "(default: a quarter)",
-    )
+    for marker in MARKERS:
+        config.addinivalue_line("markers", marker)
 
 
 def pytest_report_header() -> str:
@@ -164,8 +169,14 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "seed" not in metafunc.fixturenames or any("seed" in names_of(mark) for mark in marks):
         return
     mark = metafunc.definition.get_closest_marker("seeds", pytest.mark.seeds(20).mark)
-    seeds = sample.seeds(metafunc.config, *mark.args, **mark.kwargs)
-    metafunc.parametrize("seed", seeds, ids=lambda seed: f"seed={seed}")
+    seeds = sample.seeds(metafunc.config, *mark.args, mark.kwargs.get("sample", 0))
+    cases = []
+    for number, seed in enumerate(seeds):
+        seed_marks = [pytest.mark.seeded]
+        if number < mark.kwargs.get("quick", 0):
+            seed_marks.append(pytest.mark.quick)
+        cases.append(pytest.param(seed, id=f"seed={seed}", marks=seed_marks))
+    metafunc.parametrize("seed", cases)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -188,6 +199,8 @@ def order_for_workers(items: list[pytest.Item]) -> None:
 def pytest_itemcollected(item: pytest.Item) -> None:
     if "store_url" in getattr(item, "fixturenames", ()):
         item.add_marker("object_store")
+    if "first_seed" in getattr(item, "fixturenames", ()):
+        item.add_marker("seeded")
     if item.nodeid.startswith(QUICK_BY_DEFAULT) and item.get_closest_marker("slow") is None:
         item.add_marker("quick")
 
@@ -211,6 +224,12 @@ def names_of(mark: pytest.Mark) -> list[str]:
 
 
 @pytest.fixture
+def first_seed(request: pytest.FixtureRequest) -> int:
+    """The number that a test adds to seeds of its own: `--first-seed`."""
+    return int(request.config.getoption("--first-seed"))
+
+
+@pytest.fixture
 def rounds(request: pytest.FixtureRequest) -> int:
     """How many rounds of kill -9 a system test runs: `--rounds`."""
     return int(request.config.getoption("--rounds"))
@@ -229,8 +248,5 @@ def pytest_runtest_makereport(
     """Print the command that reproduces each failure."""
     report = yield
     if report.failed:
-        seeded = getattr(item, "callspec", None)
-        seed = seeded.params.get("seed") if seeded else None
-        selection = "" if seed is None else f" --first-seed {seed} --seeds 1"
-        report.sections.append(("to repeat it", f"python -m pytest '{item.nodeid}'{selection}"))
+        report.sections.append(("to repeat it", sample.repeat_command(item)))
     return report

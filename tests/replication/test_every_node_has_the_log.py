@@ -1,4 +1,7 @@
-"""Three real nodes behave as three nodes of distlog's predecessor did."""
+"""Every running node serves each acknowledged record, and lists its peers.
+
+`test_followers.py` checks on virtual time that a record is readable within half a second.
+"""
 
 from __future__ import annotations
 
@@ -11,10 +14,9 @@ import grpc.aio
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.client.client import Client
-from tests.support.process_cluster import NODE_IDS, ProcessCluster, until
+from tests.support.process_cluster import NODE_IDS, TIMEOUT_S, ProcessCluster, until
 from tests.system.stored_log import read_stored_log
 
-READABLE_WITHIN_S = 0.5
 APPEND_COUNT = 50
 
 
@@ -33,7 +35,7 @@ class Readers:
         await asyncio.gather(*(channel.close() for channel in self._channels.values()))
 
     async def all_read(self, offset: int, value: bytes) -> None:
-        """Fail unless every node returns this record within half a second."""
+        """Fail unless every node returns this record from its own log, without a further append."""
         loop = asyncio.get_running_loop()
         begin = loop.time()
         request = log_pb2.ConsumeRequest(
@@ -46,7 +48,7 @@ class Readers:
         assert [answer.record for answer in answers] == [value] * len(answers)
 
     async def _read(self, channel: grpc.aio.Channel, request: log_pb2.ConsumeRequest) -> Any:
-        return await log_pb2_grpc.LogStub(channel).Consume(request, timeout=READABLE_WITHIN_S)
+        return await log_pb2_grpc.LogStub(channel).Consume(request, timeout=TIMEOUT_S)
 
 
 async def append_and_read(client: Client, readers: Readers, name: str) -> None:

@@ -19,8 +19,8 @@ SENT = "counted"
 class Counted:
     """The counts of one process, or of all processes that have reported to it."""
 
-    def __init__(self, *, full_matrix: bool) -> None:
-        self.crashes = CrashTally(full=full_matrix)
+    def __init__(self, *, full_matrix: bool, first_seed: int = 0) -> None:
+        self.crashes = CrashTally(full=full_matrix, has_floors=first_seed == 0)
         self.schedules = Summary()
         # Measurements that are only printed.
         self.figures: list[str] = []
@@ -60,7 +60,10 @@ def of(config: pytest.Config) -> Counted:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.stash[COUNTED] = Counted(full_matrix=bool(config.getoption("--full-matrix")))
+    config.stash[COUNTED] = Counted(
+        full_matrix=bool(config.getoption("--full-matrix")),
+        first_seed=config.getoption("--first-seed"),
+    )
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:

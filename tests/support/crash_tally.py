@@ -18,12 +18,18 @@ SAMPLE_STEP = 5
 class CrashTally:
     """Cases by target (log, journal, checkpoint, data directory) and kind."""
 
-    def __init__(self, *, full: bool) -> None:
+    def __init__(self, *, full: bool, has_floors: bool = True) -> None:
         # Run the complete matrix instead of the sample for CI.
         self.full = full
         # The distance between the cases of a sampled sweep.
         self.step = 1 if full else SAMPLE_STEP
+        # The minimums were counted with the usual seeds.  Other seeds draw shorter workloads too.
+        self._has_floors = has_floors
         self._counts: Counter[tuple[str, str]] = Counter()
+
+    def seeds(self, first_seed: int, full_count: int, sample: Iterable[int]) -> list[int]:
+        """Return the seeds of a sweep's workloads, counted from `first_seed`."""
+        return [first_seed + each for each in (range(full_count) if self.full else sample)]
 
     def count(self, target: str, kind: str, cases: int = 1) -> None:
         """Add cases that were opened and checked."""
@@ -35,6 +41,8 @@ class CrashTally:
     def require(self, target: str, kind: str, floor: int) -> None:
         """Fail if a kind has too few cases."""
         found = self.cases(target, kind)
+        if not self._has_floors:
+            floor = 1
         assert found >= floor, f"{target}: only {found} cases of {kind!r}, not {floor}"
 
     def require_sampled(self, target: str, kind: str, floor: int) -> None:

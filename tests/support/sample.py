@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import shlex
+import sys
+
 import hypothesis
 import pytest
 
@@ -32,6 +36,25 @@ def examples(full_count: int) -> int:
     """Return `max_examples` for a property test that has `full_count` examples."""
     is_full = hypothesis.settings().max_examples >= EXAMPLE_COUNT
     return full_count if is_full else sampled(full_count, EXAMPLE_COUNT_MIN)
+
+
+def repeat_command(item: pytest.Item) -> str:
+    """Return the shell command that runs one test again, with the same seed and sizes."""
+    config = item.config
+    path = os.path.relpath(item.path, config.invocation_params.dir)
+    name = item.nodeid.partition("::")[2]
+    words = [sys.executable, "-m", "pytest", f"{path}::{name}"]
+    parameters = item.callspec.params if hasattr(item, "callspec") else {}
+    if "seed" in parameters:
+        words += [f"--first-seed={parameters['seed']}", "--seeds=1"]
+    elif first_seed := config.getoption("--first-seed"):
+        words.append(f"--first-seed={first_seed}")
+    if inputs := config.getoption("--inputs"):
+        words.append(f"--inputs={inputs}")
+    if "rounds" in getattr(item, "fixturenames", ()):
+        words.append(f"--rounds={config.getoption('--rounds')}")
+    words += filter(config.getoption, ("--full-counts", "--full-limits", "--full-matrix"))
+    return shlex.join(words)
 
 
 def configure_hypothesis(config: pytest.Config) -> None:

@@ -27,25 +27,23 @@ def cut_switch(life: SwitchLife, seed: int, *, full: bool) -> int:
     return cut_everywhere(life, seed, count=1, full=full, singles_every=6)
 
 
-def test_power_cut_leaves_old_or_new_state(
-    tally: CrashTally,
-) -> None:
+def test_power_cut_leaves_old_or_new_state(tally: CrashTally, first_seed: int) -> None:
     kind = "power cut at every operation of copy and switch"
-    for seed in range(8) if tally.full else range(1):
+    for seed in tally.seeds(first_seed, 8, sample=range(1)):
         tally.count("switch", kind, cut_switch(SwitchLife(), seed, full=tally.full))
     tally.require("switch", kind, 600)
 
 
-def test_kill_leaves_old_or_new_state(tally: CrashTally) -> None:
+def test_kill_leaves_old_or_new_state(tally: CrashTally, first_seed: int) -> None:
     kind = "killed at every operation of copy and switch"
-    for seed in range(8) if tally.full else range(2):
+    for seed in tally.seeds(first_seed, 8, sample=range(2)):
         tally.count("switch", kind, kill_everywhere(SwitchLife(), seed))
     tally.require("switch", kind, 200)
 
 
-def test_survives_second_crash_during_recovery(tally: CrashTally) -> None:
+def test_survives_second_crash_during_recovery(tally: CrashTally, first_seed: int) -> None:
     kind = "second crash at every operation of the start after a switch"
-    for seed in range(3) if tally.full else range(1):
+    for seed in tally.seeds(first_seed, 3, sample=range(1)):
         step = 1 if tally.full else 91
         tally.count("switch", kind, crash_twice(SwitchLife(), seed, two_cuts, step=step))
     tally.require("switch", kind, 300)

@@ -63,18 +63,22 @@ def lose_one_everywhere(life: Any, seed: int, step: int = 1) -> int:
 
 
 @pytest.mark.parametrize("name", LIVES)
-def test_survives_loss_of_either_disks_cache(name: str, tally: CrashTally) -> None:
+def test_survives_loss_of_either_disks_cache(name: str, tally: CrashTally, first_seed: int) -> None:
     (begin, step) = LIVES[name]
     kind = f"{name}: one disk loses its power"
-    tally.count("two disks", kind, lose_one_everywhere(begin(), 0, 1 if tally.full else step))
+    tally.count(
+        "two disks", kind, lose_one_everywhere(begin(), first_seed, 1 if tally.full else step)
+    )
     tally.require("two disks", kind, 200 if tally.full else 10)
 
 
 @pytest.mark.parametrize("name", LIVES)
-def test_survives_power_cut_of_both(name: str, tally: CrashTally) -> None:
+def test_survives_power_cut_of_both(name: str, tally: CrashTally, first_seed: int) -> None:
     (begin, step) = LIVES[name]
     kind = f"{name}: both do, any part kept"
-    cases = cut_everywhere(begin(), 0, count=1, full=tally.full, step=1 if tally.full else step)
+    cases = cut_everywhere(
+        begin(), first_seed, count=1, full=tally.full, step=1 if tally.full else step
+    )
     tally.count("two disks", kind, cases)
     tally.require("two disks", kind, 60 if tally.full else 3)
 
@@ -87,11 +91,13 @@ def test_survives_failed_sync_of_either(name: str, tally: CrashTally) -> None:
     tally.require("two disks", kind, 5)
 
 
-def test_survives_loss_of_one_disk_during_recovery(tally: CrashTally) -> None:
+def test_survives_loss_of_one_disk_during_recovery(tally: CrashTally, first_seed: int) -> None:
     kind = "first start, run: a second loss during the start"
     survivors: Any = TwoDisks.lose_one
     life = on_two_disks(Life())
-    tally.count("two disks", kind, crash_twice(life, 0, survivors, step=5 if tally.full else 123))
+    tally.count(
+        "two disks", kind, crash_twice(life, first_seed, survivors, step=5 if tally.full else 123)
+    )
     tally.require("two disks", kind, 300)
 
 

@@ -20,21 +20,17 @@ from tests.support.damage import READING, files_of, is_change, power_cuts
 from tests.support.simulated_disk import SimulatedDisk
 
 
-def test_survives_power_cut_at_any_operation(
-    tally: CrashTally,
-) -> None:
+def test_survives_power_cut_at_any_operation(tally: CrashTally, first_seed: int) -> None:
     kind = "power cut at every operation, any part kept"
-    for seed in range(8) if tally.full else (3,):
-        life = Life(has_kafka=seed % 2 == 0, is_busy=seed >= 5)
+    for seed in tally.seeds(first_seed, 8, sample=(3,)):
+        life = Life(has_kafka=seed % 2 == 0, is_busy=seed % 8 >= 5)
         tally.count("log", kind, cut_everywhere(life, seed, full=tally.full))
     tally.require("log", kind, 1_500)
 
 
-def test_survives_kill_then_power_cut(
-    tally: CrashTally,
-) -> None:
+def test_survives_kill_then_power_cut(tally: CrashTally, first_seed: int) -> None:
     kind = "killed at every operation, power cut after the recovery"
-    for seed in range(8) if tally.full else (1, 2):
+    for seed in tally.seeds(first_seed, 8, sample=(1, 2)):
         life = Life(has_kafka=seed % 2 == 0, is_busy=seed % 3 == 2)
         tally.count("log", kind, kill_everywhere(life, seed))
     tally.require("log", kind, 600)
@@ -55,9 +51,9 @@ def kill_everywhere(life: Life, seed: int) -> int:
     return cases
 
 
-def test_survives_second_crash_during_recovery(tally: CrashTally) -> None:
+def test_survives_second_crash_during_recovery(tally: CrashTally, first_seed: int) -> None:
     kind = "second crash at every operation of the recovery"
-    for seed in range(4) if tally.full else (1,):
+    for seed in tally.seeds(first_seed, 4, sample=(1,)):
         life = Life(has_kafka=seed % 2 == 0)
         tally.count("log", kind, crash_twice(life, seed, full=tally.full))
     tally.require("log", kind, 400)
@@ -110,11 +106,9 @@ def crash_again(life: Life, disk: SimulatedDisk, random: Random, *, full: bool) 
     return cases
 
 
-def test_failed_sync_data_is_not_trusted(
-    tally: CrashTally,
-) -> None:
+def test_failed_sync_data_is_not_trusted(tally: CrashTally, first_seed: int) -> None:
     kind = "every single sync fails, restart, power cut after it"
-    for seed in range(20) if tally.full else (1, 2):
+    for seed in tally.seeds(first_seed, 20, sample=(1, 2)):
         tally.count("log", kind, fail_every_sync(lambda disk: disk, seed))
     tally.require("log", kind, 120)
 

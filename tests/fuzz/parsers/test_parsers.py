@@ -54,10 +54,9 @@ def shown(data: Any) -> str:
 @pytest.mark.filterwarnings("ignore::cryptography.utils.CryptographyDeprecationWarning")
 @pytest.mark.filterwarnings("ignore::SyntaxWarning")
 def test_every_parser_accepts_or_refuses_any_input(
-    request: pytest.FixtureRequest, tmp_path: Path
+    request: pytest.FixtureRequest, tmp_path: Path, first_seed: int
 ) -> None:
     inputs = int(request.config.getoption("--inputs"))
-    first = int(request.config.getoption("--first-seed"))
     found: list[str] = []
     # Before the limit of memory: Arrow reserves addresses at its first use.
     for parser in parsers(tmp_path).values():
@@ -66,7 +65,7 @@ def test_every_parser_accepts_or_refuses_any_input(
         for parser in parsers(tmp_path).values():
             count = inputs or max(50, SHORT_COUNT // parser.cost)
             began = time.process_time()
-            refused, problem = given(parser, range(first, first + count))
+            refused, problem = given(parser, range(first_seed, first_seed + count))
             elapsed = time.process_time() - began
             print(f"{parser.name:50} {count:7} inputs {refused:7} refused {elapsed:7.1f} s")
             if problem:

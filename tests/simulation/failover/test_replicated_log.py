@@ -15,7 +15,6 @@ from distlog.errors import (
     NoLeader,
     NotLeader,
     OffsetOutOfRange,
-    OutcomeUnknown,
     OutOfSequence,
     Overloaded,
     ProducerUnknown,
@@ -60,15 +59,6 @@ async def test_appends_of_one_step_share_entry_in_order(cluster: SimulatedCluste
 
 
 @run_by(simulated)
-async def test_acked_record_is_soon_readable_everywhere(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
-    await log.writes.propose_append(DEFAULT, block(b"x"))
-    async with asyncio.timeout(0.5):
-        for machine in followers(cluster):
-            await log_of(machine).reads.wait_for(DEFAULT, 0)
-
-
-@run_by(simulated)
 async def test_follower_names_leader_and_address(cluster: SimulatedCluster) -> None:
     await led(cluster)
     leader = cluster.leader()
@@ -99,22 +89,6 @@ def test_unformed_node_names_missing_nodes() -> None:
 
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         runner.run(run())
-
-
-@run_by(simulated)
-async def test_no_majority_acks_nothing_and_leader_quits(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
-    leader = cluster.leader()
-    assert leader is not None
-    for machine in followers(cluster):
-        machine.crash()
-    future = log.writes.propose_append(DEFAULT, block(b"alone"))
-    with pytest.raises(OutcomeUnknown):
-        await future
-    with pytest.raises(NoLeader):
-        log.writes.propose_append(DEFAULT, block(b"later"))
-    await cluster.restart_all()
-    await led(cluster)
 
 
 @run_by(simulated, replicated_log=ReplicatedLogSettings(proposals_size_max=100 << 10))

@@ -16,7 +16,7 @@ from tests.simulation.shards.catalogue_schedule import run_schedule
 ATTEMPT_COUNT = 20
 
 
-@pytest.mark.seeds(40, 1)
+@pytest.mark.seeds(40, sample=1)
 def test_seeded_schedule(seed):
     assert run_schedule(seed)["changes checked"]
 

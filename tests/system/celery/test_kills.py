@@ -24,6 +24,7 @@ WORKER_COUNT = 2
 SENDER_COUNT = 10
 
 
+@pytest.mark.torture
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("shards", [1, 2])
 def test_each_task_ends(shards, request, tmp_path):

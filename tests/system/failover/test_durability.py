@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 
+import pytest
+
 from tests.support.process_cluster import NODE_IDS
 from tests.system.commands import run
 from tests.system.conftest import MakeCluster
@@ -18,13 +20,14 @@ RECORD_COUNT_FACTOR = 200
 SETTINGS = ("--durability", "os", "--checkpoint-interval-s", "0.3")
 
 
+@pytest.mark.torture
 async def test_kill_9_of_all_nodes_loses_no_unsynced_data(
-    make_cluster: MakeCluster, rounds: int
+    make_cluster: MakeCluster, rounds: int, first_seed: int
 ) -> None:
     round_record_count = RECORD_COUNT_FACTOR * rounds
     cluster = make_cluster(NODE_IDS, *SETTINGS)
     cluster.start()
-    async with Load(cluster, producer_count=3, tail_count=1, seed=1) as load:
+    async with Load(cluster, producer_count=3, tail_count=1, seed=first_seed + 1) as load:
         for number in range(ROUNDS):
             await cluster.leader()
             await load.allow(round_record_count)

@@ -6,6 +6,7 @@ import asyncio
 from random import Random
 
 import grpc.aio
+import pytest
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.records.block import Block
@@ -51,8 +52,11 @@ async def sent(
     return taken
 
 
-async def test_shuffled_blocks_are_written_once_in_order(cluster: ProcessCluster) -> None:
-    random = Random(5)
+@pytest.mark.torture
+async def test_shuffled_blocks_are_written_once_in_order(
+    cluster: ProcessCluster, first_seed: int
+) -> None:
+    random = Random(first_seed + 5)
     cluster.start()
     leader = await cluster.leader()
     async with cluster.channel(leader) as channel:

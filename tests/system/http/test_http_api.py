@@ -100,6 +100,7 @@ def test_examples_run_after_those_of_the_readme(api: Api) -> None:
     assert [each["value"]["text"] for each in taken["jobs"]] == ["remind"]
 
 
+@pytest.mark.quick
 def test_records_keep_bytes_nulls_headers_and_times(api: Api) -> None:
     api.call("POST", "topics", {"name": "forms"})
     api.call("POST", "topics/forms/records?key=%C3%A4", data=b"\xff\x00")
@@ -411,13 +412,12 @@ def test_key_and_tail_survive_the_leader(
 
 
 def test_responses_match_the_description(
-    api: Api, tmp_path: Path, request: pytest.FixtureRequest
+    api: Api, tmp_path: Path, request: pytest.FixtureRequest, first_seed: int
 ) -> None:
     """schemathesis makes valid and invalid requests.
 
     A tail never ends, and a transfer would only slow the other requests.
     """
-    seed = request.config.getoption("--first-seed")
     count = request.config.getoption("--inputs") // 500 or 4
     api.call("POST", "topics", {"name": "fuzzed", "partition_count": 2})
     api.call("POST", "topics/fuzzed/records?key=", data=b"\xff")
@@ -442,7 +442,7 @@ def test_responses_match_the_description(
             "--checks",
             checks,
             "--seed",
-            str(seed),
+            str(first_seed),
             "--max-examples",
             str(count),
             "--generation-database",

@@ -117,6 +117,7 @@ def lines_until(process: subprocess.Popen[str], words: str) -> list[str]:
     pytest.fail(f"it ended without {words!r}:\n" + "\n".join(lines))
 
 
+@pytest.mark.quick
 def test_last_line_shows_next_command(up: Up) -> None:
     with up.start() as process:
         lines = lines_until(process, "Next, in another shell")

@@ -27,6 +27,8 @@ FETCHED_AHEAD_S = 2.0
 
 
 # The full counts take over two minutes on two busy cores.
+@pytest.mark.quick
+@pytest.mark.torture
 @pytest.mark.timeout(400)
 def test_each_job_ends_once(request: pytest.FixtureRequest, tmp_path: Path) -> None:
     is_full = request.config.getoption("--full-counts")

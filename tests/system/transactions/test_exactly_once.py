@@ -14,6 +14,7 @@ import sys
 from collections import Counter
 from itertools import cycle, islice
 
+import pytest
 from confluent_kafka import Consumer, KafkaError, TopicPartition
 
 from distlog import Client
@@ -109,6 +110,7 @@ async def kill(what: str, cluster: ProcessCluster, pipeline: Pipeline) -> None:
     cluster.start_missing()
 
 
+@pytest.mark.torture
 def test_each_input_has_exactly_one_result(cluster: ProcessCluster, rounds: int) -> None:
     async def story(client: Client, pipeline: Pipeline) -> None:
         for topic in ("inputs", "results"):

@@ -1,5 +1,7 @@
-"""Repeated kill -9 with records in flight: no acknowledged record is lost, duplicated or reordered.
+"""A killed or frozen leader loses nothing.
 
+The tests kill the leader, a follower and all nodes in turn, with records in flight.  Afterwards
+every node has each acknowledged record once, at its offset, and all nodes have the same files.
 `make torture ROUNDS=60` runs more rounds.
 """
 
@@ -68,16 +70,19 @@ class Torture:
         self.cluster.start(node_id)
 
 
+@pytest.mark.torture
 @pytest.mark.timeout(0)
 @pytest.mark.usefixtures("each_channel")
 async def test_kill_9_keeps_acknowledged_records_exact(
-    make_cluster: MakeCluster, rounds: int, figure: Callable[[str], None]
+    make_cluster: MakeCluster, rounds: int, figure: Callable[[str], None], first_seed: int
 ) -> None:
     cluster = make_cluster(NODE_IDS, *MANY_CHECKPOINTS)
     cluster.start()
     async with (
         asyncio.timeout(60 + rounds * ROUND_TIMEOUT_S),
-        Load(cluster, producer_count=PRODUCER_COUNT, tail_count=TAIL_COUNT, seed=rounds) as load,
+        Load(
+            cluster, producer_count=PRODUCER_COUNT, tail_count=TAIL_COUNT, seed=first_seed
+        ) as load,
     ):
         torture = Torture(cluster, load, ROUND_RECORD_COUNT)
         await torture.run(rounds)
@@ -91,9 +96,12 @@ async def test_kill_9_keeps_acknowledged_records_exact(
 
 
 @pytest.mark.usefixtures("each_channel")
-async def test_paused_deposed_leader_changes_nothing(cluster: ProcessCluster) -> None:
+@pytest.mark.torture
+async def test_paused_deposed_leader_changes_nothing(
+    cluster: ProcessCluster, first_seed: int
+) -> None:
     cluster.start()
-    async with Load(cluster, producer_count=2, tail_count=2, seed=0) as load:
+    async with Load(cluster, producer_count=2, tail_count=2, seed=first_seed) as load:
         leader = await cluster.leader()
         others = [node.node_id for node in cluster if node.node_id != leader]
         await load.allow(PAUSE_RECORD_COUNT)
