@@ -151,6 +151,7 @@ def test_server_flag_works_in_any_position(arguments: list[str]) -> None:
     assert (namespace.server, namespace.action) == ("h:1", "list")
 
 
+@pytest.mark.slow
 def test_a_shell_completes_commands_actions_and_flags(tmp_path: Path) -> None:
     for line, expected in (
         ("distlog to", "topic"),
@@ -391,17 +392,20 @@ def run_signalled(program, number, *arguments):
     return finished.returncode, finished.stdout, finished.stderr
 
 
+@pytest.mark.slow
 @each_signal
 def test_signal_ends_a_starting_node_even_inside_a_library(number):
     assert run_signalled(SIGNAL_IN_A_LIBRARY, number, "serve") == (128 + number, "", "")
 
 
+@pytest.mark.slow
 @each_signal
 def test_signal_at_the_exit_keeps_the_result(number):
     result = run_signalled(SIGNAL_AT_THE_EXIT, number, "version")
     assert result == (0, f"distlog {__version__}\n", "")
 
 
+@pytest.mark.slow
 @each_signal
 @pytest.mark.parametrize("command", ["serve", "nonsense"])
 def test_signal_at_the_exit_keeps_the_error(number, command):
@@ -411,6 +415,7 @@ def test_signal_at_the_exit_keeps_the_error(number, command):
     assert error.count("\n") == 1
 
 
+@pytest.mark.slow
 @each_signal
 def test_signal_just_before_or_after_the_command_is_quiet(number):
     assert run_signalled(SIGNAL_AROUND_THE_COMMAND, number, "version") == (128 + number, "", "")

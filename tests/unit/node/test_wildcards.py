@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from distlog.base.runtime import TcpNetwork
 from distlog.server.grpc.listen import Listener
 from tests.support.one_node import OneNode
 from tests.support.own_network import needs_own_network, run_in_own_network
 
 
+@pytest.mark.slow
 @needs_own_network
 def test_either_wildcard_binds_both_families(tmp_path: Path) -> None:
     run_in_own_network(reach_all, tmp_path)

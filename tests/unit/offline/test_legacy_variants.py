@@ -156,6 +156,7 @@ def test_wrong_index_is_noted(legacy_path: Path, capsys: Capture, index: str) ->
 # --- The store ------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_truncated_store_keeps_earlier_records() -> None:
     files = segment(0, RECORDS)
     ends = list(accumulate(8 + len(record) for record in RECORDS))

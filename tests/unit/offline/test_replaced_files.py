@@ -158,6 +158,7 @@ def test_other_flags_name_the_one_that_works(data: Path, capsys) -> None:
     assert "--records" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_interrupted_recovery_loses_no_record() -> None:
     disk = SimulatedDisk()
     cases = []

@@ -209,6 +209,7 @@ def for_fastavro(schema, reader):
     return json.loads(text)
 
 
+@pytest.mark.slow
 @pytest.mark.seeds(40, sample=1)
 def test_fastavro_reads_old_records(seed):
     for reader, writer, value, payload in records(seed, 40):

@@ -214,6 +214,7 @@ def test_wire_header():
         assert read_indexes(written + b"x") == (indexes, len(written))
 
 
+@pytest.mark.slow
 def test_client_imports_no_schema_library():
     program = (
         "import sys, distlog.client; print(*{'avro', 'fastavro', 'grpc_tools.protoc', "

@@ -182,6 +182,7 @@ def json_value(source, depth=0):
     }
 
 
+@pytest.mark.slow
 @pytest.mark.seeds(100, sample=1)
 def test_json_reader_accepts_values_of_writer(seed):
     source = Random(seed)

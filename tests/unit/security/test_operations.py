@@ -240,6 +240,7 @@ CATCHING_UP = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_open", [False, True], ids=["old rules", "no rules yet"])
 @run_by(serve)
 async def test_changes_are_decided_after_catching_up(ports: Ports, *, is_open: bool) -> None:

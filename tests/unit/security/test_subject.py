@@ -64,6 +64,7 @@ def test_name_invalid_in_policy_gives_no_subject(name: bytes) -> None:
     assert subject_of(context) == ANONYMOUS
 
 
+@pytest.mark.slow
 def test_name_allows_only_printable_characters() -> None:
     """The rule must not depend on Python's Unicode version.
 

@@ -286,6 +286,7 @@ def test_file_of_keys_names_its_mistake(tmp_path):
         source.fetch()
 
 
+@pytest.mark.slow
 def test_keys_come_by_discovery_and_safe_redirects():
     def fetch(issuer: str, url: str | None = None) -> bytes:
         return url_source(issuer, url, None, SystemClock()).fetch()

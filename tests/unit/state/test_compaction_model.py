@@ -291,11 +291,13 @@ def run_model(seed: int) -> Counter[str]:
     return model.counts
 
 
+@pytest.mark.slow
 @pytest.mark.seeds(24, sample=2)
 def test_any_reader_builds_the_table_of_a_dict(seed: int) -> None:
     assert run_model(seed)["passes"]
 
 
+@pytest.mark.slow
 def test_model_reaches_every_case() -> None:
     counts = run_model(1000) + run_model(1001)
     assert min(counts[name] for name in ("passes", "expired", "aborted", "slow reads")) >= 5, counts

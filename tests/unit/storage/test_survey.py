@@ -206,6 +206,7 @@ def test_reserved_space_is_no_difference() -> None:
     assert differences(disk) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("suffix", EXTENSIONS)
 def test_changed_byte_is_located(suffix: str) -> None:
     disk = two_logs(12, 12)

@@ -363,6 +363,7 @@ def test_quarantined_segment_is_skipped_unopened() -> None:
         log.plan_time_search(40).run()
 
 
+@pytest.mark.slow
 def test_damaged_row_never_gives_wrong_result() -> None:
     timestamps = list(range(100, 1100, 10))
     random = Random(5)

@@ -76,6 +76,7 @@ def run_suite(directory: Path, **modules: str) -> str:
     ).stdout
 
 
+@pytest.mark.slow
 def test_nodes_restart_only_when_the_override_changes(tmp_path: Path) -> None:
     output = run_suite(tmp_path, test_a=PLAIN, test_b=OVERRIDE + OVERRIDING, test_c=PLAIN)
     assert "9 passed" in output, output

@@ -109,6 +109,7 @@ def test_disabled_sdk_records_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     assert tracer_of(TracerProvider(shutdown_on_exit=False)) is NO_TRACER
 
 
+@pytest.mark.slow
 def test_opentelemetry_is_imported_only_if_needed() -> None:
     script = """
 import asyncio, sys

@@ -46,6 +46,7 @@ def said(cluster: Cluster, capsys: pytest.CaptureFixture[str], *arguments: str) 
     return capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_a_group_prints_each_record_once(distlog: Cluster, topic: str) -> None:
     first = consumed(distlog, topic, "--group", "printers", "--count", "2")
     assert len(first) == 2

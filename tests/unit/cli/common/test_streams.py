@@ -38,6 +38,7 @@ def test_partial_writes_lose_nothing() -> None:
     assert got == [content]
 
 
+@pytest.mark.slow
 async def test_unbuffered_nonblocking_pipe_loses_nothing() -> None:
     async with FakeCluster() as cluster:
         cluster.fill([b"x" * 1000] * 500)
@@ -73,6 +74,7 @@ async def test_idle_tail_ends_when_reader_closes() -> None:
         assert (finished.code, finished.error) == (0, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("closed", [">&-", "<&- >&- 2>&-"])
 def test_command_with_closed_stdout_succeeds(closed: str) -> None:
     command = [sys.executable, "-m", "distlog", "--version"]
@@ -80,6 +82,7 @@ def test_command_with_closed_stdout_succeeds(closed: str) -> None:
     assert done.returncode == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", ["-u -m distlog --version", "-m distlog consume --help"])
 def test_a_full_disk_fails_a_command(arguments: str) -> None:
     with open("/dev/full", "wb") as full:
@@ -98,6 +101,7 @@ def test_help_into_closed_pipe_succeeds() -> None:
     assert (done.returncode, done.stderr) == (0, b"")
 
 
+@pytest.mark.slow
 async def test_sigterm_works_as_pid_1_and_in_background() -> None:
     async with FakeCluster() as cluster:
         cluster.fill([b"one"])

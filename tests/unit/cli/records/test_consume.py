@@ -230,6 +230,7 @@ async def test_follow_prints_at_once_until_interrupted() -> None:
         assert (finished.code, finished.output, finished.error) == (130, b"", "")
 
 
+@pytest.mark.slow
 async def test_closed_pipe_is_not_an_error() -> None:
     async with FakeCluster() as cluster:
         # More than a pipe holds.

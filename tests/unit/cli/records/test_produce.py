@@ -165,6 +165,7 @@ async def test_input_error_follows_earlier_lines(tmp_path: Path) -> None:
         assert str(refusal) in str(summary.error), "the limit is that of the cluster"
 
 
+@pytest.mark.slow
 async def test_giving_up_reports_uncertain_lines(tmp_path: Path, monkeypatch) -> None:
     loop = asyncio.get_running_loop()
     now = loop.time
@@ -303,6 +304,7 @@ async def test_piped_input_is_produced_silently(tmp_path: Path) -> None:
         assert finished.error.count("\n") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 async def test_interrupt_reports_written_line_count(number: signal.Signals) -> None:
     async with FakeCluster() as cluster:
@@ -345,6 +347,7 @@ async def test_second_interrupt_says_that_lines_may_be_written(
     )
 
 
+@pytest.mark.slow
 async def test_progress_is_shown_on_a_terminal_only(tmp_path: Path) -> None:
     async with FakeCluster() as cluster:
         terminal, process_side = os.openpty()

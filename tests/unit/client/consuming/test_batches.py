@@ -248,6 +248,7 @@ async def test_read_ahead_does_not_change_results(prefetch_size: int) -> None:
             assert [record.value async for record in consumer] == values[1:]
 
 
+@pytest.mark.slow
 async def test_read_ahead_memory_is_bounded() -> None:
     async with FakeCluster() as cluster, client_of(cluster) as client:
         # More than gRPC and the sockets can buffer for an idle reader.

@@ -64,6 +64,7 @@ async def until_shared(client: Client, *members: GroupConsumer) -> None:
         await client.describe_group(members[0].group)
 
 
+@pytest.mark.slow
 def test_unfinished_record_is_redelivered(distlog: Cluster) -> None:
     async def body(client: Client, topic: str) -> None:
         await fill(client, topic, b"a", b"b")

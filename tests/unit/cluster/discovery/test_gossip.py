@@ -118,6 +118,7 @@ def test_invalid_message_changes_nothing(payload: bytes) -> None:
     assert mine.sightings(0.0) == before
 
 
+@pytest.mark.slow
 @settings(max_examples=examples(300), deadline=None)
 @given(st.binary(max_size=300), st.integers(0, 400), st.integers(0, 255))
 def test_random_bytes_are_accepted_or_refused(noise: bytes, at: int, value: int) -> None:
@@ -408,6 +409,7 @@ def test_news_spreads_at_once_and_kill_in_five_s() -> None:
     on_virtual_time(GossipWorld, story)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("count", "limit"), [(3, 2_500), (5, 6_000), (9, 12_000)])
 def test_an_idle_cluster_costs_a_few_kilobytes_a_second(count: int, limit: int) -> None:
     async def story(world: GossipWorld) -> None:

@@ -125,6 +125,7 @@ def test_consumer_gets_grpc_keys_and_headers(reader: str) -> None:
     assert seen(READERS[reader], b"".join(kafka_frames(batch, 100, 1))) == expected(given)
 
 
+@pytest.mark.slow
 def test_bulk_encoding_matches_single_encoding() -> None:
     values = [b"v" * size for size in (*range(0, 400, 3), 8_180, 8_190, 9_000, 0, 1 << 20)] * 70
     assert encode_values(values) == b"".join(map(encode_record, range(len(values)), values))

@@ -310,6 +310,7 @@ def test_topic_deleted_during_fetch_is_missing() -> None:
     serve(body)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("partition_count", "batch_count"), [(3000, 0), (40, 500)])
 @run_by(serve)
 async def test_large_fetch_yields_to_other_tasks(

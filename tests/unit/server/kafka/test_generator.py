@@ -14,6 +14,7 @@ from tests.support.paths import ROOT
 PACKAGE = "from distlog.server.kafka.messages"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "code",
     [
