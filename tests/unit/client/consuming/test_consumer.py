@@ -141,7 +141,7 @@ async def test_gives_up_when_all_nodes_stall() -> None:
         for node in cluster.nodes:
             node.tail_stops_at = 1
         with pytest.raises(Unreachable, match="did not send offset 1 within"):
-            await values_of(client.consume(end=3, record_timeout_s=0.02))
+            await values_of(client.consume(start=1, end=3, record_timeout_s=0.02))
 
 
 async def test_slow_reader_is_not_a_stalled_node(monkeypatch) -> None:
