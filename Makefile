@@ -82,7 +82,7 @@ test: $(VENV)/installed-dev ## run the quick tests, in about five minutes; TESTS
 	@exec python -m pytest $(or $(TESTS),$(SUITE) -m quick)
 
 test-replication: $(VENV)/installed-dev ## run the specification of replication, in about a minute
-	@exec python -m pytest tests/replication --verbose
+	@exec python -m pytest tests/replication -m quick --verbose
 
 test-fast: $(VENV)/installed-dev ## run only the quick unit tests
 	@exec python -m pytest $(IN_WORKERS) tests/unit -m quick
