@@ -310,6 +310,9 @@ class Client(AdminMethods):
         """Give the producers their last flush, and close every connection."""
         producers = self._producers()
         try:
+            if producers:
+                # In this task, because the end of `asyncio.run` cancels new tasks before they run.
+                await self._backlog.flush_briefly()
             await asyncio.gather(*(each.give_up() for each in producers))
         finally:
             for each in producers:
@@ -722,7 +725,7 @@ class Client(AdminMethods):
 
         Without an end, the iterator waits for new records.
         `Consumer.batches` iterates over whole batches instead.
-        This call sends nothing: the consumer raises errors such as `TopicNotFound` when it is used.
+        The consumer raises errors such as `TopicNotFound` when it is used.
 
         Args:
             topic: The name of the topic.  A group may read several topics.
@@ -731,10 +734,11 @@ class Client(AdminMethods):
             partition: The partition to read.  By default it is the partition that `start` or `end`
                 knows (see `partition_of`), or else all partitions, each in its own order.
             start: An offset that still exists, or "earliest" for the first record that is still
-                kept.  "latest" begins with the records that are written after `async with`, or
-                after the first request for a record.  With several partitions, a dict maps each
-                partition to its offset.  A datetime or a date stands for the first record of each
-                partition with that time or a later one.  A timedelta means that long ago.
+                kept.  "latest" begins with the next record after this call; the async client
+                decides that at the start of the consumer's block, or at the first request for a
+                record.  With several partitions, a dict maps each partition to its offset.  A
+                datetime or a date stands for the first record of each partition with that time or a
+                later one.  A timedelta means that long ago.
             end: An offset up to the high watermark (see `describe_topic`), or a dict or a time as
                 for `start`.  "latest" is the high watermark at the start.  With a time in the
                 future, the iterator waits for new records until then.

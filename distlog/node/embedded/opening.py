@@ -145,6 +145,8 @@ class _SyncClient(SyncClient):
     """A client that starts its node in the event loop's thread."""
 
     def __enter__(self) -> Self:
+        # In this thread, which may hold the lock of `logging` that new loggers need.
+        import_module("distlog.node.embedded.node")
         try:
             self._thread.run(self._client.__aenter__())
         except BaseException:

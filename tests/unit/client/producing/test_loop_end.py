@@ -1,6 +1,7 @@
 """`asyncio.run` ends while a background task still has records in a producer."""
 
 import asyncio
+from contextlib import nullcontext
 
 import pytest
 
@@ -8,7 +9,8 @@ from distlog import Client, SyncClient
 
 
 @pytest.mark.parametrize("cancels_first", [False, True])
-def test_background_task_writes_its_records(distlog, cancels_first, monkeypatch):
+@pytest.mark.parametrize("has_block", [False, True])
+def test_background_task_writes_its_records(distlog, has_block, cancels_first, monkeypatch):
     # A busy machine may pause between the two cancellations.
     for module in "backlog", "producer":
         monkeypatch.setattr(f"distlog.client.producing.{module}.SAME_STOP_S", 60)
@@ -16,7 +18,7 @@ def test_background_task_writes_its_records(distlog, cancels_first, monkeypatch)
     async def work(taken):
         async with Client(distlog.address) as client:
             producer = await client.producer(distlog.topic, linger_s=600)
-            async with producer:
+            async with producer if has_block else nullcontext():
                 await producer.produce(b"a")
                 taken.set()
                 await asyncio.Event().wait()
