@@ -143,7 +143,7 @@ async def test_oversized_batch_is_refused_at_once(records: list[bytes]) -> None:
 
 async def test_a_refused_batch_fails_as_a_whole() -> None:
     async with FakeCluster() as cluster, client_of(cluster) as client:
-        producer = await open_producer(client)
+        producer = await client.open_producer()
         refused = await producer.produce_batch([b"0", bytes(RECORD_SIZE_MAX + 1)])
         behind = await producer.produce_batch([b"1"])
         with pytest.raises(RecordTooLarge):
@@ -193,7 +193,7 @@ async def test_produce_many_yields_after_each_block() -> None:
 
 async def test_large_record_fails_alone_at_older_node() -> None:
     async with FakeCluster() as cluster, client_of(cluster) as client:
-        producer = await open_producer(client)
+        producer = await client.open_producer()
         await producer.produce_many([b"0", b"1", bytes(RECORD_SIZE_MAX + 1), b"3"])
         with pytest.raises(RecordTooLarge):
             await producer.close()
