@@ -226,14 +226,14 @@ def test_early_interruption_cancels_the_wait(log, topic, monkeypatch):
             ends.append(type(error))
             raise
 
-    def interrupt():
+    def interrupt(_callbacks):
         monkeypatch.undo()
         began.wait(TEST_TIMEOUT_S)
         raise KeyboardInterrupt
 
     with log.consume(topic, group=topic) as records:
         # This is the last step of the call that starts the wait.
-        monkeypatch.setattr(log._callbacks, "catch_up", interrupt)
+        monkeypatch.setattr("distlog.client.callback_thread.CallbackThread.catch_up", interrupt)
         with pytest.raises(KeyboardInterrupt):
             records._run(wait())
     assert ends == [asyncio.CancelledError]
