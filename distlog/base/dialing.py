@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import socket
 import threading
 from concurrent.futures import Future
@@ -15,6 +16,9 @@ from typing import Any
 
 # The next address gets its attempt after this time, or as soon as an attempt fails.
 STAGGER_S = 0.25
+# The next answer, by process id, host and port.  It serves all attempts that wait, because a name
+# server may take longer than any one attempt does.
+_LOOKUPS: dict[tuple[int, str, int], Future[list[Any]]] = {}
 
 
 async def dial(
@@ -37,17 +41,27 @@ async def _resolve(host: str, port: int) -> list[Any]:
         return socket.getaddrinfo(
             host.encode(), port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST
         )
-    found = Future[list[Any]]()
-    found.set_running_or_notify_cancel()
+    key = os.getpid(), host, port
+    new = Future[list[Any]]()
+    new.set_running_or_notify_cancel()
+    found = _LOOKUPS.setdefault(key, new)
 
     def ask() -> None:
         try:
-            found.set_result(socket.getaddrinfo(host.encode(), port, type=socket.SOCK_STREAM))
+            addresses = socket.getaddrinfo(host.encode(), port, type=socket.SOCK_STREAM)
         except OSError as error:
-            found.set_exception(OSError(f"DNS resolution failed: {error.strerror}"))
+            if waiting := _LOOKUPS.pop(key, None):
+                waiting.set_exception(OSError(f"DNS resolution failed: {error.strerror}"))
+        else:
+            if waiting := _LOOKUPS.pop(key, None):
+                waiting.set_result(addresses)
 
-    threading.Thread(target=ask, name="distlog resolver", daemon=True).start()
-    return await asyncio.wrap_future(found)
+    try:
+        threading.Thread(target=ask, name="distlog resolver", daemon=True).start()
+    except RuntimeError:
+        # Python 3.12 starts no thread while it exits.
+        ask()
+    return (await asyncio.wrap_future(found)).copy()
 
 
 async def _first_of(addresses: list[Any]) -> socket.socket:

@@ -15,6 +15,7 @@ import contextvars
 import logging
 import os
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, NamedTuple, Protocol, cast
 
 from h2 import events
@@ -93,6 +94,8 @@ class Http2Connection(asyncio.Protocol):
         self.h2 = DrainingConnection(
             H2Configuration(validate_outbound_headers=False, normalize_outbound_headers=False)
         )
+        # A token beyond 4 KiB is encoded for each call, and Huffman's code would take 10 ms for it.
+        vars(self.h2.encoder)["encode"] = partial(self.h2.encoder.encode, huffman=False)
         self._quietly = _quiet_context().run
         self._transport: asyncio.Transport | None = None
         # The streams that have begun, by id.

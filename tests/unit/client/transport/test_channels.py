@@ -2,6 +2,8 @@
 
 import asyncio
 import logging
+import socket
+import threading
 from contextlib import asynccontextmanager, closing, suppress
 from random import Random
 
@@ -212,6 +214,58 @@ async def test_calls_wait_for_the_peers_limit_of_streams():
             assert await asyncio.gather(*map(channel.unary_unary("/s/m"), [b"a"] * 3)) == [b""] * 3
         finally:
             await channel.close()
+
+
+async def test_large_token_is_sent_without_huffmans_slow_code():
+    token = b"a" * 6000
+    received = asyncio.Future()
+
+    async def serve(reader, writer):
+        h2 = H2Connection(H2Configuration(client_side=False))
+        h2.initiate_connection()
+        with closing(writer):
+            writer.write(h2.data_to_send())
+            received.set_result(await reader.readuntil(b"request"))
+
+    async with await asyncio.start_server(serve, "127.0.0.1") as server:
+        channel = Http2Channel(Target(f"127.0.0.1:{server.sockets[0].getsockname()[1]}"), PATIENT)
+        channel.unary_stream("/s/m")(b"request", metadata=[("authorization", token.decode())])
+        data = await received
+        await channel.close()
+    assert token in data
+
+
+async def test_late_answer_of_name_server_serves_the_next_attempt(monkeypatch):
+    loop = asyncio.get_running_loop()
+    questions = asyncio.Queue()
+    resolve = socket.getaddrinfo
+
+    def resolve_slowly(*arguments, **options):
+        if "flags" not in options:
+            may_answer = threading.Event()
+            loop.call_soon_threadsafe(questions.put_nowait, may_answer)
+            may_answer.wait()
+        return resolve(*arguments, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve_slowly)
+    async with served("h2", echo=echo) as (_, channel):
+        channel.unary_stream("/s/echo")(b"a")
+        first = await questions.get()
+        await channel.close()
+        call = channel.unary_stream("/s/echo")(b"b")
+        second = await questions.get()
+        first.set()
+        assert await call.read() == b"b"
+        second.set()
+
+
+async def test_name_resolves_while_no_thread_can_start():
+    async with served("h2", echo=echo) as (_, channel):
+        usual_size = threading.stack_size(1 << 60)
+        try:
+            assert await channel.unary_unary("/s/echo")(b"a") == b"a"
+        finally:
+            threading.stack_size(usual_size)
 
 
 async def test_silent_peer_fails_the_ping():
