@@ -14,6 +14,9 @@ gRPC's fork support starts threads in the child that later crash the process
 from __future__ import annotations
 
 import ctypes
+
+# Its hook for forks must be older than ours, because imports under `lock` need its lock.
+import logging  # noqa: F401
 import os
 import threading
 from collections.abc import Iterator
@@ -50,10 +53,16 @@ class Forks:
         # By process id, because the holder of an inherited lock does not exist here.
         self._locks: dict[int, threading.RLock] = {}
         os.register_at_fork(before=self._find_grpcio, after_in_child=self.notice)
+        os.register_at_fork(
+            before=lambda: self.lock.acquire(), after_in_parent=lambda: self.lock.release()
+        )
 
     @property
     def lock(self) -> threading.RLock:
-        """A lock for the threads of this process."""
+        """A lock for the threads of this process, for which a fork waits.
+
+        Hold it during a late import.  A child would wait for ever for the rest of half a module.
+        """
         return self._locks.setdefault(os.getpid(), threading.RLock())
 
     def pid(self) -> int:

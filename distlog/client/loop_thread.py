@@ -58,6 +58,11 @@ class LoopThread:
         """Whether this is a forked child process, which does not have the thread."""
         return self._pid != FORKS.pid()
 
+    @property
+    def is_current(self) -> bool:
+        """Whether the caller runs in the loop's thread."""
+        return threading.current_thread() is self._thread
+
     def run(self, work: Work[Result]) -> Result:
         """Run a coroutine in the loop; return its result or raise its error.
 
@@ -166,7 +171,7 @@ class LoopThread:
     def _begin(self, call: _Call[Any]) -> None:
         """Start a call in the loop.  The first call creates the loop."""
         FORKS.check(self._pid)
-        if threading.current_thread() is self._thread:
+        if self.is_current:
             problem = (
                 "it was called from one of its own callbacks, which must not wait: call it from "
                 "another thread"
@@ -175,20 +180,31 @@ class LoopThread:
         with self._lock:
             if self.is_ended:
                 raise InvalidRequest("client", "it is closed: make another one")
-            if self._loop is None:
-                with self._diverted_logs():
-                    self._loop = _new_loop()
-                FORKS.opened(self)
-                # A daemon thread: at exit, Python joins all other threads before it runs the
-                # finalizer that ends this thread.
-                self._thread = threading.Thread(
-                    target=self._serve, args=(self._loop,), name="distlog client", daemon=True
-                )
-                self._thread.start()
-                if self._callbacks is not None:
-                    self._callbacks.start()
+            loop = self._loop or self._start()
             # Under the lock, so that `end` waits for this call.
-            self._loop.call_soon_threadsafe(call.begin)
+            loop.call_soon_threadsafe(call.begin)
+
+    def _start(self) -> asyncio.AbstractEventLoop:
+        """Start the loop.  Raises RuntimeError if the process gets no further thread."""
+        with self._diverted_logs():
+            loop = _new_loop()
+        self._loop = loop
+        FORKS.opened(self)
+        # A daemon thread: at exit, Python joins all other threads before it runs the finalizer that
+        # ends this thread.
+        self._thread = threading.Thread(
+            target=self._serve, args=(loop,), name="distlog client", daemon=True
+        )
+        try:
+            self._thread.start()
+        except RuntimeError:
+            # Later calls and `end` would wait for ever for this loop.
+            self._loop = None
+            loop.close()
+            raise
+        if self._callbacks is not None:
+            self._callbacks.start()
+        return loop
 
     def _serve(self, loop: asyncio.AbstractEventLoop) -> None:
         with self._diverted_logs(), asyncio.Runner(loop_factory=lambda: loop) as runner:

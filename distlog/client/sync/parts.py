@@ -46,7 +46,7 @@ def close_with_child(client: object, close: Callable[[], object]) -> None:
     """Call `close` when this process ends, if it is a child of `multiprocessing`.
 
     Such a child may end without running `atexit`.  It runs the finalizers of `multiprocessing`, and
-    then waits for its threads.
+    waits for its threads.  Python 3.11 does so in this order, and Python 3.13 in the opposite one.
     """
     if "multiprocessing.util" not in sys.modules:
         return
@@ -59,8 +59,12 @@ def close_with_child(client: object, close: Callable[[], object]) -> None:
         close()
 
     def begin() -> None:
-        if util.is_exiting():
+        if not util.is_exiting():
+            return
+        if threading.main_thread().is_alive():
             threading.Thread(target=close_after_threads, name=CLOSER_NAME, daemon=False).start()
+        else:
+            close()
 
     if parent_process() is not None:
         util.Finalize(client, begin, exitpriority=0)

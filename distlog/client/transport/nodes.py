@@ -97,8 +97,9 @@ class RemoteNode:
             tls_context = getattr(credentials, "tls_context", None)
             if (avoids_grpcio or FORKS.lacks_grpcio) and (credentials is None or tls_context):
                 # Imported here, because most programs never need h2.
-                from distlog.client.transport.h2_channel import Http2Channel
-                from distlog.client.transport.h2_connection import Target
+                with FORKS.lock:
+                    from distlog.client.transport.h2_channel import Http2Channel
+                    from distlog.client.transport.h2_connection import Target
 
                 return Http2Channel(Target(address, tls_context, known_as), timeouts)
             return grpcio_channel(address, credentials, known_as, timeouts)

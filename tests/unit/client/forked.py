@@ -5,6 +5,7 @@ python -m tests.unit.client.forked PROGRAM TOPIC
 
 import asyncio
 import gc
+import multiprocessing
 import os
 import signal
 import sys
@@ -164,6 +165,50 @@ def token_function_runs_at_fork(topic):
     is_asked.wait()
     in_child(ask)
     os._exit(0)
+
+
+def child_of_multiprocessing_flushes(topic):
+    log = SyncClient()
+    log.create_topic(topic)
+
+    def write():
+        log.producer(topic, linger_s=600).produce(b"a")
+
+    def end_as_python_3_13():
+        write()
+        threading._shutdown()
+        multiprocessing.util._exit_function()
+        os._exit(0)
+
+    for target in write, end_as_python_3_13:
+        child = multiprocessing.get_context("fork").Process(target=target)
+        child.start()
+        child.join()
+    assert values_in(log, topic) == {b"a": 2}
+
+
+def fork_during_import_of_h2(topic):
+    log = SyncClient()
+    log.create_topic(topic)
+    is_importing = threading.Event()
+    is_forking = threading.Event()
+
+    def pause(event, arguments):
+        if event == "import" and arguments[0] == "h2":
+            is_importing.set()
+            is_forking.wait()
+
+    def write_and_fork():
+        sys.addaudithook(pause)
+        os.register_at_fork(before=is_forking.set)
+        writer = threading.Thread(target=log.produce, args=(topic, b"a"))
+        writer.start()
+        is_importing.wait()
+        in_child(lambda: log.produce(topic, b"a"))
+        writer.join()
+
+    in_child(write_and_fork)
+    assert values_in(log, topic) == {b"a": 2}
 
 
 if __name__ == "__main__":

@@ -25,6 +25,8 @@ def shards():
         "async_clients",
         "other_library_has_used_grpcio",
         "token_function_runs_at_fork",
+        "child_of_multiprocessing_flushes",
+        "fork_during_import_of_h2",
     ],
 )
 def test_fork(program, shards, tmp_path):
