@@ -1,7 +1,7 @@
 """Starts the bridge, and passes the sockets of new connections to it.
 
 A worker's bridge is a process, which renews locks while a task holds the GIL.  So is the bridge of
-a program with gevent or eventlet.  All other programs run the bridge in a thread.
+a program with gevent or eventlet.  All other programs run the bridge in a thread, if they can.
 
 The sockets go to a process through its *control socket*, which forked children inherit.  So a new
 child connects without starting anything.  The bridge ends when nobody has that socket any more.
@@ -130,17 +130,20 @@ def start_bridge(settings: ClientSettings) -> Bridge:
     return bridge
 
 
-def hand_over(settings: ClientSettings, sockets: Sequence[socket.socket]) -> None:
-    """Pass a connection's sockets to its bridge, and replace a dead bridge.  Raises OSError."""
+def hand_over(settings: ClientSettings, sockets: Sequence[socket.socket]) -> BridgeThread | None:
+    """Pass a connection's sockets to its bridge, and replace a dead bridge.
+
+    Returns the bridge if it is a thread.  Raises OSError.
+    """
     if not needs_process():
         key = os.getpid(), settings
         thread = THREADS.get(key) or THREADS.setdefault(key, BridgeThread(settings))
-        thread.hand_over(sockets)
-        return
+        if thread.hand_over(sockets):
+            return thread
     for _ in range(2):
         bridge = start_bridge(settings)
         if bridge.hand_over(sockets):
-            return
+            return None
         if BRIDGES.get(settings) is bridge:
             BRIDGES.pop(settings, None)
     raise ConnectionResetError("it does not start")

@@ -13,6 +13,7 @@ import os
 import socket
 import threading
 import time
+from functools import cache
 from typing import Any
 from weakref import WeakSet
 
@@ -21,6 +22,7 @@ from amqp.exceptions import ChannelError, RecoverableConnectionError, error_for_
 from distlog.celery import protocol
 from distlog.celery.launcher import end_bridges, hand_over
 from distlog.celery.protocol import ClientSettings, Delivery, Failure, Request, frame, pop_frame
+from distlog.client.sync.parts import close_with_child
 
 READ_SIZE = 1 << 16
 # A waiting call checks this often whether a signal handler has read its reply.
@@ -52,12 +54,13 @@ class Link:
         self._requests, their_requests = socket.socketpair()
         self._deliveries, their_deliveries = socket.socketpair()
         LINKS.add(self)
+        _end_with_child(self._pid)
         self._requests.settimeout(STEP_S)
         # Readable when `receive` has something to read.
         self.descriptor = self._deliveries.fileno()
         with their_requests, their_deliveries:
             try:
-                hand_over(settings, [their_requests, their_deliveries])
+                self._thread = hand_over(settings, [their_requests, their_deliveries])
             except OSError as error:
                 self.close()
                 raise self._fail(error) from error
@@ -73,6 +76,9 @@ class Link:
 
     def call(self, request: Request) -> Any:
         """Send a request, and return its reply.  Raises ChannelError if it is refused."""
+        if self._thread is not None and not self._thread.can_serve_caller:
+            # kombu connects again, and then gets a process.
+            raise self._fail("a finalizer cannot wait for its thread")
         with self._calling:
             number = next(self._numbers)
             arrived = self._replies.setdefault(number, [])
@@ -170,6 +176,12 @@ def _close_all() -> None:
 def _end_program() -> None:
     _close_all()
     end_bridges()
+
+
+@cache
+def _end_with_child(_pid: int) -> None:
+    """Arrange once that a child of `multiprocessing` stores its last acknowledgements."""
+    close_with_child(LINKS, _end_program)
 
 
 # A child's copies of the sockets would hide the parent's death from the bridge.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 from collections.abc import Awaitable, Callable
 
 from distlog.celery import protocol
@@ -15,6 +16,7 @@ from distlog.celery.bridge.task_queues import TaskQueue
 from distlog.celery.bridge.topics import FOREVER, ensure_topic, try_correction
 from distlog.client import Client
 from distlog.client.admin import routing_of
+from distlog.client.forks import FORKS
 from distlog.errors import DistlogError, InvalidRequest
 
 logger = logging.getLogger("distlog.client.celery")
@@ -203,8 +205,9 @@ class Broker:
 class Brokers:
     """The brokers that have sessions or private queues, and their client."""
 
-    def __init__(self, settings: protocol.ClientSettings, *, avoids_grpcio: bool = False) -> None:
-        self._avoids_grpcio = avoids_grpcio
+    def __init__(self, settings: protocol.ClientSettings, *, is_in_program: bool = False) -> None:
+        # Whether the bridge is a thread of the program.
+        self._is_in_program = is_in_program
         self._settings = settings
         self.has_token_file = settings.token_file is not None
         # Made by the first session, which can report an error in the settings.
@@ -214,7 +217,10 @@ class Brokers:
     def acquire(self, settings: protocol.Open) -> Broker:
         if self._client is None:
             self._client = _client_of(self._settings)
-            routing_of(self._client).pool.avoids_grpcio = self._avoids_grpcio
+            if self._is_in_program:
+                routing_of(self._client).pool.avoids_grpcio = True
+                # At the exit, such a thread would end before the last acknowledgements reach it.
+                self._client.needs_group_thread = False
         if settings not in self._open:
             self._open[settings] = Broker(self._client, settings)
         broker = self._open[settings]
@@ -238,9 +244,12 @@ def _client_of(settings: protocol.ClientSettings) -> Client:
     credentials = None
     if (tls := settings.tls) is not None:
         # Imported here, because the code for certificates slows the start.
-        from distlog.client.tls import tls_credentials
+        with FORKS.lock:
+            from distlog.client.tls import tls_credentials
 
         credentials = tls_credentials(tls.ca, tls.cert, tls.key)
+    # The bridge does not know the span of a send, so it adds nothing to the program's traces.
+    trace = sys.modules.get("opentelemetry.trace")
     return Client(
         settings.addresses,
         timeout_s=settings.timeout_s,
@@ -249,4 +258,5 @@ def _client_of(settings: protocol.ClientSettings) -> Client:
         password=settings.password,
         token_file=settings.token_file,
         insecure_passwords=settings.insecure_passwords,
+        tracer_provider=None if trace is None else trace.NoOpTracerProvider(),
     )

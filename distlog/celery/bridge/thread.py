@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import socket
+import sys
 from collections.abc import Sequence
 from weakref import WeakSet
 
@@ -27,15 +29,31 @@ class BridgeThread:
 
     def __init__(self, settings: ClientSettings) -> None:
         self._thread = LoopThread(CallbackThread())
-        self._brokers = Brokers(settings, avoids_grpcio=True)
+        self._brokers = Brokers(settings, is_in_program=True)
         self._sockets: WeakSet[socket.socket] = WeakSet()
         self._sessions: set[asyncio.Task[None]] = set()
         FORKS.opened(self)
 
-    def hand_over(self, sockets: Sequence[socket.socket]) -> None:
+    @property
+    def can_serve_caller(self) -> bool:
+        """False for a finalizer that runs in this thread, or after Python has stopped it."""
+        return not (self._thread.is_current or sys.is_finalizing())
+
+    def hand_over(self, sockets: Sequence[socket.socket]) -> bool:
+        """Pass sockets to the thread.  Return False if it cannot serve them."""
+        if not self.can_serve_caller:
+            return False
         copies = [each.dup() for each in sockets]
         self._sockets.update(copies)
-        self._thread.submit(self._accept(copies))
+        try:
+            # The connection outlives the web request that opens it, and must not keep its context.
+            contextvars.Context().run(self._thread.submit, self._accept(copies))
+        except RuntimeError:
+            # Python 3.12 starts no thread for a function of `atexit`.
+            for each in copies:
+                each.close()
+            return False
+        return True
 
     def end(self) -> None:
         """Finish the requests of the closed connections, and end the thread."""
