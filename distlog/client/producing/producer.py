@@ -274,6 +274,15 @@ class Producer:
             await self._yield()
         if self.intake.items:
             await self._empty_intake()
+        sender = self.pipeline.only
+        if sender is not None and not headers:
+            # Most records need no wait, and so no further coroutine.
+            window = sender.window
+            if window.next_sequence == sender.noticed_sequence and not window.is_full:
+                try:
+                    return self._take(value, key, headers, partition, timestamp_ms, 0)
+                except NEEDS_LOOKUP:
+                    pass
         return await self._produce(value, key, headers, partition, timestamp_ms)
 
     def produce_nowait(
