@@ -131,6 +131,7 @@ class Producer:
         """
         self.topic = topic
         self.is_closed = False
+        self._routing = routing
         self._limits = limits or BatchLimits()
         self._is_compressed = pack is not None
         self._linger_s = linger_s
@@ -917,6 +918,8 @@ class Producer:
             delivering = tasks.create_task(self.pipeline.deliver())
             await self._backlog.within_limit(self._until_idle(), self.oldest_serial)
             delivering.cancel()
+        # The flush has started these tasks again, and the ending event loop would not cancel them.
+        await self._routing.pause_polling()
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         """Fail the records that are still unacknowledged."""

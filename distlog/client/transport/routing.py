@@ -270,11 +270,15 @@ class Routing:
         if not self.pool.is_of_this_loop:
             # The connections belonged to a loop that has ended, and ended with it.
             return
+        await self.pause_polling()
+        await self.pool.close()
+
+    async def pause_polling(self) -> None:
+        """End the tasks that refresh the nodes of all shards, until the next use."""
         for routing in (self, *self._further.values()):
             if routing._polling is not None:
                 routing._polling.cancel()
                 await asyncio.gather(routing._polling, return_exceptions=True)
-        await self.pool.close()
 
     # --- The nodes ---
 

@@ -104,6 +104,7 @@ def test_exit(
     assert copies == {"written": taken, "dropped": []}[held.partition(",")[0]]
     assert "acknowledged" not in said
     assert "Traceback" not in said
+    assert "Task was destroyed" not in said
 
 
 def test_second_loop_repeats_record_in_work(log: SyncClient, distlog: Cluster) -> None:
