@@ -126,7 +126,7 @@ class ConsoleApp:
                 return
             except Exception as error:
                 response = self._refusal(request, error)
-            await response(scope, receive, send_with_headers)
+            await response(_without_range(scope), receive, send_with_headers)
 
     async def get_description(self, call: Call) -> dict:  # type: ignore[type-arg]
         """Describe this API in OpenAPI 3.1."""
@@ -146,7 +146,9 @@ class ConsoleApp:
             if VIEWS.fullmatch(request.scope["raw_path"].decode()):
                 return self._view(request)
             if re.fullmatch(r"/page(/\w[\w.-]{0,99})+", path, re.ASCII):
-                return await self._files.get_response(path.removeprefix("/page/"), request.scope)
+                file = await self._files.get_response(path.removeprefix("/page/"), request.scope)
+                file.headers["accept-ranges"] = "none"
+                return file
         except HTTPException as error:
             if error.status_code == 405:
                 return _wrong_method(["GET", "HEAD"])
@@ -249,6 +251,15 @@ def _check_origin(headers: Headers) -> None:
     is_own = origin is None or origin.lower() in (f"http://{host}", f"https://{host}")
     if not is_own or headers.get("sec-fetch-site", "none") not in ("none", "same-origin"):
         raise HttpRefusal(403, "Origin", "other web pages may not use this API")
+
+
+def _without_range(scope: Scope) -> Scope:
+    """Return a request without its header `Range`, so that it gets the whole file.
+
+    Starlette before 0.49.1 can take seconds to parse that header (CVE-2025-62727).
+    """
+    headers = [(name, value) for name, value in scope["headers"] if name != b"range"]
+    return {**scope, "headers": headers}
 
 
 def _wrong_method(allowed: Sequence[str]) -> Response:

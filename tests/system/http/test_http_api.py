@@ -295,6 +295,15 @@ def test_bad_requests_are_refused(api: Api) -> None:
     assert api.session.get(f"{api.url}/page/%2e%2e/console.py").status_code == 404
 
 
+def test_files_of_the_page_ignore_ranges(api: Api) -> None:
+    url = f"{api.url}/page/records.js"
+    whole = api.session.get(url)
+    assert whole.headers["accept-ranges"] == "none"
+    for ranges in "bytes=0-9", "bytes=0-1,5-6", "bytes=" + "0" * 30_000:
+        response = api.session.get(url, headers={"Range": ranges})
+        assert (response.status_code, response.content) == (200, whole.content)
+
+
 @pytest.mark.parametrize("removed", ["", "/records"], ids=["deleted", "emptied"])
 def test_export_that_loses_records_does_not_look_complete(api: Api, removed: str) -> None:
     topic = f"export-{len(removed)}"
