@@ -174,9 +174,8 @@ async def test_client_learns_limit_if_transport_refuses(server: Serving) -> None
                 await client.produce(bytes(size))
             assert refused.value.size_max == 1 * MIB
         producer = await client.open_producer()
-        await producer.produce(bytes(13 * MIB))
         with pytest.raises(errors.RecordTooLarge) as refused:
-            await producer.close()
+            await producer.produce(bytes(13 * MIB))
         assert refused.value.size_max == 1 * MIB
     assert not server.node.proposed
 
