@@ -352,6 +352,9 @@ class Producer:
         """
         self.check_working()
         await self._empty_intake()
+        if isinstance(values, list | tuple) and self.pipeline.partition_count == 1:
+            await self._take_many(self._fill_blocks(values), self.check_working)
+            return
         serials = iter(self._next_serial, None)
         # A generator may read a consumer, so each value gets its serial after it was computed.
         await self._take_many(
@@ -725,6 +728,19 @@ class Producer:
                 sender.begin()
             if window.add(record, form, None, partition, serial):
                 sender.begin_block()
+
+    def _fill_blocks(self, values: Sequence[bytes]) -> Iterator[tuple[bytes, int]]:
+        """Put most values straight into the open block, and yield the others for `_take_many`."""
+        pipeline = self.pipeline
+        index = 0
+        while index < len(values):
+            yield values[index], self._next_serial()
+            index += 1
+            sender = pipeline.sender_of[0]
+            window = sender.window
+            # After a cut, `_take_many` must first let the sender work.
+            if pipeline.partition_count == 1 and window.next_sequence == sender.noticed_sequence:
+                index = window.fill(values, index, pipeline.record_size_max, self._next_serial())
 
     async def _yield(self) -> None:
         """Let the senders work, if records wait for them."""

@@ -31,7 +31,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.base.tracing.spans import NO_TRACER, Span, Tracer
 from distlog.client.arguments import check_type
 from distlog.client.producing.backlog import BlockSerials
-from distlog.client.records import block_of
+from distlog.client.records import PLAIN, block_of
 from distlog.client.traced import begin_send
 from distlog.client.values import offset_in
 from distlog.errors import DistlogError, InvalidRequest
@@ -377,6 +377,37 @@ class Window:
             self._cut(partition)
             return True
         return is_new
+
+    def fill(self, values: Sequence[bytes], start: int, size_max: int, serial: int) -> int:
+        """Add plain values from `start` on to the open block of partition 0, faster than `add`.
+
+        Returns the index of the first value that needs `add`, because it reaches any limit.
+        """
+        block = self._open.get(0)
+        if block is None or block.form != PLAIN:
+            return start
+        size_max = min(size_max, ALONE_SIZE_MIN - PREFIX_SIZE)
+        limit = self._adaptive_limit
+        block_room = limit.batch_size - block.size
+        is_adaptive = len(self._blocks) >= LIMIT_BATCH_COUNT
+        memory_room = (limit.size if is_adaptive else self._limits.memory_size_max) - self._cost
+        stop = min(len(values), start + self._limits.record_count_max - len(block.records) - 1)
+        end = start
+        while end < stop and type(value := values[end]) is bytes and len(value) <= size_max:
+            size = len(value) + PREFIX_SIZE
+            block_room -= size
+            memory_room -= size + RECORD_COST
+            if block_room <= 0 or memory_room <= 0:
+                break
+            end += 1
+        added = values[start:end]
+        size = sum(map(len, added)) + PREFIX_SIZE * len(added)
+        block.records += added
+        block.size += size
+        block.last_serial = serial
+        self._cost += size + RECORD_COST * len(added)
+        self.record_count += len(added)
+        return end
 
     def add_batch(
         self,

@@ -229,6 +229,9 @@ class SyncProducer:
                 that were already taken.
             RecordTooLarge: A value exceeds the topic's limit.  Only the values before it are taken.
         """
+        if isinstance(values, list | tuple) and set(map(type, values)) == {bytes}:
+            self._thread.run(self._producer.produce_many(values))
+            return
         # The program's iterator runs in this thread, because it may block or use the client.
         remaining = iter(several("values", values))
         while (value := self._producer.give_many(remaining)) is not None:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from random import Random
 
 import pytest
 from hypothesis import given
@@ -247,3 +248,22 @@ def test_full_window_frees_on_acknowledgement() -> None:
     window.add(b"x")
     window.add(b"x")
     assert window.is_full
+
+
+def test_fill_makes_the_same_blocks_as_add(seed: int) -> None:
+    random = Random(seed)
+    limits = BatchLimits(random.randint(1, 900), random.randint(1, 30), random.randint(1, 50_000))
+    values = [random.randbytes(random.choice((0, 9, 9, 70))) for _ in range(300)]
+    slow, fast = (Window(limits=limits, now=float) for _ in range(2))
+    index = 0
+    while index < len(values):
+        slow.add(values[index])
+        fast.add(values[index])
+        start = index + 1
+        index = fast.fill(values, start, size_max=50, serial=0)
+        for value in values[start:index]:
+            assert len(value) <= 50
+            assert not slow.is_full
+            assert not slow.add(value)
+        assert (len(fast), fast._cost) == (len(slow), slow._cost)
+    assert [each.request for each in fast.take_all()] == [each.request for each in slow.take_all()]
