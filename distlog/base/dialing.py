@@ -22,7 +22,7 @@ _LOOKUPS: dict[tuple[int, str, int], Future[list[Any]]] = {}
 
 
 async def dial(
-    protocol: asyncio.Protocol, host: str, port: int, *, send_timeout_ms: int, **tls: Any
+    protocol: asyncio.BaseProtocol, host: str, port: int, *, send_timeout_ms: int, **tls: Any
 ) -> None:
     """Connect a protocol.  Raises OSError.  The caller must limit the time.
 

@@ -38,7 +38,6 @@ from distlog.client.transport.channel import (
     UnaryMethod,
 )
 from distlog.client.transport.h2_connection import (
-    FRAME_SIZE_MAX,
     WINDOW_SIZE_MIN,
     Http2Connection,
     Target,
@@ -46,6 +45,8 @@ from distlog.client.transport.h2_connection import (
 
 # Whether a message is compressed, and its size.
 PREFIX = struct.Struct(">BI")
+# The bytes that a stream sends before the other streams get their turn.
+TURN_SIZE = 96 << 10
 CODES = {b"%d" % each.value[0]: each for each in StatusCode}
 # The header for a timeout has at most eight digits.
 TIMEOUT_MAX_S = 99_999
@@ -252,14 +253,17 @@ class Http2Call:
     def begun(self) -> None:
         self._writable.set()
 
-    def send_frame(self) -> bool:
+    def send_some(self) -> bool:
         h2 = self._connection.h2
         room = h2.local_flow_control_window(self.stream_id)
-        size = min(room, h2.max_outbound_frame_size, FRAME_SIZE_MAX)
+        size = min(room, len(self._unsent), TURN_SIZE)
         if size <= 0:
             return False
         is_last = size >= len(self._unsent)
-        h2.send_data(self.stream_id, self._unsent[:size], is_last and self._has_one_request)
+        for start in range(0, size, h2.max_outbound_frame_size):
+            end = min(size, start + h2.max_outbound_frame_size)
+            ends_stream = self._has_one_request and end == len(self._unsent)
+            h2.send_data(self.stream_id, self._unsent[start:end], ends_stream)
         self._unsent = memoryview(b"") if is_last else self._unsent[size:]
         del self._connection.sending[self]
         if is_last:

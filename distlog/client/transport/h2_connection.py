@@ -29,6 +29,7 @@ from distlog.base.dialing import dial
 from distlog.client.transport.channel import Timeouts
 
 FRAME_SIZE_MAX = 128 << 10
+READ_SIZE = 256 << 10
 HEADERS_SIZE_MAX = 64 << 10
 # The first window of a stream.  The windows of busy streams grow, and share WINDOWS_SIZE.
 WINDOW_SIZE_MIN = 256 << 10
@@ -64,8 +65,8 @@ class Http2Stream(Protocol):
 
     def begun(self) -> None: ...
 
-    def send_frame(self) -> bool:
-        """Give h2 one frame, if there are data and room; return whether it did."""
+    def send_some(self) -> bool:
+        """Give h2 a few frames, if there are data and room; return whether it did."""
 
     def handle(self, event: events.Event) -> None: ...
 
@@ -83,7 +84,7 @@ class DrainingConnection(H2Connection):
         return [], [event]
 
 
-class Http2Connection(asyncio.Protocol):
+class Http2Connection(asyncio.BufferedProtocol):
     """Connects at once.  After a failure it stays ended."""
 
     def __init__(self, target: Target, timeouts: Timeouts) -> None:
@@ -98,6 +99,8 @@ class Http2Connection(asyncio.Protocol):
         vars(self.h2.encoder)["encode"] = partial(self.h2.encoder.encode, huffman=False)
         self._quietly = _quiet_context().run
         self._transport: asyncio.Transport | None = None
+        # Otherwise asyncio allocates READ_SIZE bytes for each read, however small.
+        self._buffer = memoryview(bytearray(READ_SIZE))
         # The streams that have begun, by id.
         self._streams: dict[int, Http2Stream] = {}
         # Ordered sets: the streams that wait to begin, and those with unsent data.
@@ -161,7 +164,7 @@ class Http2Connection(asyncio.Protocol):
                     self.h2.reset_stream(stream.stream_id, ErrorCodes.CANCEL)
 
     def advance(self) -> None:
-        """Begin waiting streams, and send what the windows allow, one frame of each in turn."""
+        """Begin waiting streams, and send what the windows allow, each stream in turn."""
         # A forked child must never write to its parent's connection.
         if not self.is_ready or self.is_ended or self._pid != os.getpid():
             return
@@ -171,7 +174,7 @@ class Http2Connection(asyncio.Protocol):
         while has_sent:
             has_sent = False
             for stream in tuple(self.sending):
-                if not self._is_paused and stream.stream_id and stream.send_frame():
+                if not self._is_paused and stream.stream_id and stream.send_some():
                     has_sent = True
                     self._flush()
         self._flush()
@@ -218,7 +221,11 @@ class Http2Connection(asyncio.Protocol):
         self._is_paused = False
         self._loop.call_soon(self.advance)
 
-    def data_received(self, data: bytes) -> None:
+    def get_buffer(self, _size_hint: int) -> memoryview:
+        return self._buffer
+
+    def buffer_updated(self, size: int) -> None:
+        data = bytes(self._buffer[:size])
         assert self._transport is not None, "data arrives on a connection"
         self._heard_at = self._loop.time()
         if not self.is_ready and data.startswith(b"HTTP/1"):
