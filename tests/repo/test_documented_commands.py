@@ -45,6 +45,7 @@ PLACE = re.compile(r"\b[A-Z_]{3,}\b(?!\.)|\.\.\.|…")
 # Flags of our test and benchmark commands, and of Helm.
 OTHERS_FLAGS = {
     "--calls",
+    "--enable-threads",
     "--full",
     "--full-counts",
     "--only",
