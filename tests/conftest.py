@@ -217,6 +217,14 @@ def each_channel(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr("distlog.client.forks.FORKS.lacks_grpcio", request.param == "h2")
 
 
+@pytest.fixture(scope="module", autouse=True)
+def end_celery_bridges() -> Generator[None]:
+    """End the threads of Celery's senders, whose calls and memory later tests would count."""
+    yield
+    if link := sys.modules.get("distlog.celery.link"):
+        link._end_program()
+
+
 def names_of(mark: pytest.Mark) -> list[str]:
     """Return the argument names that a parametrize mark sets."""
     names = mark.args[0] if mark.args else mark.kwargs["argnames"]
