@@ -243,3 +243,17 @@ async def test_wrong_record_count_is_reported() -> None:
         await produce_all(producer, numbered(2))
         with pytest.raises(AnswerInvalid, match="took 3 records of a batch that has 2"):
             await producer.close()
+
+
+async def test_slow_caller_that_never_waits_still_sends(monkeypatch: pytest.MonkeyPatch) -> None:
+    # As if the program blocked its event loop before each record.
+    monkeypatch.setattr("distlog.client.producing.producer.YIELD_INTERVAL_S", 0)
+    async with FakeCluster() as cluster, client_of(cluster) as client:
+        producer = await client.producer(batch_record_count=10**6)
+        first = await producer.produce(b"")
+        # Too few records to fill a block, which would be sent anyway.
+        for _ in range(50_000):
+            if first.done():
+                break
+            await producer.produce(b"")
+        assert first.result() == 0
