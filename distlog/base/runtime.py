@@ -12,6 +12,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
+import os
 import queue
 import socket
 import sys
@@ -233,10 +235,17 @@ class TcpNetwork:
     ) -> asyncio.AbstractServer:
         loop = asyncio.get_running_loop()
         if is_wildcard(host):
-            return await loop.create_server(protocol_factory, sock=socket_for_everybody(port))
-        # Listen on one address, like the port for clients.
-        name = "127.0.0.1" if host == "localhost" else host
-        return await loop.create_server(protocol_factory, name, port)
+            server = await loop.create_server(protocol_factory, sock=socket_for_everybody(port))
+        else:
+            # Listen on one address, like the port for clients.
+            name = "127.0.0.1" if host == "localhost" else host
+            server = await loop.create_server(protocol_factory, name, port)
+        # Two processes can bind one port at the same time, but only one can listen.  uvloop hides
+        # the error of the other, and leaves None in the place of its socket.
+        if not all(server.sockets):
+            server.close()
+            raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
+        return server
 
     async def connect(
         self, protocol_factory: Callable[[], asyncio.BaseProtocol], host: str, port: int
