@@ -7,6 +7,7 @@
     paced_disk                frees the space of removed files in steps
     lazy_numpy                NumPy, imported at its first use
     tcp_counters              the kernel's byte counters of a gRPC channel
+    https                     the same checks of certificates on every version of Python
     tracing, histogram        spans and distributions
     addresses, listeners, stalls, texts, task_group, version
 

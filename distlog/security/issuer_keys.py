@@ -25,6 +25,7 @@ from urllib.parse import urlsplit
 import jwt
 
 from distlog.base.addresses import is_loopback, is_safe_url
+from distlog.base.https import https_context
 from distlog.base.runtime import Clock, Worker
 from distlog.base.texts import decode_text
 from distlog.errors import ConfigurationInvalid
@@ -228,7 +229,7 @@ def url_source(
         token_path: A file with the node's own token, for an issuer that wants a login.
     """
     try:
-        context = ssl.create_default_context(cafile=ca_path)
+        context = https_context(ca_path)
     except OSError as error:
         problem = f"{ca_path} must hold certificates in PEM: {error.strerror}"
         raise ConfigurationInvalid("--oidc-ca", problem) from None

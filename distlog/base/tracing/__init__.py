@@ -5,6 +5,7 @@
     settings     reads the standard environment variables
     process      starts and stops the tracing of a node
     export       sends finished spans with the SDK, which the extra `otel` installs
+    otlp         the exporter for a collector
 
     send TOPIC                     on the client, from the call to its response
       log.v1.Log/ProduceBatch      on the client, one for each attempt
@@ -26,5 +27,5 @@ Invariants
   waiting spans.  Beyond them, spans are missing.
 
 Deliberately absent: a global tracer (each node has its own); spans for reads, elections and
-snapshot transfers; and the SDK in any module other than `export`.
+snapshot transfers; and the SDK in any module other than `export` and `otlp`.
 """

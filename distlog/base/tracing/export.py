@@ -152,9 +152,9 @@ def exporter_of(limits: TracingSettings) -> SpanExporter:
             out=sys.stdout, formatter=lambda span: span.to_json(indent=None) + "\n"
         )
     # Imported here, because it loads an HTTP client.
-    from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
+    from distlog.base.tracing.otlp import otlp_exporter
 
-    return OTLPSpanExporter()
+    return otlp_exporter()
 
 
 def resource_of(node_id: str) -> Resource:

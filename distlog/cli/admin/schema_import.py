@@ -13,12 +13,14 @@ import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from functools import partial
 from graphlib import CycleError, TopologicalSorter
 from typing import Annotated, Any
 from urllib.parse import quote, unquote, urlsplit
 
 import msgspec
 
+from distlog.base.https import https_context
 from distlog.client import Client, SchemaReference
 from distlog.errors import ConfigurationInvalid, SchemaChangeRefused, SchemaInvalid, SchemaNotFound
 from distlog.schemas.source import AVRO
@@ -73,7 +75,7 @@ class SourceRegistry:
         own, _, host = parts.netloc.rpartition("@")
         self._url = f"{parts.scheme}://{host}{parts.path.rstrip('/')}"
         self._login = login or unquote(own)
-        self._timeout_s = timeout_s
+        self._open = partial(urllib.request.urlopen, timeout=timeout_s, context=https_context())
         # Any thread may set this flag to end the reading.
         # Otherwise an interrupted command would wait until the whole registry is read.
         self.is_abandoned = False
@@ -89,7 +91,7 @@ class SourceRegistry:
             )
             if self._login:
                 request.add_unredirected_header("Authorization", self._authorization())
-            with urllib.request.urlopen(request, timeout=self._timeout_s) as answer:
+            with self._open(request) as answer:
                 return msgspec.json.decode(answer.read(ANSWER_SIZE_MAX), type=kind)
         except urllib.error.HTTPError as error:
             error.close()

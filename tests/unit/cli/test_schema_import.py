@@ -35,7 +35,7 @@ ANSWERS = {
 }
 
 
-def answer(request, timeout):
+def answer(request, timeout, context):
     assert request.get_header("Authorization") == "Basic dTpw"
     if (found := ANSWERS.get(request.selector)) is None:
         raise urllib.error.HTTPError(request.full_url, 404, "", {}, io.BytesIO())
@@ -86,11 +86,11 @@ def test_cancelled_import_stops_reading(monkeypatch):
     may_answer = threading.Event()
     paths = []
 
-    def slow_answer(request, timeout):
+    def slow_answer(request, timeout, context):
         paths.append(request.selector)
         asked.set()
         may_answer.wait()
-        return answer(request, timeout)
+        return answer(request, timeout, context)
 
     monkeypatch.setattr(urllib.request, "urlopen", slow_answer)
 

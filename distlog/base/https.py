@@ -1,0 +1,20 @@
+"""Verifies the certificates of HTTPS servers in the same way on every version of Python."""
+
+from __future__ import annotations
+
+import ssl
+
+
+def https_context(ca_path: str | None = None) -> ssl.SSLContext:
+    """Return a context that trusts the authorities in a file, or the system's.  Raises OSError."""
+    context = ssl.create_default_context(cafile=ca_path)
+    pin_verify_flags(context)
+    return context
+
+
+def pin_verify_flags(context: ssl.SSLContext) -> None:
+    """Set the two flags whose defaults Python 3.13 has changed, as a node's own ports have them."""
+    # Strict checks refuse an authority without keyUsage, which `openssl req -x509` makes.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    # Trust an intermediate authority without its root.
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
