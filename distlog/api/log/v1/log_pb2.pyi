@@ -705,7 +705,14 @@ class StatusResponse(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., cluster_id: _Optional[str] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_id: _Optional[str] = ..., leader_address: _Optional[str] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., last_index: _Optional[int] = ..., checkpoint_index: _Optional[int] = ..., journal_size: _Optional[int] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., topics: _Optional[_Iterable[_Union[TopicStatus, _Mapping]]] = ..., version: _Optional[str] = ..., storage_full: _Optional[bool] = ..., stall_max_ms: _Optional[float] = ..., stall_count: _Optional[int] = ..., durability: _Optional[str] = ..., copy: _Optional[_Union[CopyStatus, _Mapping]] = ..., scrub: _Optional[_Union[ScrubStatus, _Mapping]] = ..., target: _Optional[int] = ..., planned: _Optional[_Iterable[_Union[PlannedChange, _Mapping]]] = ..., ready: _Optional[bool] = ..., state: _Optional[str] = ..., problem: _Optional[str] = ..., uptime_s: _Optional[float] = ..., disk_free: _Optional[int] = ..., reserve: _Optional[int] = ..., reserve_max: _Optional[int] = ..., last_problems: _Optional[_Iterable[_Union[LogLine, _Mapping]]] = ..., level: _Optional[int] = ..., group_count: _Optional[int] = ..., journal_disk_free: _Optional[int] = ..., journal_reserve: _Optional[int] = ..., vitals: _Optional[_Union[Vitals, _Mapping]] = ...) -> None: ...
 
 class Vitals(_message.Message):
-    __slots__ = ("time_ms", "kafka_address", "disk_size", "certificate_expires_ms", "authority_expires_ms", "records_written", "bytes_written", "records_read", "bytes_read", "commit_bounds_s", "commit_counts", "commit_total_s", "transaction_age_ms", "object_store_problem", "console_lacks_certificates", "archive_loss", "oidc_settings", "oidc_key_count", "oidc_problem")
+    __slots__ = ("time_ms", "kafka_address", "disk_size", "certificate_expires_ms", "authority_expires_ms", "records_written", "bytes_written", "records_read", "bytes_read", "commit_bounds_s", "commit_counts", "commit_total_s", "transaction_age_ms", "object_store_problem", "console_lacks_certificates", "archive_loss", "oidc_settings", "oidc_key_count", "oidc_problem", "shared_settings")
+    class SharedSettingsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     TIME_MS_FIELD_NUMBER: _ClassVar[int]
     KAFKA_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     DISK_SIZE_FIELD_NUMBER: _ClassVar[int]
@@ -725,6 +732,7 @@ class Vitals(_message.Message):
     OIDC_SETTINGS_FIELD_NUMBER: _ClassVar[int]
     OIDC_KEY_COUNT_FIELD_NUMBER: _ClassVar[int]
     OIDC_PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    SHARED_SETTINGS_FIELD_NUMBER: _ClassVar[int]
     time_ms: int
     kafka_address: str
     disk_size: int
@@ -744,7 +752,8 @@ class Vitals(_message.Message):
     oidc_settings: str
     oidc_key_count: int
     oidc_problem: str
-    def __init__(self, time_ms: _Optional[int] = ..., kafka_address: _Optional[str] = ..., disk_size: _Optional[int] = ..., certificate_expires_ms: _Optional[int] = ..., authority_expires_ms: _Optional[int] = ..., records_written: _Optional[int] = ..., bytes_written: _Optional[int] = ..., records_read: _Optional[int] = ..., bytes_read: _Optional[int] = ..., commit_bounds_s: _Optional[_Iterable[float]] = ..., commit_counts: _Optional[_Iterable[int]] = ..., commit_total_s: _Optional[float] = ..., transaction_age_ms: _Optional[int] = ..., object_store_problem: _Optional[str] = ..., console_lacks_certificates: _Optional[bool] = ..., archive_loss: _Optional[str] = ..., oidc_settings: _Optional[str] = ..., oidc_key_count: _Optional[int] = ..., oidc_problem: _Optional[str] = ...) -> None: ...
+    shared_settings: _containers.ScalarMap[str, str]
+    def __init__(self, time_ms: _Optional[int] = ..., kafka_address: _Optional[str] = ..., disk_size: _Optional[int] = ..., certificate_expires_ms: _Optional[int] = ..., authority_expires_ms: _Optional[int] = ..., records_written: _Optional[int] = ..., bytes_written: _Optional[int] = ..., records_read: _Optional[int] = ..., bytes_read: _Optional[int] = ..., commit_bounds_s: _Optional[_Iterable[float]] = ..., commit_counts: _Optional[_Iterable[int]] = ..., commit_total_s: _Optional[float] = ..., transaction_age_ms: _Optional[int] = ..., object_store_problem: _Optional[str] = ..., console_lacks_certificates: _Optional[bool] = ..., archive_loss: _Optional[str] = ..., oidc_settings: _Optional[str] = ..., oidc_key_count: _Optional[int] = ..., oidc_problem: _Optional[str] = ..., shared_settings: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class LogLine(_message.Message):
     __slots__ = ("time_ms", "level", "logger", "text")
@@ -997,16 +1006,18 @@ class CreateTopicResponse(_message.Message):
     def __init__(self, topic_id: _Optional[int] = ..., partition_count: _Optional[int] = ..., record_size_max: _Optional[int] = ..., knows_configs: _Optional[bool] = ...) -> None: ...
 
 class AddPartitionsRequest(_message.Message):
-    __slots__ = ("topic", "partition_count", "force", "shards")
+    __slots__ = ("topic", "partition_count", "force", "shards", "allow_split")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PARTITION_COUNT_FIELD_NUMBER: _ClassVar[int]
     FORCE_FIELD_NUMBER: _ClassVar[int]
     SHARDS_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_SPLIT_FIELD_NUMBER: _ClassVar[int]
     topic: str
     partition_count: int
     force: bool
     shards: str
-    def __init__(self, topic: _Optional[str] = ..., partition_count: _Optional[int] = ..., force: _Optional[bool] = ..., shards: _Optional[str] = ...) -> None: ...
+    allow_split: bool
+    def __init__(self, topic: _Optional[str] = ..., partition_count: _Optional[int] = ..., force: _Optional[bool] = ..., shards: _Optional[str] = ..., allow_split: _Optional[bool] = ...) -> None: ...
 
 class AddPartitionsResponse(_message.Message):
     __slots__ = ("partition_count",)
@@ -1015,7 +1026,7 @@ class AddPartitionsResponse(_message.Message):
     def __init__(self, partition_count: _Optional[int] = ...) -> None: ...
 
 class ConfigureTopicRequest(_message.Message):
-    __slots__ = ("topic", "retention_size", "retention_age_ms", "segment_size_max", "segment_record_count_max", "record_size_max", "configs", "reset_configs", "partition_count", "force")
+    __slots__ = ("topic", "retention_size", "retention_age_ms", "segment_size_max", "segment_record_count_max", "record_size_max", "configs", "reset_configs", "partition_count", "force", "allow_split")
     class ConfigsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -1033,6 +1044,7 @@ class ConfigureTopicRequest(_message.Message):
     RESET_CONFIGS_FIELD_NUMBER: _ClassVar[int]
     PARTITION_COUNT_FIELD_NUMBER: _ClassVar[int]
     FORCE_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_SPLIT_FIELD_NUMBER: _ClassVar[int]
     topic: str
     retention_size: int
     retention_age_ms: int
@@ -1043,7 +1055,8 @@ class ConfigureTopicRequest(_message.Message):
     reset_configs: _containers.RepeatedScalarFieldContainer[str]
     partition_count: int
     force: bool
-    def __init__(self, topic: _Optional[str] = ..., retention_size: _Optional[int] = ..., retention_age_ms: _Optional[int] = ..., segment_size_max: _Optional[int] = ..., segment_record_count_max: _Optional[int] = ..., record_size_max: _Optional[int] = ..., configs: _Optional[_Mapping[str, str]] = ..., reset_configs: _Optional[_Iterable[str]] = ..., partition_count: _Optional[int] = ..., force: _Optional[bool] = ...) -> None: ...
+    allow_split: bool
+    def __init__(self, topic: _Optional[str] = ..., retention_size: _Optional[int] = ..., retention_age_ms: _Optional[int] = ..., segment_size_max: _Optional[int] = ..., segment_record_count_max: _Optional[int] = ..., record_size_max: _Optional[int] = ..., configs: _Optional[_Mapping[str, str]] = ..., reset_configs: _Optional[_Iterable[str]] = ..., partition_count: _Optional[int] = ..., force: _Optional[bool] = ..., allow_split: _Optional[bool] = ...) -> None: ...
 
 class ConfigureTopicResponse(_message.Message):
     __slots__ = ("retention_size", "retention_age_ms", "segment_size_max", "segment_record_count_max", "record_size_max", "knows_configs", "partition_count")
@@ -1796,7 +1809,7 @@ class ListQueuesResponse(_message.Message):
     def __init__(self, queues: _Optional[_Iterable[_Union[QueueSummary, _Mapping]]] = ...) -> None: ...
 
 class QueueSummary(_message.Message):
-    __slots__ = ("name", "topics", "worker_count", "waiting_count", "locked_count", "delayed_count", "dead_count", "oldest_age_ms", "fullness", "problem", "delay_fullness", "unavailable_shards")
+    __slots__ = ("name", "topics", "worker_count", "waiting_count", "locked_count", "delayed_count", "dead_count", "oldest_age_ms", "fullness", "problem", "delay_fullness", "unavailable_shards", "dead_letter_risk", "dead_letter_remedy")
     NAME_FIELD_NUMBER: _ClassVar[int]
     TOPICS_FIELD_NUMBER: _ClassVar[int]
     WORKER_COUNT_FIELD_NUMBER: _ClassVar[int]
@@ -1809,6 +1822,8 @@ class QueueSummary(_message.Message):
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
     DELAY_FULLNESS_FIELD_NUMBER: _ClassVar[int]
     UNAVAILABLE_SHARDS_FIELD_NUMBER: _ClassVar[int]
+    DEAD_LETTER_RISK_FIELD_NUMBER: _ClassVar[int]
+    DEAD_LETTER_REMEDY_FIELD_NUMBER: _ClassVar[int]
     name: str
     topics: _containers.RepeatedScalarFieldContainer[str]
     worker_count: int
@@ -1821,7 +1836,9 @@ class QueueSummary(_message.Message):
     problem: str
     delay_fullness: float
     unavailable_shards: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, name: _Optional[str] = ..., topics: _Optional[_Iterable[str]] = ..., worker_count: _Optional[int] = ..., waiting_count: _Optional[int] = ..., locked_count: _Optional[int] = ..., delayed_count: _Optional[int] = ..., dead_count: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ..., fullness: _Optional[float] = ..., problem: _Optional[str] = ..., delay_fullness: _Optional[float] = ..., unavailable_shards: _Optional[_Iterable[int]] = ...) -> None: ...
+    dead_letter_risk: str
+    dead_letter_remedy: str
+    def __init__(self, name: _Optional[str] = ..., topics: _Optional[_Iterable[str]] = ..., worker_count: _Optional[int] = ..., waiting_count: _Optional[int] = ..., locked_count: _Optional[int] = ..., delayed_count: _Optional[int] = ..., dead_count: _Optional[int] = ..., oldest_age_ms: _Optional[int] = ..., fullness: _Optional[float] = ..., problem: _Optional[str] = ..., delay_fullness: _Optional[float] = ..., unavailable_shards: _Optional[_Iterable[int]] = ..., dead_letter_risk: _Optional[str] = ..., dead_letter_remedy: _Optional[str] = ...) -> None: ...
 
 class DescribeQueueRequest(_message.Message):
     __slots__ = ("group",)
