@@ -10,6 +10,9 @@ When an operation is refused, `ReservedDisk` frees part of a reserve, and repeat
 - `SpareDescriptors` are descriptors on a file that exists anyway.  First the idle files of sealed
   segments are closed, then a spare.
 
+The file also holds the *allowance*, which pays for commits and other changes without records while
+the disk is full (cluster/raft/space.py).
+
 Some file systems allocate no space before a file is written; ZFS is one.
 There the reserve stands for free space, for which other programs compete.
 `Reserve` detects this and counts only the space that is free.
@@ -51,17 +54,28 @@ class Reserve:
     """
 
     def __init__(
-        self, disk: Disk, path: str, size: int, spares: SpareDescriptors | None = None
+        self,
+        disk: Disk,
+        path: str,
+        size: int,
+        spares: SpareDescriptors | None = None,
+        *,
+        allowance_size: int = 0,
     ) -> None:
-        """Open or create the reserve, and fill it up to `size` bytes if there is space.  Blocks.
+        """Open or create the reserve, and fill it if there is space.  Blocks.
 
         A full disk is no error: the reserve is then not intact.
+
+        Args:
+            size: The bytes for accepted entries, deletions and checkpoints.
+            allowance_size: The bytes of the allowance, which the file holds beside `size`.
         """
         self.spares = spares
         self._disk = disk
         self.path = path
-        # Bytes of an intact reserve.
-        self.size = size
+        # Bytes of an intact reserve, with the allowance.
+        self.size = size + allowance_size
+        self.allowance_size = allowance_size
         self._directory = path.rpartition("/")[0] or "."
         # A lock: holds one item while no thread changes the file.
         self._turns: SimpleQueue[None] = SimpleQueue()
@@ -73,14 +87,14 @@ class Reserve:
         # Whether `held` is the whole size.
         self.is_intact = False
         # The part of `size` that the free inodes stood for at the last `count_inodes`.
-        self._inode_size = size
+        self._inode_size = self.size
         # Whether the inodes limited `held` at the last `refresh`.
         self._lacks_inodes = False
         # The cause of the last write or refill that found no space.
         self._space_cause = "bytes"
         self._file = _open(disk, path)
-        if self._file.size() > size:
-            self._file.truncate(size)
+        if self._file.size() > self.size:
+            self._file.truncate(self.size)
         self._fill_holes()
         self.restore()
 
@@ -167,13 +181,20 @@ class Reserve:
         """Return the error for a write that arrives while the reserve is not intact."""
         if self._lacks_descriptors:
             return DescriptorsExhausted(path=self._directory)
-        pays_for_deletion = self.held > self.size // KEPT_PART
+        pays_for_deletion = self.held > (self.size - self.allowance_size) // KEPT_PART
         return StorageFull(self.path, self.cause, DELETE_RECORDS if pays_for_deletion else "")
 
     def pays_for(self, size: int) -> bool:
         """Tell whether the disk would have `size` free bytes without the reserve."""
         held = self._file.size() if self.is_allocated else 0
         return held + self._disk.free_space(self._directory) >= size
+
+    def free_size(self) -> int | None:
+        """Return the free bytes of the disk beside the reserve; None if the disk does not tell."""
+        try:
+            return self._disk.free_space(self._directory)
+        except DistlogError:
+            return None
 
     def give_up(self, size: int, cause: str = "bytes") -> bool:
         """Free `size` bytes of the disk, or all that is left; return False if nothing was left."""
@@ -201,11 +222,16 @@ class Reserve:
         held = self._file.size()
         # The margin keeps a nearly full node from accepting writes and running out of space again
         # every second.
-        margin = self.size // 4
+        margin = (self.size - self.allowance_size) // 4
         if not self.is_allocated:
             self._file.truncate(max(0, min(self.size, self._unclaimed() - margin)))
             return
-        target = min(self.size, held + self._disk.free_space(self._directory) - margin)
+        available = held + self._disk.free_space(self._directory)
+        target = min(self.size, available - margin)
+        if self.allowance_size:
+            # The allowance must get back what a checkpoint frees, even if that is less than the
+            # margin.  The reserve does not become intact this way.
+            target = max(target, min(available, self.size - self.allowance_size))
         if target > held:
             # A partial reserve is useful too: it pays for trims and for applying committed entries.
             try:
@@ -235,6 +261,7 @@ class ReservePair:
         self.data = data
         self.journal = journal
         self.size = data.size
+        self.allowance_size = data.allowance_size
         self.spares = data.spares
         self._journal_prefix = journal.path.rpartition("/")[0] + "/"
 
@@ -276,6 +303,9 @@ class ReservePair:
             return self.data.refusal()
         # Deleting records frees nothing on the journal's disk.
         return StorageFull(self.journal.path, self.cause)
+
+    def free_size(self) -> int | None:
+        return self.data.free_size()
 
     def restore(self) -> bool:
         return all([self.data.restore(), self.journal.restore()])

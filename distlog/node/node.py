@@ -17,6 +17,7 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 from distlog.base.addresses import address_text
 from distlog.base.reserve import Reserve, ReservedDisk, ReservePair, Reserves, SpareDescriptors
@@ -145,10 +146,15 @@ class Node:
         self._installing: asyncio.Task[bool] | None = None
 
     def _open_reserves(self) -> None:
-        size = self.settings.reserve_size
+        open_reserve = partial(
+            Reserve,
+            self._disk,
+            size=self.settings.reserve_size,
+            allowance_size=self.settings.allowance_size,
+        )
         journal = self._directory.journal_directory
-        self.reserve = Reserve(self._disk, self._directory.reserve_path, size, self._spares)
-        self.journal_reserve = Reserve(self._disk, journal.reserve_path, size) if journal else None
+        self.reserve = open_reserve(self._directory.reserve_path, spares=self._spares)
+        self.journal_reserve = open_reserve(journal.reserve_path) if journal else None
         self._reserves: Reserves = self.reserve
         if self.journal_reserve is not None:
             self._reserves = ReservePair(self.reserve, self.journal_reserve)

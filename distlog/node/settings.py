@@ -107,6 +107,11 @@ class NodeSettings:
         return self.replicated_log.shard
 
     @property
+    def allowance_size(self) -> int:
+        """Disk space beside the reserve, for commits and other changes while the disk is full."""
+        return self.reserve_size // 4
+
+    @property
     def joins(self) -> bool:
         """Tell whether an empty node joins a cluster, instead of forming one from its settings."""
         is_found = (

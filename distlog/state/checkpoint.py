@@ -91,9 +91,10 @@ TEMPORARY_SUFFIX = ".new"
 # --- The file -----------------------------------------------------------------------------------
 
 
-def write_checkpoint(disk: Disk, path: str, image: CheckpointImage) -> None:
+def write_checkpoint(disk: Disk, path: str, image: CheckpointImage) -> int:
     """Replace the checkpoint by `image`, whose logs are synced.  Blocks; durable on return.
 
+    Returns the size of the file.
     Raises StorageFull, which leaves the old checkpoint intact, and DiskFailed, after which the
     process must stop.
     """
@@ -103,6 +104,7 @@ def write_checkpoint(disk: Disk, path: str, image: CheckpointImage) -> None:
     try:
         file.write_at(0, encode_checkpoint(image))
         file.sync()
+        size = file.size()
     except DistlogError:
         file.close()
         _remove_if_there(disk, temporary)
@@ -110,6 +112,7 @@ def write_checkpoint(disk: Disk, path: str, image: CheckpointImage) -> None:
     file.close()
     disk.rename(temporary, path)
     disk.sync_directory(path.rpartition("/")[0] or ".")
+    return size
 
 
 def read_checkpoint(disk: Disk, path: str) -> CheckpointImage | None:

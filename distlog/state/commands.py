@@ -265,6 +265,18 @@ def need_of(command: Command) -> Need:
     return kind_of(command).need(command)
 
 
+def stores_records(command: Command) -> bool:
+    """Tell whether a command writes records on this shard, or gives it partitions for records.
+
+    A full shard pays for all other commands from its allowance (cluster/raft/space.py).
+    """
+    if isinstance(command, CreateTopic | AddPartitions):
+        return not command.shards or 0 in command.shards
+    if isinstance(command, Atomic):
+        return bool(command.appends)
+    return isinstance(command, Append | SpillAborted) or kind_of(command).creates_files
+
+
 def encode_entry(commands: Sequence[Command], timestamp_ms: int) -> bytes:
     """Return an entry's payload.
 

@@ -89,6 +89,9 @@ class AppendReply(msgspec.Struct, array_like=True, tag=2, gc=False):
     disk_times: set only in a report of slow disks.  A report answers no AppendEntries, and has
         neither `success` nor `reset`.
     space_cause: why the sender lacks space, as a key of SHORTAGES.
+    has_allowance: the sender has space for commands without records.  None from a version without
+        an allowance.
+    free_size: the free bytes of the sender's data disk, if it knows them.
     """
 
     sender_term: Unsigned
@@ -101,6 +104,8 @@ class AppendReply(msgspec.Struct, array_like=True, tag=2, gc=False):
     has_readers: bool = False
     disk_times: DiskTimes | None = None
     space_cause: Annotated[str, msgspec.Meta(max_length=CAUSE_LENGTH_MAX)] = ""
+    has_allowance: bool | None = None
+    free_size: Unsigned | None = None
 
 
 class VoteRequest(msgspec.Struct, array_like=True, tag=3, gc=False):

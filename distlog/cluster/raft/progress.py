@@ -39,6 +39,10 @@ class Followers:
         self.with_space: set[str] = set()
         # The followers that reported too little space, each with the cause.
         self.lacking_space: dict[str, str] = {}
+        # `has_allowance` from each follower's last reply that reported too little space.
+        self.allowances: dict[str, bool | None] = {}
+        # The free bytes that each follower last reported.
+        self.free_sizes: dict[str, int | None] = {}
         # The time and the content of each follower's last report of slow disks.
         self._disk_reports: dict[str, tuple[float, DiskTimes]] = {}
         # Followers whose last rejection asked for entries that the journal has compacted.
@@ -57,7 +61,9 @@ class Followers:
             self.with_readers.add(follower)
         elif self.with_readers:
             self.with_readers.discard(follower)
+        self.free_sizes[follower] = reply.free_size
         if reply.lacks_space:
+            self.allowances[follower] = reply.has_allowance
             self.lacking_space[follower] = reply.space_cause or "bytes"
             self.with_space.discard(follower)
         elif follower not in self.with_space:
@@ -134,6 +140,8 @@ class Followers:
         self.full.discard(follower)
         self.with_space.discard(follower)
         self.lacking_space.pop(follower, None)
+        self.allowances.pop(follower, None)
+        self.free_sizes.pop(follower, None)
         self.stranded.pop(follower, None)
         self.told.pop(follower, None)
         self.with_readers.discard(follower)

@@ -12,6 +12,14 @@ it is used.  Otherwise the node is *full*:
   flight must commit before a deletion can.  A full leader goes equally far.
 - A full node continues to vote, read, apply and compact.  The last eighth is kept for that work.
 
+The *allowance* lies in the same file, beside the reserve that these shares divide.  It pays for
+commands that store no records, such as commits:
+
+    | kept 1/8 | deletions, finishing work 3/8 | allowance | records in flight 1/2 |   <- used first
+
+A leader that refuses writes proposes such commands while it and a majority have allowance left.
+They take space in the journal, and each checkpoint gives that space back.
+
 With a journal directory, a node is full if either disk is.
 base/reserve.py implements the reserve and the writes that draw on it.
 """
@@ -82,6 +90,16 @@ class Space:
         # because a checkpoint then frees the journal's disk.
         self._data_reserve = reserve.data if isinstance(reserve, ReservePair) else reserve
         self._partitions = partitions
+        self.allowance_size = reserve.allowance_size
+        # The reserve without the allowance.
+        self._size = reserve.size - reserve.allowance_size
+        # The bytes of the last checkpoint.
+        self._checkpoint_size = 0
+        # The bytes of the entries that this node took while it was full, and that the last
+        # checkpoint does not cover.  The next checkpoint may be larger by as much.
+        self.growth = 0
+        # The free bytes of the data's disk, as `SpaceWatch` last saw them.
+        self.free_size: int | None = None
         # (raft index, cost, size) of each entry that is not applied, ascending.
         self._unapplied: deque[tuple[int, int, int]] = deque()
         # The total cost of `_unapplied`.
@@ -95,6 +113,9 @@ class Space:
         self._full_voters: Mapping[str, str] = {}
         # On the leader of a full cluster: the voters that do not reply.
         self._absent_voters: Collection[str] = ()
+        # On the leader: the voters that leave no majority with an allowance.  The value is None
+        # for a voter whose version has no allowance.
+        self._without_allowance: Mapping[str, bool | None] = {}
 
     @property
     def is_full(self) -> bool:
@@ -108,16 +129,24 @@ class Space:
 
     @property
     def refuses_writes(self) -> bool:
-        """Tell whether this leader may propose only commands that free space or finish work."""
+        """Tell whether this leader must refuse the commands that store records."""
         return self.is_cluster_full or not self._reserve.is_intact
 
-    def judge_cluster(self, full_voters: Mapping[str, str], absent: Collection[str] = ()) -> None:
+    def judge_cluster(
+        self,
+        full_voters: Mapping[str, str],
+        absent: Collection[str] = (),
+        without_allowance: Mapping[str, bool | None] | None = None,
+    ) -> None:
         """As leader, record why no majority has space.
 
         Args:
             full_voters: The full voters with their causes; empty if a majority has space.
             absent: The voters that do not reply.
+            without_allowance: The full voters without an allowance, each with its report; empty if
+                a majority has an allowance.
         """
+        self._without_allowance = without_allowance or {}
         self._full_voters = full_voters
         self._absent_voters = absent
         self.is_cluster_full = bool(full_voters)
@@ -166,18 +195,88 @@ class Space:
             remedies.append(DELETE_RECORDS)
         return StorageFull(f"the data of {same}", cause, ", or ".join(remedies))
 
+    @property
+    def _allowance_left(self) -> int:
+        """The bytes above the half of the reserve that deletions and finishing work need.
+
+        The next checkpoint must fit too, because no file is deleted without one.
+        """
+        kept = self._size // 2 + self._checkpoint_size + self.growth
+        return self._reserve.held - kept
+
+    @property
+    def has_allowance(self) -> bool:
+        """Tell whether this node has space for commands that store no records."""
+        if self._reserve.is_intact:
+            return True
+        return self.allowance_size > 0 and self._allowance_left > self.unapplied_cost
+
+    @property
+    def is_allowance_low(self) -> bool:
+        """Tell whether this node is full, and has less than half of its allowance left."""
+        if self._reserve.is_intact or not self.allowance_size:
+            return False
+        return self.cause != "descriptors" and 2 * self._allowance_left < self.allowance_size
+
+    @property
+    def allows_management(self) -> bool:
+        """Tell whether this leader and a majority have space for commands without records."""
+        return self.has_allowance and not self._without_allowance
+
+    def allowance_refusal(self, pending_size: int) -> DistlogError | None:
+        """As a leader that refuses writes, return why the allowance pays for no further command.
+
+        Args:
+            pending_size: The bytes of the command, and of all others that are not applied yet.
+                They have a limit, because the leader learns late what its followers have left.
+        """
+        why = self.allowance_problem
+        if not why and 4 * pending_size > self.allowance_size:
+            why = f"the allowance pays for only {self.allowance_size // 4} bytes at a time"
+        if not why:
+            return None
+        refusal = self.refusal()
+        if not isinstance(refusal, StorageFull):
+            return refusal
+        return StorageFull(f"{refusal.path} ({why})", refusal.cause, refusal.advice)
+
+    @property
+    def allowance_problem(self) -> str:
+        """Say why this leader has no majority with an allowance; "" if it has one."""
+        subject = "the allowance for groups, queues and shards"
+        if not self.has_allowance:
+            if self._checkpoint_size > self.allowance_size:
+                return f"{subject} is too small for the checkpoint: raise --disk-reserve-size"
+            return f"{subject} is used up or missing"
+        reports = sorted(self._without_allowance.items())
+        if older := " and ".join(name for name, report in reports if report is None):
+            return f"{subject} is missing in the older version of {older}"
+        if names := " and ".join(name for name, _ in reports):
+            return f"{subject} is used up or missing on {names}"
+        return ""
+
+    def checkpointed(self, size: int, growth: int = 0) -> None:
+        """Record the `size` of a durable checkpoint, and the `growth` that it covers."""
+        self._checkpoint_size = size
+        self.growth -= growth
+
+    def refill(self) -> None:
+        """Take freed space into the reserve, before another program takes it.  Blocks."""
+        if not self._reserve.is_intact:
+            self._reserve.restore()
+
     def room(self, *, is_urgent: bool = True) -> int:
         """Refresh the state of the reserve, and return how many bytes further entries may cost.
 
         Args:
-            is_urgent: The entries may use all but the last eighth of the reserve, not only half of
-                it.
+            is_urgent: The entries may use all but the last eighth of the reserve.  Otherwise they
+                leave half of it, and the allowance.
         """
         reserve = self._reserve
         reserve.refresh()
         if reserve.is_intact:
-            return max(0, reserve.size - self.unapplied_cost)
-        kept = reserve.size // (KEPT_PART if is_urgent else 2)
+            return max(0, self._size - self.unapplied_cost)
+        kept = self._size // KEPT_PART if is_urgent else self._size // 2 + self.allowance_size
         return max(0, reserve.held - kept - self.unapplied_cost)
 
     def room_to_propose(self) -> int:
@@ -187,7 +286,7 @@ class Space:
         pay for applying the entries of the last round, and for those of the next.
         """
         room = self.room()
-        return room if self.refuses_writes else max(0, room - self._reserve.size // 2)
+        return room if self.refuses_writes else max(0, room - self._size // 2)
 
     @property
     def is_crowded(self) -> bool:
@@ -195,12 +294,12 @@ class Space:
 
         The node should then apply entries before it accepts more.
         """
-        return 2 * self.unapplied_cost > self._reserve.size
+        return 2 * self.unapplied_cost > self._size
 
     @property
     def finishing_size_max(self) -> int:
-        """The bytes that a leader which refuses writes may propose in commands that finish work."""
-        return self._reserve.size // 4
+        """The bytes of commands that finish work, which a leader may propose without allowance."""
+        return self._size // 4
 
     def cost(self, payload: bytes) -> int:
         """Return the maximum cost of an entry, given the current number of partitions."""
@@ -250,6 +349,8 @@ class Space:
         cost = entry_cost(payload, len(self._partitions))
         self._unapplied.append((raft_index, cost, len(payload)))
         self.unapplied_cost += cost
+        if not self._reserve.is_intact:
+            self.growth += len(payload)
 
     def truncated(self, raft_index: int) -> None:
         """Release the cost of the truncated entries from `raft_index` on."""
@@ -294,6 +395,9 @@ logger = logging.getLogger("distlog.consensus.space_watch")
 RESTORE_INTERVAL_S = 0.5
 DESCRIPTORS_INTERVAL_S = 0.25
 HAND_OVER_INTERVAL_S = 3.0
+# The pause between two measurements of the free space, and between two warnings of the allowance.
+MEASURE_INTERVAL_S = 1.0
+ALLOWANCE_WARNING_INTERVAL_S = 60.0
 # A full follower advises a rejoin only after it has refused entries for this long.  It takes
 # entries again as soon as the leader says that the whole cluster is full.
 REFUSAL_WARNING_DELAY_S = 5.0
@@ -340,7 +444,9 @@ class SpaceWatch:
         # When this node was last seen to take entries.
         self._took_entries_at = clock.monotonic()
         self._is_restoring = False
-        # When each of the three attempts is due again.
+        # When each of the periodic actions is due again.
+        self._measure_at = 0.0
+        self._allowance_warning_at = 0.0
         self._restore_at = 0.0
         self._hand_over_at = 0.0
         self._descriptors_at = 0.0
@@ -364,9 +470,13 @@ class SpaceWatch:
             self._log_change(cause)
             self._changed()
         self._log_cluster()
+        self._log_allowance()
+        now = self._clock.monotonic()
+        if now >= self._measure_at:
+            self._measure_at = now + MEASURE_INTERVAL_S
+            self._space.free_size = self._reserve.free_size()
         if not cause:
             return
-        now = self._clock.monotonic()
         if now >= self._restore_at and not self._is_restoring:
             self._is_restoring = True
             self._restore_at = now + RESTORE_INTERVAL_S
@@ -429,6 +539,20 @@ class SpaceWatch:
                 "free its disk, or stop it and run `distlog cluster rejoin`"
             )
         self._was_refusing = is_refusing
+
+    def _log_allowance(self) -> None:
+        """Warn while this leader refuses commits, because Kafka's clients cannot show why."""
+        space = self._space
+        if space.allows_management or space.cause == "descriptors" or not self._is_leader():
+            return
+        now = self._clock.monotonic()
+        if now >= self._allowance_warning_at:
+            self._allowance_warning_at = now + ALLOWANCE_WARNING_INTERVAL_S
+            logger.warning(
+                "the full cluster refuses commits and other changes too: free disk space, or trim "
+                "or delete topics problem=%s",
+                space.allowance_problem,
+            )
 
     def _log_change(self, cause: str) -> None:
         if cause == "descriptors":

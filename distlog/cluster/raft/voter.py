@@ -709,6 +709,7 @@ class Raft:
         lacking = self.followers.lacking_space
         full = {each: cause for each, cause in lacking.items() if each in self.voters}
         absent: set[str] = set()
+        without_allowance: dict[str, bool | None] = {}
         if full:
             counting = self.replicas.counting
             since = self.now - self._settings.election_timeout_max_s
@@ -716,11 +717,17 @@ class Raft:
             disconnected = set(self.voters) - counting.keys()
             absent = silent | disconnected
             # A silent voter cannot store entries either, nor can a voter that needs a snapshot.
-            with_space = counting.keys() - full.keys() - silent - self.followers.stranded.keys()
+            working = counting.keys() - silent - self.followers.stranded.keys()
+            with_space = working - full.keys()
             own_count = 0 if self._space.is_full else 1
             if len(with_space) + own_count >= self.majority_size:
                 full = {}
-        self._space.judge_cluster(full, absent)
+            allowances = self.followers.allowances
+            without_allowance = {each: allowances[each] for each in full if not allowances[each]}
+            # This node counts, because it checks its own allowance for each command.
+            if len(working - without_allowance.keys()) + 1 >= self.majority_size:
+                without_allowance = {}
+        self._space.judge_cluster(full, absent, without_allowance)
 
     def _count(self, voter: str, reply: AppendReply) -> None:
         """Report a reply that has passed the commit gate to the library."""
@@ -947,6 +954,8 @@ class Following:
             is_full=self._space.is_refusing,
             lacks_space=self._space.is_full,
             space_cause=self._space.cause,
+            has_allowance=self._space.has_allowance,
+            free_size=self._space.free_size,
         )
 
     def report(self, times: DiskTimes, *, term: int) -> AppendReply:
@@ -961,6 +970,8 @@ class Following:
             lacks_space=self._space.is_full,
             disk_times=times,
             space_cause=self._space.cause,
+            has_allowance=self._space.has_allowance,
+            free_size=self._space.free_size,
         )
 
     def _start_of_conflict(self, raft_index: int, lowest: int) -> int:

@@ -527,6 +527,8 @@ def _no_writes(replica: Replica) -> str:
             why = "its disk is full"
         case cause:
             why = f"it has no {shortage_of(cause).resource} left"
+    if replica.space.cause != "descriptors" and (problem := replica.space.allowance_problem):
+        why += f", and {problem}"
     return f"it takes no writes: {why}"
 
 

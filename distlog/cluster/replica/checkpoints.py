@@ -9,7 +9,8 @@ None of this work runs inside a Raft tick, and only one checkpoint is in progres
 Deleted records must leave the journal too, but the journal removes only whole files.  So within
 half an interval after any entry, the leader makes all members begin a new journal file (a *roll*).
 Each member's next checkpoint then frees the older files
-(docs/decisions/0053-the-leader-rolls-the-journals.md).
+(docs/decisions/0053-the-leader-rolls-the-journals.md).  A full cluster rolls by size instead, so
+that checkpoints give its allowance back.
 """
 
 from __future__ import annotations
@@ -135,6 +136,8 @@ class Checkpoints:
         # Until a checkpoint exists, a node cannot tell a lost journal from an empty journal.
         self._is_first = index == 1
         self._is_closed = False
+        if interfaces.disk.exists(interfaces.path):
+            space.checkpointed(interfaces.disk.size_of(interfaces.path))
 
     @property
     def _journal(self) -> Journal:
@@ -172,10 +175,20 @@ class Checkpoints:
         """
         raft = self._raft
         now = self._interfaces.clock.monotonic()
-        is_due = not raft.has_rolled and now - self._rolled_at >= self._interval_s / 2
-        if is_due and raft.is_ready_leader and not self._space.is_full:
+        if raft.has_rolled or not raft.is_ready_leader:
+            return
+        is_old = now - self._rolled_at >= self._interval_s / 2
+        if (is_old and not self._space.is_full) or self._holds_allowance():
             self._rolled_at = now
             raft.propose_roll()
+
+    def _holds_allowance(self) -> bool:
+        """Tell whether the last journal file of a full cluster is worth a roll."""
+        space = self._space
+        if not space.refuses_writes or not space.allowance_size:
+            return False
+        file_size = self._journal.size_from(self._journal.last_index)
+        return 4 * file_size >= space.allowance_size and space.pays_for(len(NO_OP))
 
     def write_if_due(self) -> None:
         """Start a checkpoint if one is due."""
@@ -232,7 +245,7 @@ class Checkpoints:
             configuration=self._raft.configurations.at(applied),
             durable_sequence=self._journal.durable_sequence,
         )
-        return self._start(self._write(image))
+        return self._start(self._write(image, self._space.growth))
 
     def _start(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
         self._task = asyncio.get_running_loop().create_task(work)
@@ -263,7 +276,7 @@ class Checkpoints:
         self._held = replace(image, producer_rows=(), syncs=()) if is_held else None
         await self._interfaces.worker.submit(unlink, self._count_step)
 
-    async def _write(self, image: CheckpointImage) -> None:
+    async def _write(self, image: CheckpointImage, growth: int) -> None:
         interfaces = self._interfaces
         self._begun_at = interfaces.clock.monotonic()
         try:
@@ -276,7 +289,7 @@ class Checkpoints:
                 # All entries that a checkpoint covers must survive any crash.
                 await interfaces.flush_journal()
                 image = replace(image, durable_sequence=self._journal.durable_sequence)
-            await interfaces.worker.submit(
+            size = await interfaces.worker.submit(
                 write_checkpoint, interfaces.disk, interfaces.path, image
             )
         except (StorageFull, DescriptorsExhausted) as error:
@@ -292,6 +305,7 @@ class Checkpoints:
         if self._is_closed:
             return
         self.index = image.raft_index
+        self._space.checkpointed(size, growth)
         self._raft.configurations.forget_before(self.index)
         self.compact()
         self._journal_size_at_checkpoint = self._journal.size
@@ -317,6 +331,9 @@ class Checkpoints:
             # A member that lags further must fetch a snapshot: an absent member must not block the
             # others.
             kept = max(kept, self._journal.index_within(self._journal_kept_size))
+        if self._space.is_allowance_low:
+            # Otherwise the commits that a lagging member lacks would use up the allowance.
+            kept = max(kept, self._journal.index_within(self._space.allowance_size // 2))
         if kept < self.index - 1:
             kept = max(kept, self._first_unexpired(kept))
         first_kept = min(self.index - 1, kept)
@@ -324,8 +341,12 @@ class Checkpoints:
             return
         remove_files = self._journal.compact(first_kept)
         if remove_files is not None:
-            removed = self._interfaces.worker.submit(remove_files)
+            removed = self._interfaces.worker.submit(self._remove_and_refill, remove_files)
             removed.add_done_callback(lambda done: self._interfaces.guarded(lambda: _removed(done)))
+
+    def _remove_and_refill(self, remove_files: Callable[[], None]) -> None:
+        remove_files()
+        self._space.refill()
 
     def _first_unexpired(self, start: int) -> int:
         """Return the first entry that has not expired, from `start` up to the checkpoint.

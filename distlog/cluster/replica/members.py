@@ -39,6 +39,7 @@ from distlog.errors import (
     OutcomeUnknown,
     StorageFull,
 )
+from distlog.errors.shortages import shortage_of
 from distlog.state.configuration import (
     MEMBER_COUNT_MAX,
     NOWHERE,
@@ -474,6 +475,8 @@ class MembershipChanges:
         self._leading_term = 0
         # When that leadership began.  A new leader needs time to hear from all members.
         self._leads_since = 0.0
+        # What the disk lacked for the planned change in the last step, or "".
+        self._shortage = ""
         self.surroundings = surroundings
         self._level = level
         self._is_held_up = is_held_up
@@ -714,13 +717,25 @@ class MembershipChanges:
             self._leading_term = self._raft.term
             self._leads_since = self._raft.now
         self.plan = plan(self._view(view), self.surroundings.policy)
-        if self.plan.action is None:
+        former_shortage = self._shortage
+        self._shortage = ""
+        action = self.plan.action
+        if action is None:
             return
+        # A later step plans a refused change again, and succeeds with space or a successor.
         try:
-            self._execute(self.plan.action)
-        except (StorageFull, DescriptorsExhausted, LeadershipNotTransferred):
-            # A later step plans the change again, and succeeds once there is space or a successor.
+            self._execute(action)
+        except LeadershipNotTransferred:
             return
+        except (StorageFull, DescriptorsExhausted) as error:
+            self._shortage = f"{shortage_of(self._space.cause).resource} on the leader"
+            if not former_shortage:
+                logger.warning(
+                    "a change of members waits: see the problem change=%s node=%s problem=%s",
+                    action.change,
+                    action.node_id,
+                    error,
+                )
 
     def planned(self) -> tuple[MemberChange, ...]:
         """Return the planned changes of the last step.
@@ -728,12 +743,12 @@ class MembershipChanges:
         A change that must wait for another change says so in `waits_for`.
         """
         found = self.plan
-        held_up = self._held_up()
+        held_up = self._held_up() or self._shortage
         if found.action is None and not held_up:
             return found.changes
         changes = []
         for change in found.changes:
-            if change.change is Change.KEEP or change is found.action:
+            if change.change is Change.KEEP or (change is found.action and not self._shortage):
                 changes.append(change)
             else:
                 changes.append(replace(change, waits_for=change.waits_for or held_up or "its turn"))

@@ -73,6 +73,7 @@ from distlog.state.commands import (
     command_size,
     encode_entry,
     kind_of,
+    stores_records,
 )
 from distlog.state.kafka_producers import BATCH_COUNT
 from distlog.state.kinds.cleaning import AppendCleaned
@@ -169,8 +170,8 @@ class Proposals:
         self.gathering = Gathering(clock, kick)
         # Total bytes of the commands in `waiting` and `_proposed`.
         self._size = 0
-        # The journal bytes of the commands that finish work, counted since the leader began to
-        # refuse writes.  A limit on them leaves enough reserve for the commands that free space.
+        # The journal bytes of the commands that finish work, counted since the allowance was used
+        # up.  A limit on them leaves enough reserve for the commands that free space.
         self._finishing_size = 0
         # Callbacks of settled commands, with their results.  `answer` calls them.
         self._answers: list[tuple[Callable[[Any], None], Result]] = []
@@ -282,8 +283,10 @@ class Proposals:
     def _require_room(self, command: Command, size: int) -> None:
         """Raise StorageFull, DescriptorsExhausted or Overloaded if a command has no room."""
         if self._space.refuses_writes:
-            entry_size = ENTRY_HEADER.size + size
-            if not self._may_pass_full_disks(command) or not self._space.pays_for(entry_size):
+            is_paid = self._space.pays_for(ENTRY_HEADER.size + size)
+            if refused := self._refusal_by_full_disks(command, self._size + size):
+                raise refused
+            if not is_paid:
                 raise self._space.refusal()
         if self._size + size > self.size_max:
             raise Overloaded(queue=SIZE_QUEUE, limit=self.size_max)
@@ -305,13 +308,14 @@ class Proposals:
             self._refuse_waiting(self._refusal_by_full_disks)
             if not self.waiting:
                 return ()
+        if self._space.allows_management:
+            self._finishing_size = 0
+        else:
             self._finishing_size += sum(
                 each.size + ENTRY_OVERHEAD
                 for each in self.waiting
                 if kind_of(each.command).finishes_work
             )
-        else:
-            self._finishing_size = 0
         self.gathering.end()
         timestamp_ms = self._clock.wall_ms()
         entries: list[tuple[bytes, Done]] = []
@@ -370,14 +374,18 @@ class Proposals:
             return True
         return not self._proposed and not self.gathering.missing_count
 
-    def _may_pass_full_disks(self, command: Command) -> bool:
+    def _refusal_by_full_disks(
+        self, command: Command, pending_size: int = 0
+    ) -> DistlogError | None:
+        """Return why a leader that refuses writes also refuses this command, or None."""
         kind = kind_of(command)
-        if kind.finishes_work:
-            return self._finishing_size < self._space.finishing_size_max
-        return kind.frees_space
-
-    def _refusal_by_full_disks(self, command: Command) -> DistlogError | None:
-        return None if self._may_pass_full_disks(command) else self._space.refusal()
+        if kind.frees_space:
+            return None
+        if kind.finishes_work and self._finishing_size < self._space.finishing_size_max:
+            return None
+        if stores_records(command):
+            return self._space.refusal()
+        return self._space.allowance_refusal(pending_size)
 
     def _refuse_waiting(self, refusal: Callable[[Command], DistlogError | None]) -> None:
         """Refuse each waiting command for which `refusal` returns an error.

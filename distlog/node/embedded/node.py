@@ -167,7 +167,8 @@ def prepare(settings: NodeSettings) -> NodeSettings:
         if directory.voters is not None and directory.voters.keys() != {settings.node_id}:
             raise belongs_to_others(path)
         stored_configuration(settings, directory)
-        Reserve(disk, directory.reserve_path, settings.reserve_size).close()
+        size = settings.reserve_size + settings.allowance_size
+        Reserve(disk, directory.reserve_path, size).close()
     finally:
         directory.close()
     return settings

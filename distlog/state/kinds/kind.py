@@ -66,10 +66,10 @@ class Kind(Generic[C]):
     # Otherwise only another program could free space.
     frees_space: bool = False
     # The command frees no space, but clients wait for it.
-    # A cluster with full disks accepts a limited amount of such commands.
+    # A cluster with full disks accepts a limited amount of such commands beyond its allowance.
     finishes_work: bool = False
     # The command may begin a log or a segment.  So it counts against the disk reserve, like the
-    # creation of a topic.
+    # creation of a topic, and the allowance of a full cluster does not pay for it.
     creates_files: bool = False
     # `apply` calls `State.new_ids`.
     # Offline readers count one id, unless the command creates partitions.

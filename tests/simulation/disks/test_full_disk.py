@@ -363,7 +363,7 @@ async def test_full_disk_allows_checkpoint_and_compaction(cluster: SimulatedClus
     await until_refused(log)
     before = log.status()
     await asyncio.sleep(12)
-    assert log.status().checkpoint_index == before.applied_index
+    assert log.status().checkpoint_index >= before.applied_index
     assert machine.node is not None
 
 

@@ -42,6 +42,7 @@ class Held:
     size: int
     held: int
     path: str = "/reserve"
+    allowance_size: int = 0
 
     @property
     def is_intact(self) -> bool:
