@@ -29,6 +29,11 @@ class ShardSummary:
         size: The bytes of these partitions; None if the shard has not reported them.
         orders_behind: The number of changes of shard 0 that it has not applied.
         differing_flags: The flags of its leader that should be the same as on shard 0.
+        is_full: Whether it refuses records for lack of space.
+        free_size: The free bytes on the fullest data disk of its voters. This figure and the rates
+            are None if the shard has not reported them lately.
+        byte_rate: The bytes that it appends in a second, over the last 10 seconds.
+        record_rate: The same in records.
     """
 
     number: int
@@ -41,6 +46,10 @@ class ShardSummary:
     size: int | None
     orders_behind: int
     differing_flags: tuple[str, ...]
+    is_full: bool = False
+    free_size: int | None = None
+    byte_rate: int | None = None
+    record_rate: float | None = None
 
 
 async def list_shards(routing: Routing, deadline: Deadline) -> list[ShardSummary]:
@@ -66,6 +75,10 @@ async def list_shards(routing: Routing, deadline: Deadline) -> list[ShardSummary
             size=each.size if each.HasField("size") else None,
             orders_behind=each.orders_behind,
             differing_flags=tuple(each.differing_flags),
+            is_full=each.is_full,
+            free_size=each.free_size if each.HasField("free_size") else None,
+            byte_rate=each.byte_rate if each.HasField("byte_rate") else None,
+            record_rate=each.record_rate if each.HasField("record_rate") else None,
         )
         for each in response.shards
     ]

@@ -331,6 +331,7 @@ class ReplicatedLog:
             self._finished_trimmer.tick(self._attachment.state)
             self.compactor.tick(self._attachment.state)
         if self._attachment.is_leader:
+            self.shards.meter.tick()
             if self.shards.is_sharded:
                 self.shards.tick()
             if self.shards.number == 0:

@@ -22,12 +22,23 @@ if TYPE_CHECKING:
     from distlog.client import Client, ShardSummary
 
 EXAMPLES = ("distlog shard list", "distlog shard remove 2", "distlog shard replace 1")
-COLUMNS = ("SHARD", "STATE", "LEADER", "MEMBERS", "PARTITIONS", "SIZE", "ORDERS BEHIND")
+COLUMNS = (
+    "SHARD",
+    "STATE",
+    "LEADER",
+    "MEMBERS",
+    "PARTITIONS",
+    "SIZE",
+    "ORDERS BEHIND",
+    "FREE",
+    "WRITES",
+    "RECORDS",
+)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     actions = parser.add_subparsers(dest="action", required=True, metavar="ACTION")
-    add_action(actions, "list", "show the state, the nodes and the size of each shard", EXAMPLES[0])
+    add_action(actions, "list", "show each shard's state, nodes, space and writes", EXAMPLES[0])
     removing = add_action(actions, "remove", "remove a shard that has no partitions", EXAMPLES[1])
     replacing = add_action(
         actions, "replace", "accept a recovered, restored or empty group as a shard", EXAMPLES[2]
@@ -63,7 +74,21 @@ def _row(shard: ShardSummary) -> list[str]:
         str(shard.partition_count),
         UNKNOWN if shard.size is None else size_text(shard.size),
         str(shard.orders_behind),
+        _free_text(shard),
+        UNKNOWN if shard.byte_rate is None else f"{size_text(shard.byte_rate)}/s",
+        UNKNOWN if shard.record_rate is None else _rate_text(shard.record_rate),
     ]
+
+
+def _free_text(shard: ShardSummary) -> str:
+    if shard.is_full:
+        return "full"
+    return UNKNOWN if shard.free_size is None else size_text(shard.free_size)
+
+
+def _rate_text(rate: float) -> str:
+    """Show a fraction only for a low rate."""
+    return f"{rate:g}/s" if rate < 10 else f"{rate:.0f}/s"
 
 
 async def remove(client: Client, namespace: argparse.Namespace) -> ActionResult:

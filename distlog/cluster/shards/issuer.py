@@ -15,6 +15,7 @@ from distlog.cluster.maintenance.job import Job
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.links import Links, Origin
 from distlog.cluster.shards.polls import POLL_WAIT_S, Orders, Poll, Progress, own_info
+from distlog.cluster.shards.usage import Usage
 from distlog.cluster.writes import Writes
 from distlog.errors import DistlogError, InvalidRequest, OutcomeUnknown, UpgradeNeeded
 from distlog.state.commands import ForgetOrders, RegisterShards
@@ -45,6 +46,7 @@ class ShardReport(NamedTuple):
     problem: str
     # The bytes of its partitions; None until it has reported them to this leader.
     size: int | None
+    usage: Usage
     is_list_full: bool
     # Whether a change of users or rules has not reached the shard.
     lacks_rights: bool
@@ -298,6 +300,13 @@ class Issuer:
     def _is_unheard(self, contact: _Contact) -> bool:
         return self._clock.monotonic() - contact.heard_at > SILENCE_S
 
+    def usage(self, shard: int) -> Usage:
+        """Return the last report of a further shard's space and writes, unless it is outdated."""
+        if shard not in self._lists or not self._attachment.is_leader:
+            return Usage()
+        contact = self._contact(shard)
+        return Usage() if contact.poll is None or self._is_unheard(contact) else contact.poll.usage
+
     def reports(self) -> dict[int, ShardReport]:
         """Describe each further shard.  The result is empty unless this node leads shard 0."""
         if not self._attachment.is_leader:
@@ -312,6 +321,7 @@ class Issuer:
             is_silent=self._is_unheard(contact),
             problem=poll.problem if poll else "",
             size=poll.size if poll else None,
+            usage=self.usage(shard),
             is_list_full=contact.orders.is_full,
             lacks_rights=shard in self.awaited(RIGHTS),
             differing_flags=self._differing_flags(poll) if poll else (),

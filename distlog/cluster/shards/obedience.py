@@ -13,8 +13,15 @@ from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.links import Links
 from distlog.cluster.shards.petitions import Petitioner
 from distlog.cluster.shards.polls import ORDERS, POLL_WAIT_S, Orders, Poll, own_info
+from distlog.cluster.shards.usage import Usage
 from distlog.cluster.writes import Writes
-from distlog.errors import DistlogError, InvalidRequest, UpgradeNeeded
+from distlog.errors import (
+    DescriptorsExhausted,
+    DistlogError,
+    InvalidRequest,
+    StorageFull,
+    UpgradeNeeded,
+)
 from distlog.state.commands import Obey
 from distlog.state.levels import SHARDING
 from distlog.state.shards.orders import decode_order
@@ -26,6 +33,8 @@ POLL_TIMEOUT_S = 10.0
 RETRY_DELAY_S = 0.1
 REFUSED_DELAY_S = 1.0
 LOG_INTERVAL_S = 60.0
+# An election or a busy moment ends within this time, so only a longer failure is logged.
+PASSING_S = 5.0
 
 
 class Obedience:
@@ -40,7 +49,9 @@ class Obedience:
         clock: Clock,
         shared_settings: Callable[[], dict[str, str]],
         petitioner: Petitioner,
+        usage: Callable[[], Usage],
     ) -> None:
+        self._usage = usage
         self._petitioner = petitioner
         self._number = number
         self._attachment = attachment
@@ -65,6 +76,7 @@ class Obedience:
         self.problem = ""
 
     async def _run(self) -> None:
+        answered_at = self._clock.monotonic()
         while True:
             try:
                 await self._poll_once()
@@ -72,10 +84,16 @@ class Obedience:
                 self._report(error.problem if isinstance(error, InvalidRequest) else str(error))
                 await self._petitioner.petition(self._poll())
                 await asyncio.sleep(REFUSED_DELAY_S)
-            except DistlogError:
-                # The links and the replica report their own troubles.
+            except (StorageFull, DescriptorsExhausted) as error:
+                is_own = self._attachment.replica.space.refuses_writes
+                self._report(f"shard {self._number if is_own else 0} is full: {error}")
+                await asyncio.sleep(REFUSED_DELAY_S)
+            except DistlogError as error:
+                if self._clock.monotonic() - answered_at > PASSING_S:
+                    self._warn(error)
                 await asyncio.sleep(RETRY_DELAY_S)
             else:
+                answered_at = self._clock.monotonic()
                 self.problem = ""
 
     async def _poll_once(self) -> None:
@@ -122,6 +140,7 @@ class Obedience:
             has_data=has_data,
             settings=self._shared_settings(),
             problem=self.problem,
+            usage=self._usage(),
         )
 
     async def _confirm_difference(self, poll: Poll) -> None:
@@ -145,6 +164,16 @@ class Obedience:
         for result in results:
             if isinstance(result, DistlogError):
                 raise result
+
+    def _warn(self, error: DistlogError) -> None:
+        # The links log by themselves why they cannot reach shard 0.
+        is_reached = not self._links.problem(0)
+        if is_reached and self._throttle.allows(self._clock.monotonic(), error.reason):
+            logger.warning(
+                "this shard waits for orders from shard 0: see the problem shard=%d problem=%s",
+                self._number,
+                error,
+            )
 
     def _report(self, problem: str) -> None:
         self.problem = problem

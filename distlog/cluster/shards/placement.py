@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
+from distlog.cluster.shards.usage import Usage
 from distlog.errors import InvalidRequest, ShardUnavailable
 from distlog.state.commands import AddPartitions, CreateTopic
 from distlog.state.configs import PLACEMENT
@@ -20,6 +21,9 @@ from distlog.state.topics import Topic
 
 RETRY_DELAY_S = 1.0
 DELETED_COUNT_MAX = 10_000
+# A shard with less free space counts as nearly full.  A full shard takes records again for a while
+# whenever a checkpoint frees a journal file, which has up to this size.
+FREE_SIZE_MIN = 64 << 20
 
 
 class Placement:
@@ -29,8 +33,13 @@ class Placement:
     """
 
     def __init__(
-        self, state: Callable[[], State], is_silent: Callable[[int], bool], default: str
+        self,
+        state: Callable[[], State],
+        is_silent: Callable[[int], bool],
+        usage: Callable[[int], Usage],
+        default: str,
     ) -> None:
+        self._usage = usage
         self._state = state
         self._is_silent = is_silent
         self._default = default
@@ -57,6 +66,7 @@ class Placement:
             shards = self._available(self._named(text))
         else:
             shards = self._by_default()
+        shards = self._with_space(shards)
         former = [each for each in self._deleted.get(command.name, ()) if each in shards]
         cycle = former + [each for each in self._ranked(shards) if each not in former]
         return replace(command, shards=_unless_first(cycle[: command.partition_count]))
@@ -73,7 +83,7 @@ class Placement:
         if topic is None or command.shards or command.partition_count <= topic.partition_count:
             return command
         text = text or topic.settings.configs.get(PLACEMENT) or ""
-        shards = self._available(self._named(text) if text else topic.shards)
+        shards = self._with_space(self._available(self._named(text) if text else topic.shards))
         chosen = self._in_turn(shards, command.partition_count - topic.partition_count, topic)
         spreads = len(topic.shards) == 1 and set(chosen or (0,)) != set(topic.shards)
         if spreads and not force:
@@ -106,6 +116,15 @@ class Placement:
             raise ShardUnavailable(problem, RETRY_DELAY_S, shard=shard)
         return shards
 
+    def _with_space(self, shards: Sequence[int]) -> Sequence[int]:
+        """Leave out the full shards and the nearly full ones, as far as another shard remains."""
+        if len(shards) == 1:
+            return shards
+        usages = {shard: self._usage(shard) for shard in shards}
+        writable = [shard for shard in shards if not usages[shard].is_full]
+        roomy = [shard for shard in writable if not _is_nearly_full(usages[shard])]
+        return roomy or writable or shards
+
     def _ranked(self, shards: Sequence[int]) -> Sequence[int]:
         """Return the shards, the one with the fewest partitions first."""
         if len(shards) == 1:
@@ -130,6 +149,10 @@ class Placement:
             counts[shard] += 1
             chosen.append(shard)
         return _unless_first(chosen)
+
+
+def _is_nearly_full(usage: Usage) -> bool:
+    return usage.free_size is not None and usage.free_size < FREE_SIZE_MIN
 
 
 def _unless_first(shards: Sequence[int]) -> tuple[int, ...]:

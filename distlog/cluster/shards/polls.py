@@ -10,6 +10,7 @@ import msgspec
 
 from distlog.cluster.replica.replica import Replica
 from distlog.cluster.shards.links import Links, Method
+from distlog.cluster.shards.usage import Usage
 from distlog.state.levels import HIGHEST_LEVEL
 from distlog.state.shards.orders import Count, ShardInfo
 from distlog.state.tables import TERM_JUMP
@@ -32,6 +33,8 @@ class Poll(msgspec.Struct, frozen=True):
     settings: dict[str, str]
     # Why the shard applies no orders, or "".
     problem: str
+    # Shards of 0.5.0 do not send it.
+    usage: Usage = Usage()
 
 
 class Orders(msgspec.Struct, frozen=True):

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -34,6 +34,7 @@ from distlog.cluster.shards.plans import (
     plan_further,
 )
 from distlog.cluster.shards.polls import own_info
+from distlog.cluster.shards.usage import Usage
 from distlog.cluster.writes import Writes
 from distlog.errors import (
     DistlogError,
@@ -68,6 +69,7 @@ class ShardStatus(NamedTuple):
     view: ShardView
     partition_count: int
     size: int | None
+    usage: Usage
     orders_behind: int = 0
     differing_flags: tuple[str, ...] = ()
 
@@ -90,7 +92,9 @@ class ShardRecovery:
         clock: Clock,
         issuer: Issuer,
         petitioner: Petitioner,
+        own_usage: Callable[[], Usage],
     ) -> None:
+        self._own_usage = own_usage
         self._attachment = attachment
         self._writes = writes
         self._links = links
@@ -227,6 +231,7 @@ class ShardRecovery:
             view=self._links.view(0),
             partition_count=counts[0],
             size=sum(each.size for each in state.partitions()),
+            usage=self._own_usage(),
         )
         further = [
             ShardStatus(
@@ -236,6 +241,7 @@ class ShardRecovery:
                 view=self._links.view(number),
                 partition_count=counts[number],
                 size=report.size,
+                usage=report.usage,
                 orders_behind=report.orders_behind,
                 differing_flags=report.differing_flags,
             )

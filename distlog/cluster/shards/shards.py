@@ -19,6 +19,7 @@ from distlog.cluster.shards.petitions import Petitioner
 from distlog.cluster.shards.placement import Placement
 from distlog.cluster.shards.polls import ORDERS, Orders, Poll, Progress
 from distlog.cluster.shards.recovery import ShardRecovery
+from distlog.cluster.shards.usage import Usage, UsageMeter
 from distlog.cluster.writes import Writes
 from distlog.errors import InvalidRequest, NotLeader, OutcomeUnknown, ShardUnavailable
 from distlog.state.commands import (
@@ -85,13 +86,17 @@ class Shards:
         self.reports = self.issuer.reports
         self.awaited = self.issuer.awaited
         petitioner = Petitioner(attachment, writes, links)
-        self.recovery = ShardRecovery(attachment, writes, links, clock, self.issuer, petitioner)
+        self.meter = UsageMeter(attachment, clock)
+        usage = self.meter.usage
+        self.recovery = ShardRecovery(
+            attachment, writes, links, clock, self.issuer, petitioner, usage
+        )
         self._obedience = Obedience(
-            self.number, attachment, writes, links, clock, shared_settings, petitioner
+            self.number, attachment, writes, links, clock, shared_settings, petitioner, usage
         )
         self.owners = Owners(attachment, reads, links)
         self.placement = Placement(
-            lambda: attachment.state, self.is_silent, settings.default_shards
+            lambda: attachment.state, self.is_silent, self._usage_of, settings.default_shards
         )
         links.serve(ORDERS, self._answer_poll, is_open=True)
         links.serve(LAST_ORDER, self._answer_last_order)
@@ -165,6 +170,7 @@ class Shards:
         self._obedience.stop()
         self.issuer.stop()
         self.recovery.stop()
+        self.meter.stop()
         self.progress.notify()
 
     # --- For requests ----------------------------------------------------------------------------
@@ -195,6 +201,9 @@ class Shards:
     def problem(self) -> str:
         """Why this node, as the leader of a further shard, applies no orders; otherwise ""."""
         return self._obedience.problem
+
+    def _usage_of(self, shard: int) -> Usage:
+        return self.meter.usage() if shard == self.number else self.issuer.usage(shard)
 
     def require_first(self) -> None:
         """On a further shard, raise NotLeader with the leader of shard 0, or ShardUnavailable."""

@@ -74,4 +74,8 @@ def _summary(shard: ShardStatus) -> log_pb2.ShardSummary:
         size=shard.size,
         orders_behind=shard.orders_behind,
         differing_flags=shard.differing_flags,
+        is_full=shard.usage.is_full,
+        free_size=shard.usage.free_size,
+        byte_rate=shard.usage.byte_rate,
+        record_rate=shard.usage.record_rate,
     )

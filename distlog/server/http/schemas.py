@@ -233,7 +233,11 @@ class Cluster(Struct):
 
 
 class Shard(Struct):
-    """The state is ok, silent, stuck or unaccepted. The size is the last reported one."""
+    """The state is ok, silent, stuck or unaccepted. The figures are the last reported ones.
+
+    A full shard refuses records. The free size is that of the fullest voter. The rates count the
+    appends in a second.
+    """
 
     number: int
     state: str
@@ -243,6 +247,10 @@ class Shard(Struct):
     partition_count: int
     size: int | None
     orders_behind: int
+    is_full: bool
+    free_size: int | None
+    byte_rate: int | None
+    record_rate: float | None
 
 
 class Shards(Struct):

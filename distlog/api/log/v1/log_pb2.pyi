@@ -1309,7 +1309,7 @@ class ListShardsResponse(_message.Message):
     def __init__(self, shards: _Optional[_Iterable[_Union[ShardSummary, _Mapping]]] = ...) -> None: ...
 
 class ShardSummary(_message.Message):
-    __slots__ = ("number", "cluster_id", "state", "problem", "leader_id", "members", "partition_count", "size", "orders_behind", "differing_flags")
+    __slots__ = ("number", "cluster_id", "state", "problem", "leader_id", "members", "partition_count", "size", "orders_behind", "differing_flags", "is_full", "free_size", "byte_rate", "record_rate")
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
@@ -1320,6 +1320,10 @@ class ShardSummary(_message.Message):
     SIZE_FIELD_NUMBER: _ClassVar[int]
     ORDERS_BEHIND_FIELD_NUMBER: _ClassVar[int]
     DIFFERING_FLAGS_FIELD_NUMBER: _ClassVar[int]
+    IS_FULL_FIELD_NUMBER: _ClassVar[int]
+    FREE_SIZE_FIELD_NUMBER: _ClassVar[int]
+    BYTE_RATE_FIELD_NUMBER: _ClassVar[int]
+    RECORD_RATE_FIELD_NUMBER: _ClassVar[int]
     number: int
     cluster_id: str
     state: str
@@ -1330,7 +1334,11 @@ class ShardSummary(_message.Message):
     size: int
     orders_behind: int
     differing_flags: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, number: _Optional[int] = ..., cluster_id: _Optional[str] = ..., state: _Optional[str] = ..., problem: _Optional[str] = ..., leader_id: _Optional[str] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., partition_count: _Optional[int] = ..., size: _Optional[int] = ..., orders_behind: _Optional[int] = ..., differing_flags: _Optional[_Iterable[str]] = ...) -> None: ...
+    is_full: bool
+    free_size: int
+    byte_rate: int
+    record_rate: float
+    def __init__(self, number: _Optional[int] = ..., cluster_id: _Optional[str] = ..., state: _Optional[str] = ..., problem: _Optional[str] = ..., leader_id: _Optional[str] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., partition_count: _Optional[int] = ..., size: _Optional[int] = ..., orders_behind: _Optional[int] = ..., differing_flags: _Optional[_Iterable[str]] = ..., is_full: _Optional[bool] = ..., free_size: _Optional[int] = ..., byte_rate: _Optional[int] = ..., record_rate: _Optional[float] = ...) -> None: ...
 
 class RemoveShardRequest(_message.Message):
     __slots__ = ("number",)

@@ -2,7 +2,7 @@
 
 import { get } from "./api.js";
 import { h } from "./dom.js";
-import { count, size } from "./format.js";
+import { count, short, size } from "./format.js";
 import { badge, heading, live, muted, stats, table, withCode } from "./parts.js";
 
 /** @param {number[]} numbers */
@@ -51,10 +51,13 @@ function drawShards({ shards, findings }) {
       Members: (each) => each.node_ids.join(", "),
       "#Partitions": (each) => count(each.partition_count),
       "#Size": (each) => (each.size == null ? muted("unknown") : size(each.size)),
+      "#Free": (each) => (each.is_full ? badge("full", "error") : each.free_size == null ? muted("unknown") : size(each.free_size)),
+      "#Writes": (each) => (each.byte_rate == null ? muted("unknown") : `${size(each.byte_rate)}/s`),
+      "#Records": (each) => (each.record_rate == null ? muted("unknown") : `${short(each.record_rate)}/s`),
       "#Orders behind": (each) => (each.number ? count(each.orders_behind) : muted("–")),
     }),
     muted(
-      "Shard 0 decides on topics, users and transactions, and sends its decisions to the others as orders. Sizes are as last reported.",
+      "Shard 0 decides on topics, users and transactions, and sends its decisions to the others as orders. Figures are as last reported. Free space is that of a shard's fullest voter.",
     ),
   ];
 }

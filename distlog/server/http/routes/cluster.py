@@ -148,6 +148,10 @@ class ClusterRoutes:
                 partition_count=each.partition_count,
                 size=each.size if each.HasField("size") else None,
                 orders_behind=each.orders_behind,
+                is_full=each.is_full,
+                free_size=each.free_size if each.HasField("free_size") else None,
+                byte_rate=each.byte_rate if each.HasField("byte_rate") else None,
+                record_rate=each.record_rate if each.HasField("record_rate") else None,
             )
             for each in found.shards
         ]
