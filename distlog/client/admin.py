@@ -330,6 +330,7 @@ class AdminMethods:
         *,
         partition_count: int,
         force: bool = False,
+        allow_split: bool = False,
         shards: int | Sequence[int] | str | None = None,
     ) -> int:
         """Add partitions to a topic until it has `partition_count`.
@@ -341,8 +342,9 @@ class AdminMethods:
             topic: The name of the topic.
             partition_count: The new total number of partitions.
             force: Whether to add partitions even to a compacted topic.  A key that moves then keeps
-                its old value in its old partition.  A topic on one shard also needs it to gain
-                another: then clients before 0.5.0 cannot use it, and `transaction` cannot write it.
+                its old value in its old partition.  Implies `allow_split`.
+            allow_split: Whether a topic on one shard may gain another.  Clients before 0.5.0 then
+                cannot use it, and `transaction` cannot write it.
             shards: The shards for the new partitions, as in `create_topic`.  By default those that
                 the topic was created with.
 
@@ -350,7 +352,8 @@ class AdminMethods:
             The new number of partitions.
 
         Raises:
-            InvalidRequest: The number of partitions would not grow, or the topic needs `force`.
+            InvalidRequest: The number of partitions would not grow, the topic needs `force` or
+                `allow_split`, or the dead-letter topic of a queue lacks a new shard.
             UpgradeNeeded: A node does not support partitions yet.
             TopicNotFound: The topic does not exist.
         """
@@ -358,6 +361,7 @@ class AdminMethods:
             topic=topic_name(topic),
             partition_count=whole_number("partition_count", partition_count),
             force=bool(force),
+            allow_split=flag("allow_split", allow_split),
             shards=None if shards is None else shards_text(shards),
         )
         # A leader of an older version would ignore the field.
@@ -384,6 +388,7 @@ class AdminMethods:
         configs: Configs | None = None,
         partition_count: int | None = None,
         force: bool = False,
+        allow_split: bool = False,
     ) -> None:
         """Change settings of a topic.
 
@@ -403,6 +408,7 @@ class AdminMethods:
                 A name that ends with ".ms" also takes a timedelta.
             partition_count: As for `add_partitions`.
             force: As for `add_partitions`.
+            allow_split: As for `add_partitions`.
 
         Raises:
             TopicNotFound: The topic does not exist.
@@ -415,6 +421,7 @@ class AdminMethods:
             topic,
             config_texts(cleanup_policy, configs),
             force,
+            allow_split,
             retention_size=retention_size,
             retention_age_ms=retention_age_ms,
             segment_size_max=segment_size_max,

@@ -329,7 +329,11 @@ def config_value(name: object, value: object) -> object:
 
 
 def configure_request(
-    topic: object, texts: Mapping[str, str | None], force: object, **numbers: object
+    topic: object,
+    texts: Mapping[str, str | None],
+    force: object,
+    allow_split: object,
+    **numbers: object,
 ) -> log_pb2.ConfigureTopicRequest:
     """Return the request that changes a topic.
 
@@ -343,6 +347,7 @@ def configure_request(
         configs={name: text for name, text in texts.items() if text is not None},
         reset_configs=[name for name, text in texts.items() if text is None],
         force=bool(force),
+        allow_split=flag("allow_split", allow_split),
         **fields,
     )
 

@@ -8,6 +8,7 @@ So the client checks the partitions itself before it changes anything.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client.responses import check_configured
@@ -29,19 +30,25 @@ async def change_topic(
     """
     topic = request.topic
     count = request.partition_count
-    force = request.force
+    grow = partial(
+        add_partitions,
+        topic,
+        partition_count=count,
+        force=request.force,
+        allow_split=request.allow_split,
+    )
     grows = count > 0 and _grows(await describe(topic), request)
     names = {field.name for field, _ in request.ListFields()}
-    if count and names <= {"topic", "partition_count", "force"}:
+    if count and names <= {"topic", "partition_count", "force", "allow_split"}:
         # An older leader would refuse a request without settings.
         if grows:
-            await add_partitions(topic, partition_count=count, force=force)
+            await grow()
         return
     response = await send()
     check_configured(request, response)
     if grows and not response.partition_count:
         try:
-            await add_partitions(topic, partition_count=count, force=force)
+            await grow()
         except DistlogError as error:
             cause = f"the settings were changed, but then this failed: {error}"
             raise OutcomeUnknown(cause) from None

@@ -124,38 +124,40 @@ class ClusterAdmin:
         return created
 
     async def add_partitions(
-        self, name: str, partition_count: int, shards: str = "", force: bool = False
+        self, name: str, partition_count: int, shards: str = "", allow_split: bool = False
     ) -> PartitionsAdded:
         """Add partitions until the topic has `partition_count` (`Placement.of_partitions`).
 
         Raises TopicNotFound, and the errors of `create_topic`.
         """
         added: PartitionsAdded = await self._writes.execute(
-            lambda: self._addition(name, partition_count, shards, force)
+            lambda: self._addition(name, partition_count, shards, allow_split)
         )
         return added
 
-    def _addition(self, name: str, partition_count: int, shards: str, force: bool) -> AddPartitions:
+    def _addition(
+        self, name: str, partition_count: int, shards: str, allow_split: bool
+    ) -> AddPartitions:
         command = AddPartitions(self._attachment.topic(name).topic_id, partition_count)
-        return self._shards.placement.of_partitions(command, shards, force=force)
+        return self._shards.placement.of_partitions(command, shards, allow_split=allow_split)
 
     def _placed(self, command: Command) -> Command:
         """Give a command that creates partitions its shards."""
         if isinstance(command, CreateTopic):
             return self._shards.placement.of_topic(command)
         if isinstance(command, AddPartitions):
-            # Kafka's clients have no flag for force.  They spread a topic by changing its config.
-            return self._shards.placement.of_partitions(command, force=True)
+            # Kafka's clients have no such flag.  They spread a topic by changing its config.
+            return self._shards.placement.of_partitions(command, allow_split=True)
         return command
 
     def check_partitions(
-        self, name: str, partition_count: int, shards: str = "", force: bool = False
+        self, name: str, partition_count: int, shards: str = "", allow_split: bool = False
     ) -> None:
         """Raise the error with which `add_partitions` would be refused now.
 
         Only the leader checks the cluster level.
         """
-        command = self._addition(name, partition_count, shards, force)
+        command = self._addition(name, partition_count, shards, allow_split)
         refused: object = self._attachment.state.check(command)
         if not refused and self._attachment.is_leader:
             refused = self._attachment.replica.level.check(command)

@@ -100,7 +100,17 @@ def test_life_of_a_topic(make_cluster):
         assert not (await client.describe_topic("orders")).is_compacted
         await press(dialog, "Change")
         await expect(dialog).to_have_count(0)
-        assert (await client.describe_topic("orders")).is_compacted
+        compacted = await client.describe_topic("orders")
+        assert compacted.is_compacted
+        await page.reload()
+        await page.locator("[name=partitions]").fill(str(len(compacted.partitions) + 1))
+        await press(page, "Save")
+        await press(dialog, "Change")
+        await dialog.get_by_label("The topic is compacted").check()
+        assert len((await client.describe_topic("orders")).partitions) == len(compacted.partitions)
+        await press(dialog, "Change")
+        await expect(dialog).to_have_count(0)
+        assert len((await client.describe_topic("orders")).partitions) > len(compacted.partitions)
         await fill_in(page, "Delete topic", "Delete", name="order")
         await expect(dialog.get_by_role("alert")).to_be_visible()
         await dialog.locator("[name=name]").fill("orders")

@@ -19,7 +19,7 @@ from distlog.cli.common.arguments import (
     require_one,
 )
 from distlog.cli.common.connecting import ActionResult, print_action
-from distlog.cli.common.terminal import is_terminal, print_error, table, write_line
+from distlog.cli.common.terminal import is_terminal, print_error, print_warning, table, write_line
 from distlog.cli.common.units import (
     MOMENT_WORDS,
     is_offset,
@@ -134,7 +134,7 @@ def _add_configure(actions: Any) -> None:
     )
     _add_name(configure)
     _add_partitions(configure, "new number of partitions; it can only grow")
-    _add_shards(configure, "the shards for new partitions; existing ones never move")
+    _add_shards(configure, "the shards for new partitions; existing partitions stay where they are")
     _add_limits(configure, None, ("unchanged",) * 3)
     _add_retention(configure, ("unchanged", "unchanged"))
     _add_configs(configure, "unchanged")
@@ -146,12 +146,19 @@ def _add_configure(actions: Any) -> None:
         help="return a setting of --set to its default; may be repeated",
     )
     configure.add_argument(
+        "--allow-split",
+        action="store_true",
+        help=(
+            "let a topic on one shard gain another, although Python clients before 0.5.0 and "
+            "Python's transactions then lose the topic"
+        ),
+    )
+    configure.add_argument(
         "--force",
         action="store_true",
         help=(
             "add partitions to a compacted topic, although keys that move keep their old values "
-            "in their old partitions; or on a second shard, although Python clients before 0.5.0 "
-            "and Python's transactions then lose the topic"
+            "in their old partitions. Implies --allow-split, and prints each guard that it lifts"
         ),
     )
 
@@ -398,7 +405,7 @@ async def create_topic(client: Client, namespace: argparse.Namespace) -> ActionR
         record_size_max=namespace.record_size_max,
         configs=_configs(namespace),
     )
-    return await _described(client, namespace, f"created {namespace.name}")
+    return _outcome(await client.describe_topic(namespace.name), f"created {namespace.name}")
 
 
 async def describe_topic(client: Client, namespace: argparse.Namespace) -> ActionResult:
@@ -407,21 +414,45 @@ async def describe_topic(client: Client, namespace: argparse.Namespace) -> Actio
 
 
 async def configure_topic(client: Client, namespace: argparse.Namespace) -> ActionResult:
-    # The client checks the partitions too, but its errors name no flags.
-    grows = namespace.partitions and _grows(await client.describe_topic(namespace.name), namespace)
     name = namespace.name
     count = namespace.partitions
-    force = namespace.force
+    before = await client.describe_topic(name) if count else None
+    # The client checks the partitions too, but its errors name no flags.
+    grows = before is not None and _grows(before, namespace)
+    consent = {"force": namespace.force, "allow_split": namespace.allow_split}
+    changed = _changed_settings(namespace)
     try:
-        if changed := _changed_settings(namespace):
+        if changed:
             count = count if grows else None
-            await client.configure_topic(name, **changed, partition_count=count, force=force)
+            await client.configure_topic(name, **changed, partition_count=count, **consent)
         elif grows:
-            await client.add_partitions(name, partition_count=count, force=force)
+            await client.add_partitions(name, partition_count=count, **consent)
     except InvalidRequest as error:
         problem = error.problem.replace("pass force", "give --force")
+        problem = problem.replace("pass allow_split", "give --allow-split")
         raise InvalidRequest(error.field, problem) from None
-    return await _described(client, namespace, f"configured {namespace.name}")
+    after = await client.describe_topic(name)
+    if before is not None and grows and namespace.force:
+        _print_lifted_guards(before, after, namespace)
+    fields, text = _outcome(after, f"configured {name}")
+    if PLACEMENT in changed.get("configs", ()):
+        text += "\nexisting partitions stay on their shards; the setting places only new ones"
+    return fields, text
+
+
+def _print_lifted_guards(
+    before: TopicRange, after: TopicRange, namespace: argparse.Namespace
+) -> None:
+    if after.is_compacted:
+        print_warning(
+            "--force lifted the guard for compacted topics: keys that move keep their old values "
+            "in their old partitions, and can return after a deletion"
+        )
+    if len(before.shards) == 1 and len(after.shards) > 1 and not namespace.allow_split:
+        print_warning(
+            "--force lifted the guard against a second shard: Python clients before 0.5.0 and "
+            "Python's transactions lose the topic. --allow-split lifts only this guard"
+        )
 
 
 def _grows(topic: TopicRange, namespace: argparse.Namespace) -> bool:
@@ -518,8 +549,7 @@ def first_kept(text: str) -> int | TrimTime | None:
     return TrimTime(timestamp_ms)
 
 
-async def _described(client: Client, namespace: argparse.Namespace, done: str) -> ActionResult:
-    topic = await client.describe_topic(namespace.name)
+def _outcome(topic: TopicRange, done: str) -> ActionResult:
     has = f"has {len(topic.partitions)} partitions and " if topic.others else ""
     if any(topic.shards):
         noun = "shard" if len(topic.shards) == 1 else "shards"

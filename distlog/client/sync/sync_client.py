@@ -863,6 +863,7 @@ class SyncClient(SyncBase):
         *,
         partition_count: int,
         force: bool = False,
+        allow_split: bool = False,
         shards: int | Sequence[int] | str | None = None,
     ) -> int:
         """Add partitions to a topic until it has `partition_count`.
@@ -874,8 +875,9 @@ class SyncClient(SyncBase):
             topic: The name of the topic.
             partition_count: The new total number of partitions.
             force: Whether to add partitions even to a compacted topic.  A key that moves then keeps
-                its old value in its old partition.  A topic on one shard also needs it to gain
-                another: then clients before 0.5.0 cannot use it, and `transaction` cannot write it.
+                its old value in its old partition.  Implies `allow_split`.
+            allow_split: Whether a topic on one shard may gain another.  Clients before 0.5.0 then
+                cannot use it, and `transaction` cannot write it.
             shards: The shards for the new partitions, as in `create_topic`.  By default those that
                 the topic was created with.
 
@@ -883,13 +885,18 @@ class SyncClient(SyncBase):
             The new number of partitions.
 
         Raises:
-            InvalidRequest: The number of partitions would not grow, or the topic needs `force`.
+            InvalidRequest: The number of partitions would not grow, the topic needs `force` or
+                `allow_split`, or the dead-letter topic of a queue lacks a new shard.
             UpgradeNeeded: A node does not support partitions yet.
             TopicNotFound: The topic does not exist.
         """
         return self._thread.run(
             self._client.add_partitions(
-                topic, partition_count=partition_count, force=force, shards=shards
+                topic,
+                partition_count=partition_count,
+                force=force,
+                allow_split=allow_split,
+                shards=shards,
             )
         )
 
@@ -906,6 +913,7 @@ class SyncClient(SyncBase):
         configs: Configs | None = None,
         partition_count: int | None = None,
         force: bool = False,
+        allow_split: bool = False,
     ) -> None:
         """Change settings of a topic.
 
@@ -925,6 +933,7 @@ class SyncClient(SyncBase):
                 A name that ends with ".ms" also takes a timedelta.
             partition_count: As for `add_partitions`.
             force: As for `add_partitions`.
+            allow_split: As for `add_partitions`.
 
         Raises:
             TopicNotFound: The topic does not exist.
@@ -943,6 +952,7 @@ class SyncClient(SyncBase):
                 configs=configs,
                 partition_count=partition_count,
                 force=force,
+                allow_split=allow_split,
             )
         )
 

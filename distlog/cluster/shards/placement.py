@@ -72,12 +72,12 @@ class Placement:
         return replace(command, shards=_unless_first(cycle[: command.partition_count]))
 
     def of_partitions(
-        self, command: AddPartitions, text: str = "", *, force: bool = False
+        self, command: AddPartitions, text: str = "", *, allow_split: bool = False
     ) -> AddPartitions:
         """Place new partitions by `text`, by the topic's config, or else on the topic's shards.
 
         Args:
-            force: A topic that is on one shard may gain another.
+            allow_split: A topic that is on one shard may gain another.
         """
         topic = self._state().topic_by_id(command.topic_id)
         if topic is None or command.shards or command.partition_count <= topic.partition_count:
@@ -86,11 +86,11 @@ class Placement:
         shards = self._with_space(self._available(self._named(text) if text else topic.shards))
         chosen = self._in_turn(shards, command.partition_count - topic.partition_count, topic)
         spreads = len(topic.shards) == 1 and set(chosen or (0,)) != set(topic.shards)
-        if spreads and not force:
+        if spreads and not allow_split:
             problem = (
                 f"the topic is on shard {topic.shards[0]} alone. On several shards, Python clients "
                 "before 0.5.0 cannot use it, and Python's transactions cannot write to it: pass "
-                "force to accept that"
+                "allow_split to accept that"
             )
             raise InvalidRequest("shards", problem)
         return replace(command, shards=chosen)

@@ -252,9 +252,11 @@ class ClusterService:
         """Return whether the cluster has shards, and the client does not know them."""
         return self._log.shards.is_sharded and is_older_client(context)
 
-    def _may_spread(self, force: bool, context: Any) -> bool:
+    def _may_split(
+        self, request: log_pb2.AddPartitionsRequest | log_pb2.ConfigureTopicRequest, context: Any
+    ) -> bool:
         """Return whether a topic may gain a second shard.  Older commands always set `force`."""
-        return force and not self._is_older(context)
+        return (request.allow_split or request.force) and not self._is_older(context)
 
     async def _with_configs(
         self, change: SettingsChange, values: Mapping[str, str | None], topic: str | None = None
@@ -295,7 +297,7 @@ class ClusterService:
                 request.topic,
                 request.partition_count,
                 request.shards,
-                self._may_spread(request.force, context),
+                self._may_split(request, context),
             )
         return log_pb2.AddPartitionsResponse(partition_count=added.partition_count)
 
@@ -311,8 +313,8 @@ class ClusterService:
         values.update(request.configs)
         if values:
             change = await self._with_configs(change, values, request.topic)
-        may_spread = self._may_spread(request.force, context)
-        grows = request.partition_count > 0 and await self._grows(request, change, may_spread)
+        may_split = self._may_split(request, context)
+        grows = request.partition_count > 0 and await self._grows(request, change, may_split)
         size = change.retention_size
         age_ms = change.retention_age_ms
         async with write_deadline(self._limits.write_timeout_s):
@@ -328,7 +330,7 @@ class ClusterService:
             if grows:
                 with after_change("the settings were changed"):
                     await self._log.admin.add_partitions(
-                        request.topic, request.partition_count, force=may_spread
+                        request.topic, request.partition_count, allow_split=may_split
                     )
         limits, retention, settings = self._log.reads.configuration(request.topic)
         return log_pb2.ConfigureTopicResponse(
@@ -342,7 +344,7 @@ class ClusterService:
         )
 
     async def _grows(
-        self, request: log_pb2.ConfigureTopicRequest, change: SettingsChange, may_spread: bool
+        self, request: log_pb2.ConfigureTopicRequest, change: SettingsChange, may_split: bool
     ) -> bool:
         """Tell whether a topic needs more partitions.
 
@@ -354,7 +356,7 @@ class ClusterService:
         after = change.applied_to(self._log.reads.configuration(request.topic))
         present = ",".join(map(str, self._log.reads.shards(request.topic)))
         shards = after.settings.configs.get(PLACEMENT) or present
-        self._log.admin.check_partitions(request.topic, request.partition_count, shards, may_spread)
+        self._log.admin.check_partitions(request.topic, request.partition_count, shards, may_split)
         if after.settings.compaction is not None and not request.force:
             raise InvalidRequest("partition_count", COMPACTED)
         return True

@@ -360,10 +360,12 @@ class NewTopic(Input):
 class TopicChange(Input):
     """The node changes the settings first, and then adds partitions.
 
-    A compacted topic gets more partitions only by force, and so does any topic on a new shard.
+    A compacted topic gets more partitions only with `force`.  A topic on one shard gains a second
+    shard only with `allow_split` or `force`.
     """
 
     force: bool = False
+    allow_split: bool = False
     partition_count: PartitionCount | UnsetType = UNSET
     settings: Settings | UnsetType = UNSET
     shards: Placement = ""

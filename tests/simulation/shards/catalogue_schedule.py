@@ -200,7 +200,8 @@ class Schedule:
         )
         self._require_on([first], PutTopic, name, lambda row: row is not None)
         await self._retry(
-            lambda log: log.admin.add_partitions(name, 2, str(second), force=True), InvalidRequest
+            lambda log: log.admin.add_partitions(name, 2, str(second), allow_split=True),
+            InvalidRequest,
         )
         self._require_on(shards, PutTopic, name, lambda row: row and len(row.partition_ids) == 2)
         await self._retry(

@@ -176,7 +176,7 @@ async def write_once(site):
 async def grow(site, shard):
     body = {"partition_count": 2, "shards": shard}
     assert (await site.call("PATCH", "topics/t", body))[0] == 400
-    topic = await site.ok("PATCH", "topics/t", {**body, "force": True})
+    topic = await site.ok("PATCH", "topics/t", {**body, "allow_split": True})
     assert topic["shards"] == [0, 1]
 
 

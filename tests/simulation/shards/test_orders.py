@@ -48,7 +48,7 @@ async def test_placement_begins_at_the_emptiest_shard(shards):
         await create(log, "d", "1,3")
     with pytest.raises(InvalidRequest, match="pass force"):
         await log.admin.add_partitions("c", 3, "all")
-    await log.admin.add_partitions("c", 3, "all", force=True)
+    await log.admin.add_partitions("c", 3, "all", allow_split=True)
     assert sorted(shards_of(log, "c")) == [0, 1, 2]
 
 

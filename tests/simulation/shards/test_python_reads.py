@@ -135,7 +135,7 @@ async def test_wrong_names_and_placements(shards):
         with pytest.raises(TypeError, match="shards"):
             await client.create_topic("u", shards=1.5)
         await client.create_topic("u")
-        with pytest.raises(InvalidRequest, match="force"):
+        with pytest.raises(InvalidRequest, match="allow_split"):
             await client.configure_topic("u", partition_count=2, configs={"distlog.shards": 1})
         assert not (await client.describe_topic("u")).configs
 

@@ -244,9 +244,9 @@ async def test_running_clients_use_a_new_shard(shards):
         with pytest.raises(InvalidRequest, match="only shard 0"):
             await admin.add_partitions("t", partition_count=2, shards=1)
         await shards.add()
-        with pytest.raises(InvalidRequest, match="force"):
+        with pytest.raises(InvalidRequest, match="allow_split"):
             await admin.add_partitions("t", partition_count=2, shards=1)
-        await admin.add_partitions("t", partition_count=2, shards=1, force=True)
+        await admin.add_partitions("t", partition_count=2, shards=1, allow_split=True)
         await (await producer.produce(b"after"))
         await asyncio.sleep(0.1)
         for key in KEYS[:6]:

@@ -71,7 +71,7 @@ async def test_released_worker_must_upgrade(shards):
     async with released_client(shards[1].leader()) as client, asyncio.timeout(10):
         async with client.queue("jobs", group="q") as jobs:
             await (await anext(jobs)).accept()
-            await first.admin.add_partitions("jobs", 2, "1", force=True)
+            await first.admin.add_partitions("jobs", 2, "1", allow_split=True)
             with pytest.raises(Exception, match="upgrade it to distlog"):
                 await anext(jobs)
         with pytest.raises(Exception, match="upgrade it to distlog"):

@@ -97,7 +97,7 @@ async def test_running_worker_follows_a_new_shard(shards):
     first = await create(shards, (0,))
     async with client_of(shards[0]) as client, client.queue("jobs", group="q") as jobs:
         await shards.add()
-        await first.admin.add_partitions("jobs", 2, "1", force=True)
+        await first.admin.add_partitions("jobs", 2, "1", allow_split=True)
         await put(shards[1], b"new")
         assert [each.value for each in await jobs.take(5, timeout_s=10)] == [b"new"]
 

@@ -69,7 +69,7 @@ async def test_older_queue_reads_all_of_a_new_shard(shards, *, has_rule, monkeyp
     first = await create(shards, (0,))
     await begin_at_latest(first)
     await shards.add()
-    await first.admin.add_partitions("jobs", 2, "1", force=True)
+    await first.admin.add_partitions("jobs", 2, "1", allow_split=True)
     await put(shards[1], b"new")
     async with client_of(shards[0]) as client:
         assert await drain(client) == ([b"new"] if has_rule else [])

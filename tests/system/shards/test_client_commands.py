@@ -65,8 +65,9 @@ async def test_commands_on_two_shards(make_cluster, tmp_path):
 
     assert "on shard 1" in await run("topic create t")
     assert "shard 5" in await run("topic create u --shards 5", fails=True)
-    assert "give --force" in await run("topic configure t --partitions 2 --shards all", fails=True)
-    assert "on shards 0,1" in await run("topic configure t --partitions 2 --shards all --force")
+    split = "topic configure t --partitions 2 --shards all"
+    assert "give --allow-split" in await run(split, fails=True)
+    assert "on shards 0,1" in await run(f"{split} --allow-split")
     await run("produce --topic t", "\n".join(LINES))
     assert sorted((await run("consume --topic t")).split()) == LINES
     assert sorted((await run("consume --topic t --group g")).split()) == LINES

@@ -146,10 +146,19 @@ function save(topic, values) {
   if (!grown && !isChanged) throw new Error("Nothing was changed.");
   const configs = { "cleanup.policy": values.cleanup_policy, [TRIMS_FINISHED]: values.trims_finished };
   const kept = retentionText({ ...topic.settings, ...changes, configs });
+  const isCompacted = values.cleanup_policy.includes("compact");
   const content = [
     isChanged && h("p", {}, `The topic will keep: ${kept}. Other records are removed for good.`),
     !!grown &&
       h("p", {}, `It will have ${plural(grown, "partition")}. New records of a key can then go to another partition than its old ones.`),
+    !!grown &&
+      isCompacted &&
+      h(
+        "label",
+        { class: "check" },
+        h("input", { type: "checkbox", name: "force", required: true }),
+        "The topic is compacted. I accept that keys which move keep their old values, and can return after a deletion.",
+      ),
     !!grown &&
       topic.shards &&
       field(
@@ -158,12 +167,12 @@ function save(topic, values) {
         "With a new shard, clients before 0.5.0 and Python's transactions lose this topic, and an HTTP batch must name its partition.",
       ),
   ];
-  ask(`Change ${topic.name}?`, content, "Change", async ({ shards }) => {
+  ask(`Change ${topic.name}?`, content, "Change", async ({ shards, force }) => {
     await send(
       "patch",
       "/v1/topics/{topic}",
       { topic: topic.name },
-      { partition_count: grown, shards, settings: isChanged ? changes : undefined, force: true },
+      { partition_count: grown, shards, settings: isChanged ? changes : undefined, force: !!force, allow_split: true },
     );
     go(location.pathname);
     return "Saved.";

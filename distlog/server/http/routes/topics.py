@@ -144,7 +144,11 @@ class TopicRoutes:
                 # One call must make both changes, and it places partitions by this setting.
                 fields.setdefault("configs", {})[PLACEMENT] = body.shards
             request = log_pb2.ConfigureTopicRequest(
-                topic=topic, partition_count=count, force=body.force, **fields
+                topic=topic,
+                partition_count=count,
+                force=body.force,
+                allow_split=body.allow_split,
+                **fields,
             )
             # A leader of 0.3.0 ignores the partitions.
             if count and self._gateway.has_old_leader:
@@ -160,7 +164,11 @@ class TopicRoutes:
             if count in (0, described.partition_count):
                 return described
             more = log_pb2.AddPartitionsRequest(
-                topic=topic, partition_count=count, force=body.force, shards=body.shards
+                topic=topic,
+                partition_count=count,
+                force=body.force,
+                allow_split=body.allow_split,
+                shards=body.shards,
             )
             await self._gateway.call(call.caller, more)
         return await self._describe_changed(call, topic)
@@ -170,7 +178,7 @@ class TopicRoutes:
         described = await self.describe_topic(call, request.topic)
         if request.partition_count == described.partition_count:
             return
-        self._log.admin.check_partitions(request.topic, request.partition_count, force=True)
+        self._log.admin.check_partitions(request.topic, request.partition_count, allow_split=True)
         configs: dict[str, str | None] = dict(described.settings.configs or {})
         for name in request.reset_configs:
             configs[name] = None
