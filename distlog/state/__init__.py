@@ -22,6 +22,7 @@
       schemas               the schemas and subjects of the schema registry
       quotas                the rate limits of clients
       access                encodes policy rules and users, and holds the user table
+    dead_letter_gaps        the shards on which a queue has no place for its dead letters
     queue_catalogue         the orders that give further shards the queues and their topics
     finished                finds the records that all readers of a topic have finished
     configuration           the members of the cluster

@@ -39,6 +39,8 @@ COMPACTION_CONFIGS = {
 }
 REMOTE_STORAGE = "remote.storage.enable"
 TAKES_DEAD_LETTERS = "errors.deadletterqueue.group.enable"
+# Whether the cluster may add a partition on each shard that has a dead letter for the topic.
+GROWS_FOR_DEAD_LETTERS = "distlog.dead.letters.grow.enable"
 TRIMS_FINISHED = "distlog.trim.finished.enable"
 # The queue that counts as a reader for those trims even while it does not exist.
 REQUIRED_QUEUE = "distlog.trim.finished.queue"

@@ -24,6 +24,7 @@ import contextlib
 import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Any
 
 import grpc.aio
@@ -73,6 +74,8 @@ from distlog.errors import (
 
 logger = logging.getLogger("distlog.client.queues")
 
+# The setting by which a dead-letter topic gains a partition on each shard that needs one.
+GROWS = "distlog.dead.letters.grow.enable"
 # The interval at which the session checks its jobs, and the interval while it has none.
 TICK_S = 0.1
 IDLE_TICK_S = 0.25
@@ -543,18 +546,27 @@ class QueueSession:
         await self._create_topic(topic, shards, deadline)
 
     async def _create_topic(self, topic: str, shards: set[int], deadline: Deadline) -> None:
-        configs = {"errors.deadletterqueue.group.enable": "true"}
+        configs = {"errors.deadletterqueue.group.enable": "true", GROWS: "true"}
         if shards:
             configs["distlog.shards"] = ",".join(map(str, sorted(shards)))
         count = max(1, len(shards))
         request = log_pb2.CreateTopicRequest(topic=topic, partition_count=count, configs=configs)
+        create = partial(
+            retries.change,
+            self._routing,
+            lambda node, timeout_s: node.cluster.CreateTopic(request, timeout=timeout_s),
+            deadline,
+            done=TopicExists,
+        )
         with contextlib.suppress(TopicExists):
-            await retries.change(
-                self._routing,
-                lambda node, timeout_s: node.cluster.CreateTopic(request, timeout=timeout_s),
-                deadline,
-                done=TopicExists,
-            )
+            try:
+                await create()
+            except InvalidRequest as error:
+                if error.field != GROWS:
+                    raise
+                # A leader before 0.6.0 lacks the setting, and lets every topic grow.
+                del request.configs[GROWS]
+                await create()
 
     # --- Results ---
 

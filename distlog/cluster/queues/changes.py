@@ -25,8 +25,9 @@ from distlog.state.commands import (
     StartQueue,
     TrimFinished,
 )
+from distlog.state.dead_letter_gaps import refuse_gap
 from distlog.state.kinds.queues import check_on_shards, check_start
-from distlog.state.queue_catalogue import topics_of
+from distlog.state.queue_catalogue import shards_of, topics_of
 from distlog.state.queues.settings import DEAD_LETTER_TOPIC
 from distlog.state.tables import State
 from distlog.state.topics import Topic
@@ -106,7 +107,9 @@ def _check_new_topics(
 ) -> bool:
     """Check those of the topics that a queue does not read yet.  Tell whether there are any."""
     queue = state.queues.by_name[name]
-    new_topics = {each.name for each in topics} - {each.name for each in topics_of(state, queue)}
+    known = {each.name for each in topics_of(state, queue)}
+    new_topics = {each.name: each for each in topics if each.name not in known}
     for topic in sorted(new_topics):
         check(topic, queue.configs.get(DEAD_LETTER_TOPIC, ""))
+    refuse_gap(state, queue.configs, shards_of(new_topics.values()))
     return bool(new_topics)

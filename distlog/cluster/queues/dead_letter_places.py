@@ -1,7 +1,8 @@
 """Chooses the partition for a dead letter.
 
 One command finishes a job and writes its dead letter, so both must be on the same shard.
-If the dead-letter topic has no partition there, shard 0 adds one.
+If the dead-letter topic has no partition there, shard 0 adds one, unless that would change a
+user's topic (state/dead_letter_gaps.py).
 """
 
 from __future__ import annotations
@@ -17,6 +18,8 @@ from distlog.cluster.writes import Writes
 from distlog.errors import InvalidRequest
 from distlog.state.commands import AddPartitions
 from distlog.state.configs import TAKES_DEAD_LETTERS
+from distlog.state.dead_letter_gaps import Gap, gap_of, may_grow
+from distlog.state.queues.settings import DEAD_LETTER_TOPIC
 from distlog.state.topics import Partition, Topic
 
 logger = logging.getLogger("distlog.consensus.queues")
@@ -57,12 +60,26 @@ class DeadLetterPlaces:
             topic = self._attachment.topic(name)
             check_dead_letter_topic(topic)
             if origin.shard not in topic.shards:
+                self._check_growth(topic, origin.shard)
                 command = AddPartitions(topic.topic_id, topic.partition_count + 1, (origin.shard,))
                 # `execute` would wait for the topic's other shards, which may be down.
                 await self._writes.propose_as_leader(command)
                 logger.info(
                     "added a partition for dead letters topic=%s shard=%d", name, origin.shard
                 )
+
+    def _check_growth(self, topic: Topic, shard: int) -> None:
+        """Raise InvalidRequest unless the topic may gain a partition on a shard."""
+        if may_grow(topic):
+            return
+        state = self._attachment.state
+        for name, queue in state.queues.by_name.items():
+            if queue.configs.get(DEAD_LETTER_TOPIC) != topic.name:
+                continue
+            gap = gap_of(state, name)
+            if gap is not None and gap.adds_partitions and shard in gap.shards:
+                return
+        raise Gap(topic, (shard,), adds_partitions=False).refusal()
 
 
 def check_dead_letter_topic(topic: Topic) -> None:

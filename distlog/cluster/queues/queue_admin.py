@@ -27,9 +27,10 @@ from distlog.cluster.writes import Writes
 from distlog.errors import GroupNotEmpty, InvalidRequest, NoLeader
 from distlog.records.partitions import TopicPartition
 from distlog.state.commands import ConfigureQueue, DeleteQueue, StartOnShards, StartQueue
+from distlog.state.dead_letter_gaps import KEEPS_PARTITIONS, Gap, gap_of, refuse_gap
 from distlog.state.queue_catalogue import FROM_BEGINNING, progress_key, shards_of, topics_of
 from distlog.state.queues.rows import job_counts
-from distlog.state.queues.settings import CONFIGS, QueueSettings, parse_settings
+from distlog.state.queues.settings import CONFIGS, DEAD_LETTER_TOPIC, QueueSettings, parse_settings
 from distlog.state.queues.table import Position
 from distlog.state.topics import Partition, Topic
 
@@ -136,8 +137,11 @@ class QueueAdmin:
             return []
         return list(filter(None, shards_of(self.read_topics(name))))
 
-    def check(self, name: str, configs: Mapping[str, str]) -> ConfigureQueue:
-        """Return the command for `configure`.  Raises InvalidRequest.  Works on any node."""
+    def dead_letter_gap(self, name: str) -> Gap | None:
+        return gap_of(self._attachment.state, name)
+
+    def check_settings(self, configs: Mapping[str, str]) -> None:
+        """Raise InvalidRequest unless a queue may have these settings.  Works on any node."""
         for each in configs.keys() - CONFIGS.keys():
             raise InvalidRequest(
                 each[:100], f"is no setting of a queue: use one of {', '.join(CONFIGS)}"
@@ -145,14 +149,31 @@ class QueueAdmin:
         settings = parse_settings({each: text for each, text in configs.items() if text})
         if (topic := self._attachment.state.topic_by_name(settings.dead_letter_topic)) is not None:
             check_dead_letter_topic(topic)
+
+    def check(
+        self, name: str, configs: Mapping[str, str], topics: Sequence[str] = ()
+    ) -> ConfigureQueue:
+        """Return the command for `configure`.  Raises InvalidRequest.  Works on any node."""
+        self.check_settings(configs)
+        present = self.configs(name) or {}
+        dead_letters = configs.get(DEAD_LETTER_TOPIC)
+        if dead_letters and dead_letters != present.get(DEAD_LETTER_TOPIC):
+            configs = {**configs, KEEPS_PARTITIONS: "true"}
+            read = [*self.read_topics(name), *self._coordinator.find_topics(topics)]
+            refuse_gap(self._attachment.state, configs, shards_of(read))
         return ConfigureQueue(name, tuple(configs.items()))
 
-    async def configure(self, name: str, configs: Mapping[str, str]) -> None:
+    async def configure(
+        self, name: str, configs: Mapping[str, str], topics: Sequence[str] = ()
+    ) -> None:
         """Create a queue unless it exists, and change the named settings.
 
         "" restores a default.  Raises GroupProtocolMismatch.
+
+        Args:
+            topics: The topics that the queue is about to read.
         """
-        command = self.check(name, configs)
+        command = self.check(name, configs, topics)
         present = self.configs(name)
         self._attachment.require_leadership()
         if present is None or any(present.get(each, "") != text for each, text in configs.items()):

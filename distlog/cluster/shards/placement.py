@@ -13,6 +13,7 @@ from distlog.cluster.shards.usage import Usage
 from distlog.errors import InvalidRequest, ShardUnavailable
 from distlog.state.commands import AddPartitions, CreateTopic
 from distlog.state.configs import PLACEMENT
+from distlog.state.dead_letter_gaps import refuse_new_shards
 from distlog.state.ids import shard_of
 from distlog.state.kinds.topics import PARTITION_COUNT_MAX, check_shards
 from distlog.state.shards.placement_text import parse_placement
@@ -85,6 +86,7 @@ class Placement:
         text = text or topic.settings.configs.get(PLACEMENT) or ""
         shards = self._with_space(self._available(self._named(text) if text else topic.shards))
         chosen = self._in_turn(shards, command.partition_count - topic.partition_count, topic)
+        refuse_new_shards(self._state(), topic, chosen or (0,))
         spreads = len(topic.shards) == 1 and set(chosen or (0,)) != set(topic.shards)
         if spreads and not allow_split:
             problem = (

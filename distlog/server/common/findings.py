@@ -543,6 +543,13 @@ def _queue(queue: log_pb2.QueueSummary) -> Iterator[Finding]:
             problem,
             "Correct the cause. Until then, the failed jobs stay unfinished.",
         )
+    elif queue.dead_letter_risk:
+        problem = f"In the queue {name}, {queue.dead_letter_risk}."
+        remedy = (
+            f"Run `{queue.dead_letter_remedy}`, or make that change in the tool that manages the "
+            "topic."
+        )
+        yield Finding("queue", "warning", name, problem, remedy)
     if queue.fullness >= QUEUE_FULLNESS_MAX and (queue.waiting_count or queue.delayed_count):
         problem = f"The queue {name} is at {queue.fullness:.0%} of its limit of retries: {counts}."
         remedy = (

@@ -28,6 +28,7 @@ from distlog.state.configs import (
     COMPACTION_CONFIGS,
     CONFIGS_SIZE_MAX,
     DELETE,
+    GROWS_FOR_DEAD_LETTERS,
     LOCAL_RETENTION_AGE,
     LOCAL_RETENTION_SIZE,
     LONG_MAX,
@@ -283,13 +284,19 @@ DOCUMENTED = (
         "its own.",
     ),
     Config(TAKES_DEAD_LETTERS, BOOLEAN, "false", "Queues may write their dead letters here."),
-    # The next three settings have no default, so they are listed only where they are set.
+    # The next four settings have no default, so they are listed only where they are set.
     # Tools can then copy the other topics to Kafka, which does not know these settings.
     Config(
         PLACEMENT,
         Syntax(ConfigKind.LIST, _placement),
         None,
         "The shards for the new partitions of the topic.",
+    ),
+    Config(
+        GROWS_FOR_DEAD_LETTERS,
+        BOOLEAN,
+        None,
+        "The cluster adds a partition on each shard that has a dead letter for the topic.",
     ),
     Config(
         TRIMS_FINISHED,

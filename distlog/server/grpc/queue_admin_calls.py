@@ -19,6 +19,7 @@ from distlog.server.common.limits import ServerLimits
 from distlog.server.common.queue_rights import check_dead_letters, check_hidden, check_new_topic
 from distlog.server.grpc.group_service import named_partitions, reset_targets
 from distlog.server.grpc.requests import check_count, check_topic
+from distlog.state.dead_letter_gaps import Gap
 from distlog.state.queues.settings import CONFIGS, COPIES_RECORDS, DEAD_LETTER_TOPIC
 
 # The settings of a queue that ConfigureQueue creates.
@@ -30,6 +31,9 @@ NEW_QUEUE = {
     COPIES_RECORDS: "true",
 }
 COUNTS = ("waiting_count", "locked_count", "delayed_count", "dead_count")
+# The effects of a dead-letter topic that lacks a shard.
+ADDS_PARTITION = "a dead letter there adds one, and Terraform would then replace the topic"
+STAYS_UNFINISHED = "a job that fails there stays unfinished"
 
 
 class QueueAdminCalls:
@@ -59,7 +63,8 @@ class QueueAdminCalls:
                 await asyncio.sleep(0)
             names = sorted(set(names) - {each.name for each in response.queues})
         async for view in self._log.whole_queues.describe_all(names):
-            response.queues.append(_summary(view, await _visible(view, access)))
+            gap = self._log.queue_admin.dead_letter_gap(view.name)
+            response.queues.append(_summary(view, await _visible(view, access), gap))
             await asyncio.sleep(0)
         return response
 
@@ -71,7 +76,7 @@ class QueueAdminCalls:
         view = await self._log.whole_queues.describe(request.group)
         partitions = await _visible(view, access)
         response = log_pb2.DescribeQueueResponse(
-            queue=_summary(view, partitions),
+            queue=_summary(view, partitions, self._log.queue_admin.dead_letter_gap(view.name)),
             configs={name: view.configs.get(name, each.default) for name, each in CONFIGS.items()},
         )
         for member in view.members:
@@ -185,11 +190,13 @@ def _topics(partitions: Iterable[PartitionView]) -> list[str]:
     return list(dict.fromkeys(each.partition.topic for each in partitions))
 
 
-def _summary(view: QueueView, partitions: list[PartitionView]) -> log_pb2.QueueSummary:
+def _summary(
+    view: QueueView, partitions: list[PartitionView], gap: Gap | None
+) -> log_pb2.QueueSummary:
     counts: dict[str, Any] = {
         name: sum(getattr(each, name) for each in partitions) for name in COUNTS
     }
-    return log_pb2.QueueSummary(
+    summary = log_pb2.QueueSummary(
         name=view.name,
         topics=_topics(partitions),
         worker_count=len(view.members),
@@ -199,3 +206,8 @@ def _summary(view: QueueView, partitions: list[PartitionView]) -> log_pb2.QueueS
         problem=view.problem,
         **counts,
     )
+    if gap is not None:
+        effect = ADDS_PARTITION if gap.adds_partitions else STAYS_UNFINISHED
+        summary.dead_letter_risk = f"{gap.problem}, so {effect}"
+        summary.dead_letter_remedy = gap.command
+    return summary

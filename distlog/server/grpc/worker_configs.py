@@ -37,7 +37,7 @@ async def offer_configs(
     """
     admin = log.queue_admin
     await admin.await_changes(name)
-    admin.check(name, configs)
+    admin.check_settings(configs)
     present = admin.configs(name) or {}
     known = admin.topics(name)
     has_others = not set(known) <= set(topics)
@@ -54,7 +54,7 @@ async def offer_configs(
         # Raises TopicNotFound.
         log.reads.partition_count(dead_letters)
     if not has_others:
-        await admin.configure(name, configs)
+        await admin.configure(name, configs, topics)
 
 
 def warn_of_conflicts(

@@ -69,7 +69,7 @@ async def test_released_worker_must_upgrade(shards):
     first = await create(shards, (0,))
     await put(shards[0], b"a")
     async with released_client(shards[1].leader()) as client, asyncio.timeout(10):
-        async with client.queue("jobs", group="q") as jobs:
+        async with client.queue("jobs", group="q", dead_letters=None) as jobs:
             await (await anext(jobs)).accept()
             await first.admin.add_partitions("jobs", 2, "1", allow_split=True)
             with pytest.raises(Exception, match="upgrade it to distlog"):
@@ -84,7 +84,7 @@ class Http:
 
     async def start(self, shards, places):
         first = await create(shards, places)
-        await create(shards, (0,), "dead", [(TAKES_DEAD_LETTERS, "true")])
+        await create(shards, places, "dead", [(TAKES_DEAD_LETTERS, "true")])
         await first.queue_admin.configure("q", CONFIGS)
         rules = [Permission("alice", "*", "*"), Permission("bob", "group:q", "*")]
         await first.policy.change([*rules, Permission("bob", "*", "consume")], ())

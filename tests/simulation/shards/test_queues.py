@@ -7,7 +7,7 @@ import pytest
 from distlog.cluster.queues.starts import Starts
 from distlog.cluster.shards import trim_limits
 from distlog.errors import GroupNotEmpty, GroupNotFound, ShardUnavailable
-from distlog.state.configs import TAKES_DEAD_LETTERS, TRIMS_FINISHED
+from distlog.state.configs import GROWS_FOR_DEAD_LETTERS, TAKES_DEAD_LETTERS, TRIMS_FINISHED
 from distlog.state.queue_catalogue import image_of_queues
 from distlog.state.shards import table
 from tests.simulation.queues.jobs import EAGER
@@ -16,6 +16,7 @@ from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.simulated_shards import sharded
 
+GROWING = ((GROWS_FOR_DEAD_LETTERS, "true"), (TAKES_DEAD_LETTERS, "true"))
 TRIMS = ((TRIMS_FINISHED, "true"),)
 
 
@@ -117,7 +118,7 @@ async def test_image_and_restart_keep_progress(shards, *, monkeypatch):
 async def test_dead_letters_stay_on_their_shard_and_go_back(shards, *, dead_places):
     await create(shards, (0, 1, 2))
     if dead_places:
-        await create(shards, dead_places, "jobs.dead", [(TAKES_DEAD_LETTERS, "true")])
+        await create(shards, dead_places, "jobs.dead", GROWING)
     for each in shards:
         await put(each, b"%d" % each.shard, b"x")
     shards.repeat_share = 1.0

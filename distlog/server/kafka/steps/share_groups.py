@@ -10,6 +10,7 @@ from distlog.errors import (
     DistlogError,
     GroupNotFound,
     GroupProtocolMismatch,
+    InvalidRequest,
     TopicNotFound,
     UpgradeNeeded,
 )
@@ -55,4 +56,7 @@ def share_refusal_of(error: DistlogError) -> KafkaRefusal:
         return KafkaRefusal(Code.INCONSISTENT_GROUP_PROTOCOL, problem)
     if isinstance(error, GroupNotFound):
         return KafkaRefusal(Code.GROUP_ID_NOT_FOUND, f"there is no share group {error.group!r}")
+    if isinstance(error, InvalidRequest) and error.field == "dead letters":
+        # The usual code would blame the name of the group.
+        return KafkaRefusal(Code.INVALID_REQUEST, str(error))
     return KafkaRefusal(group_code_of(error), str(error))

@@ -1,0 +1,97 @@
+"""Finds the shards on which a queue has jobs, but its dead-letter topic has no partition.
+
+A dead letter stays on the shard of its job.  The cluster closes such a gap with a new partition
+only if distlog has created the topic, or if a release before 0.6.0 has given the queue that topic.
+Tools such as Terraform delete a topic that has more partitions than they gave it.
+
+Only leaders and the doctor ask these questions.  Applying an entry never does.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+
+from distlog.errors import InvalidRequest
+from distlog.state.configs import GROWS_FOR_DEAD_LETTERS, TRIMS_FINISHED
+from distlog.state.queue_catalogue import shards_of, topics_of
+from distlog.state.queues.settings import DEAD_LETTER_TOPIC
+from distlog.state.tables import State
+from distlog.state.topics import Topic
+
+# A queue gets this setting together with a new dead-letter topic.  Clients can neither list nor
+# set it, and older releases ignore it.
+KEEPS_PARTITIONS = "distlog.dead.letters.keep.partitions"
+
+
+@dataclass(frozen=True, slots=True)
+class Gap:
+    """A user's dead-letter topic, and the shards that it lacks."""
+
+    topic: Topic
+    shards: tuple[int, ...]
+    # Whether the queue is from before 0.6.0, so that its dead letters add the partitions.
+    adds_partitions: bool
+
+    @property
+    def problem(self) -> str:
+        names = " or ".join(f"shard {each}" for each in self.shards)
+        return f"the dead-letter topic {self.topic.name} has no partition on {names}"
+
+    @property
+    def command(self) -> str:
+        """The command that closes the gap."""
+        count = self.topic.partition_count + len(self.shards)
+        shards = ",".join(map(str, sorted({*self.topic.shards, *self.shards})))
+        flags = f"--partitions {count} --shards {shards} --allow-split"
+        return f"distlog topic configure {self.topic.name} {flags}"
+
+    def refusal(self) -> InvalidRequest:
+        problem = (
+            f"{self.problem}, and a dead letter stays on the shard of its job: first run "
+            f"`{self.command}`, or make that change in the tool that manages the topic"
+        )
+        return InvalidRequest("dead letters", problem)
+
+
+def find_gap(state: State, configs: Mapping[str, str], shards: Iterable[int]) -> Gap | None:
+    """Return the gap of a queue that has these settings, and jobs on these shards."""
+    topic = state.topic_by_name(configs.get(DEAD_LETTER_TOPIC, ""))
+    if topic is None or may_grow(topic):
+        return None
+    lacking = tuple(sorted(set(shards) - set(topic.shards)))
+    return Gap(topic, lacking, KEEPS_PARTITIONS not in configs) if lacking else None
+
+
+def gap_of(state: State, name: str) -> Gap | None:
+    """Return the present gap of a queue."""
+    queue = state.queues.by_name.get(name)
+    if queue is None or not state.shards.by_number:
+        return None
+    return find_gap(state, queue.configs, shards_of(topics_of(state, queue)))
+
+
+def refuse_gap(state: State, configs: Mapping[str, str], shards: Iterable[int]) -> None:
+    """Raise InvalidRequest if such a queue could not write its dead letters on these shards."""
+    gap = find_gap(state, configs, shards)
+    if gap is not None and not gap.adds_partitions:
+        raise gap.refusal()
+
+
+def refuse_new_shards(state: State, topic: Topic, shards: Iterable[int]) -> None:
+    """Raise InvalidRequest if new partitions of a topic would give one of its queues a gap."""
+    if gained := set(shards) - set(topic.shards):
+        for queue in state.queues.by_name.values():
+            if KEEPS_PARTITIONS in queue.configs and topic in topics_of(state, queue):
+                refuse_gap(state, queue.configs, gained)
+
+
+def may_grow(topic: Topic) -> bool:
+    """Tell whether any queue may add partitions to a dead-letter topic."""
+    configs = topic.settings.configs
+    if choice := configs.get(GROWS_FOR_DEAD_LETTERS):
+        return choice == "true"
+    # Celery's transport is known by the name and the setting that it has used since 0.5.0.
+    # A replication factor shows that a Kafka tool has created the topic.
+    is_celerys = ".dead." in topic.name and configs.get(TRIMS_FINISHED) == "false"
+    return is_celerys and not configs.replication_factor
