@@ -8,15 +8,16 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# The number of nodes.
+# The number of nodes in each shard.
 replicas: 3
 # The number of empty nodes that form the cluster, and its first target number of voters.  Later only `distlog cluster target` changes the
 # target, so leave this value unchanged when you add replicas, or set it to 0: empty nodes then never form a cluster, and only join one.
 # Use 0 for a restore, and once a cluster has more replicas than this number.
 expect: 3
-# The number of shards (docs/operate/shards.md).  Each has `replicas` nodes.  Raising it restarts no pod.  Before you lower it, remove the
-# last shard with `distlog shard remove`.
+# The number of shards (docs/operate/shards.md).  Each has `replicas` nodes.  Raising it restarts no pod.
 shards: 1
+# To lower `shards`, remove the last shards with `distlog shard remove`, and repeat the new number here.  0: refuse to stop a shard.
+lowerShardsTo: 0
 # The pause between two pods of a rolling update.  A new pod has a new address, so this must exceed the time for which DNS answers are
 # cached: 30 s with CoreDNS's usual settings.
 minReadySeconds: 35
@@ -108,7 +109,7 @@ resources:
     # This includes the page cache, which the kernel can reclaim.  A node itself needs about 150 MiB, and up to 512 MiB under load.
     memory: 2Gi
 
-# The number of nodes that may be evicted at once.  Keep it below half of the voters.
+# The number of nodes of each shard that may be evicted at once.  Keep it below half of the voters.
 disruptionBudget:
   maxUnavailable: 1
 
@@ -134,5 +135,9 @@ podAnnotations: {}
 podLabels: {}
 nodeSelector: {}
 tolerations: []
+# A selector with the label app.kubernetes.io/name=distlog means the pods of the same shard.
 affinity: {}
+# How to spread each shard's pods, for example over zones: [{topologyKey: topology.kubernetes.io/zone}].  By default, a constraint has
+# maxSkew 1, DoNotSchedule, and the selector of the shard.  Without one for kubernetes.io/hostname, the pods prefer different machines.
+topologySpreadConstraints: []
 priorityClassName: ""

@@ -11,13 +11,14 @@ changed.
 from __future__ import annotations
 
 import hashlib
+import json
 import re
 import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -46,6 +47,8 @@ class Case:
     values: tuple[str, ...]
     # Whether Helm must refuse them.
     is_refused: bool = False
+    # The labels of the objects that Kubernetes has already, by KIND/NAME.
+    live: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
 
 
 CASES = (
@@ -140,7 +143,44 @@ STORE_CASES = (
 SHARDS_CASE = Case(
     "shards", (*STORE_CASES[0].values, "shards=3", "expect=0", "serviceMonitor.enabled=true")
 )
-ALL_CASES = (*CASES, *JOURNAL_CASES, *STORE_CASES, SHARDS_CASE)
+NAME = r"app\.kubernetes\.io/name"
+AVOIDS = "affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution"
+PREFERS = "affinity.podAntiAffinity.preferredDuringSchedulingIgnoredDuringExecution[0]"
+# Two shards with rules for the scheduler, of which the second is about another release.
+PLACED_CASE = Case(
+    "shards-placed",
+    (
+        "insecure=true",
+        "shards=2",
+        "schemaRegistry=true",
+        "extraArgs[0]=--discovery=dns://distlog-nodes.default.svc:8400",
+        "topologySpreadConstraints[0].topologyKey=topology.kubernetes.io/zone",
+        f"{AVOIDS}[0].topologyKey=kubernetes.io/hostname",
+        f"{AVOIDS}[0].labelSelector.matchLabels.{NAME}=distlog",
+        f"{AVOIDS}[1].topologyKey=kubernetes.io/hostname",
+        f"{AVOIDS}[1].labelSelector.matchLabels.{NAME}=distlog",
+        rf"{AVOIDS}[1].labelSelector.matchLabels.app\.kubernetes\.io/instance=other",
+        f"{PREFERS}.weight=1",
+        f"{PREFERS}.podAffinityTerm.topologyKey=rack",
+        f"{PREFERS}.podAffinityTerm.labelSelector.matchExpressions[0].key=app.kubernetes.io/name",
+        f"{PREFERS}.podAffinityTerm.labelSelector.matchExpressions[0].operator=In",
+        f"{PREFERS}.podAffinityTerm.labelSelector.matchExpressions[0].values={{db,distlog}}",
+    ),
+)
+INSTANCE = {"app.kubernetes.io/instance": "distlog"}
+# Two shards that the chart of 0.5.0 has installed.
+RUNNING = {"Service/distlog-s1-nodes": INSTANCE, "Pod/distlog-0": INSTANCE}
+UPGRADE_CASES = (
+    Case("shards-upgraded", ("insecure=true", "shards=2"), live=RUNNING),
+    Case("shards-lowered", ("insecure=true", "lowerShardsTo=1"), live=RUNNING),
+    Case("refused-fewer-shards", ("insecure=true",), is_refused=True, live=RUNNING),
+    Case("refused-old-consent", ("insecure=true", "shards=2", "lowerShardsTo=1"), is_refused=True),
+)
+ALL_CASES = (*CASES, *JOURNAL_CASES, *STORE_CASES, SHARDS_CASE, PLACED_CASE, *UPGRADE_CASES)
+# Replaces the template that asks Kubernetes.
+LIVE_TEMPLATE = """{{- define "distlog.live" -}}
+{{ get (fromJson `OBJECTS`) (printf "%s/%s" (index . 0) (index . 1)) | default dict | toJson }}
+{{- end -}}"""
 
 
 def chart_files() -> list[Path]:
@@ -193,6 +233,10 @@ def render(helm: str, case: Case, defaults: str = "") -> str:
         shutil.copytree(CHART, chart)
         if defaults:
             (chart / "values.yaml").write_text(defaults, "utf-8")
+        if case.live:
+            objects = {name: {"metadata": {"labels": each}} for name, each in case.live.items()}
+            live = LIVE_TEMPLATE.replace("OBJECTS", json.dumps(objects))
+            (chart / "templates" / "_live.tpl").write_text(live, "utf-8")
         # `helm template` omits the notes, and only an install into a cluster prints them.
         shutil.copy(chart / "templates" / "NOTES.txt", chart)
         text = f'{NOTES}: |\n  {{{{- tpl (.Files.Get "NOTES.txt") . | nindent 2 }}}}\n'

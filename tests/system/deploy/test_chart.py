@@ -24,8 +24,10 @@ from tests.system.deploy.charts import (
     CASES,
     CHART,
     JOURNAL_CASES,
+    PLACED_CASE,
     SHARDS_CASE,
     STORE_CASES,
+    UPGRADE_CASES,
     Case,
     notes_of,
     objects_of,
@@ -119,7 +121,7 @@ def test_helm_takes_values_of_a_release(version: str) -> None:
     helm = shutil.which("helm")
     if helm is None:
         pytest.skip("there is no helm here: the template's defaults are tested")
-    for case in (*TAKEN, *JOURNAL_CASES[:2], *STORE_CASES, SHARDS_CASE):
+    for case in (*TAKEN, *JOURNAL_CASES[:2], *STORE_CASES, SHARDS_CASE, PLACED_CASE):
         assert render(helm, case, released_values(version)) == read_rendered(case)
 
 
@@ -474,8 +476,9 @@ def settings_by_shard() -> list[list[ServeConfig]]:
     return [[read_settings(run) for run in pod_runs(each, IMAGE)] for each in sets]
 
 
-def test_objects_of_shards_are_valid() -> None:
-    objects = objects_of(SHARDS_CASE)
+@pytest.mark.parametrize("case", [SHARDS_CASE, PLACED_CASE], ids=lambda case: case.name)
+def test_objects_of_shards_are_valid(case: Case) -> None:
+    objects = objects_of(case)
     assert [problem for each in objects for problem in kubernetes_problems(each)] == []
     assert len({(each["kind"], each["metadata"]["name"]) for each in objects}) == len(objects)
 
@@ -504,7 +507,64 @@ def test_each_selector_matches_its_own_shard() -> None:
             selector = each["spec"]["selector"]
             wanted = selector.get("matchLabels", selector).items()
             matched = [name for name, pod in labels.items() if wanted <= pod["labels"].items()]
-            assert matched == [re.sub("-(nodes|http)$", "", each["metadata"]["name"])]
+            if (kind, each["metadata"]["name"]) == ("Service", "distlog"):
+                assert matched == list(labels), "the service for clients has all shards"
+            else:
+                assert matched == [re.sub("-(nodes|http)$", "", each["metadata"]["name"])]
+
+
+def test_rules_for_the_scheduler_name_their_own_shard() -> None:
+    for nodes in of_kind(PLACED_CASE, "StatefulSet"):
+        own = nodes["spec"]["selector"]
+        name = own["matchLabels"]["app.kubernetes.io/name"]
+        pod = nodes["spec"]["template"]["spec"]
+        rules = pod["affinity"]["podAntiAffinity"]
+        required = rules["requiredDuringSchedulingIgnoredDuringExecution"]
+        avoided = [each["labelSelector"]["matchLabels"] for each in required]
+        assert [each["app.kubernetes.io/name"] for each in avoided] == [name, "distlog"]
+        (preferred,) = rules["preferredDuringSchedulingIgnoredDuringExecution"]
+        (expression,) = preferred["podAffinityTerm"]["labelSelector"]["matchExpressions"]
+        assert expression["values"] == ["db", name]
+        zones, machines = pod["topologySpreadConstraints"]
+        assert (zones["labelSelector"], zones["whenUnsatisfiable"]) == (own, "DoNotSchedule")
+        assert (machines["labelSelector"], machines["whenUnsatisfiable"]) == (own, "ScheduleAnyway")
+
+
+def test_each_shard_discovers_itself_and_only_shard_0_gets_http() -> None:
+    for number, nodes in enumerate(of_kind(PLACED_CASE, "StatefulSet")):
+        (container,) = nodes["spec"]["template"]["spec"]["containers"]
+        service = nodes["spec"]["serviceName"]
+        assert f"--discovery=dns://{service}.default.svc:8400" in container["args"]
+        assert ("console" in [each["name"] for each in container["ports"]]) == (number == 0)
+
+
+def test_upgrade_keeps_old_pods_in_the_clients_service() -> None:
+    case = UPGRADE_CASES[0]
+    (service,) = [
+        each for each in of_kind(case, "Service") if each["metadata"]["name"] == "distlog"
+    ]
+    assert service["spec"]["selector"] == stateful_set(TAKEN[0])["spec"]["selector"]["matchLabels"]
+    assert "upgrade once more" in notes_of(case)
+    assert "upgrade once more" not in notes_of(SHARDS_CASE)
+
+
+def test_immutable_fields_are_those_of_released_charts() -> None:
+    for name, nodes in zip(
+        ("distlog", "distlog-s1"), of_kind(PLACED_CASE, "StatefulSet"), strict=True
+    ):
+        labels = {"app.kubernetes.io/name": name, "app.kubernetes.io/instance": "distlog"}
+        spec = nodes["spec"]
+        assert spec["selector"] == {"matchLabels": labels}
+        assert (spec["serviceName"], spec["podManagementPolicy"]) == (f"{name}-nodes", "Parallel")
+        (claim,) = spec["volumeClaimTemplates"]
+        assert claim["metadata"] == {"name": "data", "labels": labels}
+
+
+def test_fewer_shards_need_consent() -> None:
+    _, lowered, unasked, outdated = UPGRADE_CASES
+    assert len(of_kind(lowered, "StatefulSet")) == 1
+    assert "shards=1 would stop shard 1" in read_rendered(unasked)
+    assert "set lowerShardsTo=0" in read_rendered(outdated)
 
 
 def test_one_monitor_scrapes_all_shards() -> None:

@@ -4,6 +4,8 @@ lacked is repeated here, and a template that reads such a value first includes "
 */}}
 {{- define "distlog.laterValues" -}}
 shards: 1
+lowerShardsTo: 0
+topologySpreadConstraints: []
 kafkaExternalAddress: ""
 consoleListen: ""
 schemaRegistry: false

@@ -65,8 +65,14 @@ app.kubernetes.io/name: {{ .Chart.Name }}{{ with .shard }}-s{{ . }}{{ end }}
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end -}}
 
+{{/* The label that the nodes of all shards have. */}}
+{{- define "distlog.clusterLabel" -}}
+distlog/cluster: {{ include "distlog.name" . }}
+{{- end -}}
+
 {{- define "distlog.labels" -}}
 {{ include "distlog.selector" . }}
+{{ include "distlog.clusterLabel" . }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}

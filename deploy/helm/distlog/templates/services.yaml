@@ -37,7 +37,12 @@ metadata:
     app.kubernetes.io/component: client
 spec:
   selector:
+    {{- if or (eq (int .Values.shards) 1) (include "distlog.hasUnlabelledPods" .) }}
     {{- include "distlog.selector" . | nindent 4 }}
+    {{- else }}
+    # The nodes of all shards, so that clients can connect while shard 0 is down.
+    {{- include "distlog.clusterLabel" . | nindent 4 }}
+    {{- end }}
   ports:
     - name: grpc
       port: 8400

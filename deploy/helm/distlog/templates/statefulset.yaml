@@ -1,5 +1,6 @@
 {{- include "distlog.defaults" . -}}
 {{- include "distlog.checked" . -}}
+{{- include "distlog.checkedShards" . -}}
 {{ include "distlog.eachShard" (list "distlog.statefulSet" .) }}
 
 {{- define "distlog.statefulSet" -}}
@@ -58,18 +59,12 @@ spec:
       tolerations:
         {{- toYaml . | nindent 8 }}
       {{- end }}
-      {{- with .Values.affinity }}
+      {{- if .Values.affinity }}
       affinity:
-        {{- toYaml . | nindent 8 }}
+        {{- include "distlog.affinity" . | nindent 8 }}
       {{- end }}
-      # Spread the nodes, because those on one machine fail together.
       topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels:
-              {{- include "distlog.selector" . | nindent 14 }}
+        {{- include "distlog.spread" . | nindent 8 }}
       {{- with .Values.journal.move }}
       initContainers:
         - name: move-journal
@@ -139,7 +134,9 @@ spec:
             - {{ printf "--object-store=%s" . | quote }}
             {{- end }}
             {{- with .Values.extraArgs }}
-            {{- toYaml . | nindent 12 }}
+            {{- /* Each shard discovers its own nodes. */}}
+            {{- $first := printf "dns://%s." (include "distlog.nodes" (omit $ "shard")) }}
+            {{- toYaml . | replace $first (printf "dns://%s." (include "distlog.nodes" $)) | nindent 12 }}
             {{- end }}
           env:
             # A pod keeps its name and its volume when it moves to another machine.
@@ -164,7 +161,8 @@ spec:
               containerPort: 8404
             - name: kafka
               containerPort: 9092
-            {{- if .Values.schemaRegistry }}
+            {{- /* Only shard 0 serves HTTP, and a Service sends nothing to a pod that lacks the port's name. */}}
+            {{- if and .Values.schemaRegistry (not .shard) }}
             - name: console
               containerPort: 8405
             {{- end }}

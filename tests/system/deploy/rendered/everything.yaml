@@ -1,4 +1,4 @@
-# By Helm from the chart with the digest 77474fba89165f9da50ae2f572c5062516d37e9f16d3f3c91b61a96010961ad8
+# By Helm from the chart with the digest df3cec663402545a7c71a6994e68f5c47bae117eb331c48056685ee686cb90dd
 ---
 # Source: distlog/templates/disruption-budget.yaml
 apiVersion: policy/v1
@@ -8,6 +8,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
@@ -27,6 +28,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
@@ -58,6 +60,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
@@ -86,6 +89,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
@@ -109,6 +113,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
@@ -130,6 +135,7 @@ spec:
       labels:
         app.kubernetes.io/name: distlog
         app.kubernetes.io/instance: distlog
+        distlog/cluster: distlog
         app.kubernetes.io/version: "0.6.0"
         app.kubernetes.io/managed-by: Helm
         helm.sh/chart: distlog-0.6.0
@@ -163,15 +169,14 @@ spec:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
           - topologyKey: zone
-      # Spread the nodes, because those on one machine fail together.
       topologySpreadConstraints:
-        - maxSkew: 1
+        - labelSelector:
+            matchLabels:
+              app.kubernetes.io/instance: distlog
+              app.kubernetes.io/name: distlog
+          maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels:
-              app.kubernetes.io/name: distlog
-              app.kubernetes.io/instance: distlog
       containers:
         - name: distlog
           image: "registry.example.com/distlog:1.2.3"
@@ -306,6 +311,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0

@@ -1,4 +1,4 @@
-# By Helm from the chart with the digest 77474fba89165f9da50ae2f572c5062516d37e9f16d3f3c91b61a96010961ad8
+# By Helm from the chart with the digest df3cec663402545a7c71a6994e68f5c47bae117eb331c48056685ee686cb90dd
 ---
 # Source: distlog/templates/disruption-budget.yaml
 apiVersion: policy/v1
@@ -8,6 +8,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
@@ -26,6 +27,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog-s1
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
@@ -44,6 +46,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog-s2
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
@@ -63,6 +66,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
@@ -94,14 +98,15 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
     app.kubernetes.io/component: client
 spec:
   selector:
-    app.kubernetes.io/name: distlog
-    app.kubernetes.io/instance: distlog
+    # The nodes of all shards, so that clients can connect while shard 0 is down.
+    distlog/cluster: distlog
   ports:
     - name: grpc
       port: 8400
@@ -119,6 +124,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
@@ -143,6 +149,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog-s1
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
@@ -174,6 +181,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
@@ -198,6 +206,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog-s2
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
@@ -229,6 +238,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
@@ -252,6 +262,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
@@ -273,6 +284,7 @@ spec:
       labels:
         app.kubernetes.io/name: distlog
         app.kubernetes.io/instance: distlog
+        distlog/cluster: distlog
         app.kubernetes.io/version: "0.6.0"
         app.kubernetes.io/managed-by: Helm
         helm.sh/chart: distlog-0.6.0
@@ -292,15 +304,14 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       serviceAccountName: nodes
-      # Spread the nodes, because those on one machine fail together.
       topologySpreadConstraints:
-        - maxSkew: 1
+        - labelSelector:
+            matchLabels:
+              app.kubernetes.io/instance: distlog
+              app.kubernetes.io/name: distlog
+          maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels:
-              app.kubernetes.io/name: distlog
-              app.kubernetes.io/instance: distlog
       containers:
         - name: distlog
           image: "distlog:0.6.0"
@@ -406,6 +417,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog-s1
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
@@ -427,6 +439,7 @@ spec:
       labels:
         app.kubernetes.io/name: distlog-s1
         app.kubernetes.io/instance: distlog
+        distlog/cluster: distlog
         app.kubernetes.io/version: "0.6.0"
         app.kubernetes.io/managed-by: Helm
         helm.sh/chart: distlog-0.6.0
@@ -446,15 +459,14 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       serviceAccountName: nodes
-      # Spread the nodes, because those on one machine fail together.
       topologySpreadConstraints:
-        - maxSkew: 1
+        - labelSelector:
+            matchLabels:
+              app.kubernetes.io/instance: distlog
+              app.kubernetes.io/name: distlog-s1
+          maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels:
-              app.kubernetes.io/name: distlog-s1
-              app.kubernetes.io/instance: distlog
       containers:
         - name: distlog
           image: "distlog:0.6.0"
@@ -564,6 +576,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog-s2
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
@@ -585,6 +598,7 @@ spec:
       labels:
         app.kubernetes.io/name: distlog-s2
         app.kubernetes.io/instance: distlog
+        distlog/cluster: distlog
         app.kubernetes.io/version: "0.6.0"
         app.kubernetes.io/managed-by: Helm
         helm.sh/chart: distlog-0.6.0
@@ -604,15 +618,14 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       serviceAccountName: nodes
-      # Spread the nodes, because those on one machine fail together.
       topologySpreadConstraints:
-        - maxSkew: 1
+        - labelSelector:
+            matchLabels:
+              app.kubernetes.io/instance: distlog
+              app.kubernetes.io/name: distlog-s2
+          maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels:
-              app.kubernetes.io/name: distlog-s2
-              app.kubernetes.io/instance: distlog
       containers:
         - name: distlog
           image: "distlog:0.6.0"
@@ -723,6 +736,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
@@ -819,8 +833,8 @@ notes: |
     kubectl --namespace default exec distlog-0 -- distlog cluster status --server distlog.default.svc:8400 --tls-ca /etc/distlog/tls/ca.crt --tls-cert /etc/distlog/tls/tls.crt --tls-key /etc/distlog/tls/tls.key
   
   Clients in the cluster connect to distlog.default.svc:8400, and Kafka clients to port 9092 there.
-  Shard 1 is statefulset/distlog-s1.  Its certificates must name its pods, and *.distlog-s1-nodes.default.svc.
-  Shard 2 is statefulset/distlog-s2.  Its certificates must name its pods, and *.distlog-s2-nodes.default.svc.
+  Shard 1 is statefulset/distlog-s1.  Its certificates must name its pods, *.distlog-s1-nodes.default.svc and distlog.default.svc.
+  Shard 2 is statefulset/distlog-s2.  Its certificates must name its pods, *.distlog-s2-nodes.default.svc and distlog.default.svc.
 ---
 # Source: distlog/templates/service-monitor.yaml
 apiVersion: monitoring.coreos.com/v1
@@ -830,6 +844,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0

@@ -1,4 +1,4 @@
-# By Helm from the chart with the digest 77474fba89165f9da50ae2f572c5062516d37e9f16d3f3c91b61a96010961ad8
+# By Helm from the chart with the digest df3cec663402545a7c71a6994e68f5c47bae117eb331c48056685ee686cb90dd
 ---
 # Source: distlog/templates/disruption-budget.yaml
 apiVersion: policy/v1
@@ -8,6 +8,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
@@ -27,6 +28,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
@@ -58,6 +60,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
@@ -83,6 +86,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
@@ -106,6 +110,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
@@ -127,6 +132,7 @@ spec:
       labels:
         app.kubernetes.io/name: distlog
         app.kubernetes.io/instance: distlog
+        distlog/cluster: distlog
         app.kubernetes.io/version: "0.6.0"
         app.kubernetes.io/managed-by: Helm
         helm.sh/chart: distlog-0.6.0
@@ -145,15 +151,14 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
-      # Spread the nodes, because those on one machine fail together.
       topologySpreadConstraints:
-        - maxSkew: 1
+        - labelSelector:
+            matchLabels:
+              app.kubernetes.io/instance: distlog
+              app.kubernetes.io/name: distlog
+          maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels:
-              app.kubernetes.io/name: distlog
-              app.kubernetes.io/instance: distlog
       containers:
         - name: distlog
           image: "distlog:0.6.0"
@@ -255,6 +260,7 @@ metadata:
   labels:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
+    distlog/cluster: distlog
     app.kubernetes.io/version: "0.6.0"
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: distlog-0.6.0
