@@ -83,6 +83,8 @@ class Vitals:
             vitals.oidc_settings = str(tokens.settings)
             vitals.oidc_key_count = tokens.keys.count
             vitals.oidc_problem = tokens.keys.problem
+        if log.shards.is_sharded:
+            vitals.shared_settings.update(self.node.shared_settings())
         replica = log.attached
         if replica is not None:
             state = replica.state_machine

@@ -173,7 +173,9 @@ async def _run(
     audit_worker = ThreadWorker(f"{config.node_id}-audit")
     authorization = make_authorization(config, node.replicated_log, audit_worker)
     gate = authorization.gate
-    node.shared_settings = partial(shared_settings, config, authorization, node.replicated_log)
+    node.shared_settings = partial(
+        shared_settings, config, authorization, credentials, node.replicated_log
+    )
     clock = SystemClock()
     process = ProcessFacts(node, clock, log)
     vitals = Vitals(config, node, gate, clock, credentials, partial(_disk_size, config.data_dir))

@@ -1,6 +1,7 @@
 """The settings that must be equal on all shards.
 
 Otherwise one shard would let in clients that the others refuse, or could not serve all clients.
+The console's flags are absent, because only shard 0 serves HTTP.
 """
 
 from __future__ import annotations
@@ -9,31 +10,71 @@ from hashlib import sha256
 
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.node.config import ServeConfig
+from distlog.security.tls import Credentials
 from distlog.server.common.authorization import Authorization
 
 DIGEST_LENGTH = 16
 NONE = "none"
+END_OF_CERTIFICATE = "-----END CERTIFICATE-----"
 
 
 def shared_settings(
-    config: ServeConfig, authorization: Authorization, log: ReplicatedLog
+    config: ServeConfig,
+    authorization: Authorization,
+    credentials: Credentials | None,
+    log: ReplicatedLog,
 ) -> dict[str, str]:
-    """Return a short text for each flag.  Texts are equal if the flags have the same effect."""
+    """Return a short text for each flag.  Texts are equal if the flags have the same effect.
+
+    Never change the text of a released flag: shards of different versions compare them.
+    """
     tokens = authorization.gate.tokens
+    authorities = credentials.identity.authorities if credentials else b""
+    peer_authorities = credentials.identity.peer_authorities if credentials else b""
     # A node whose default port is taken has fewer listeners than its flag says.
     kafka_addresses = log.peers.kafka_address_of(config.node_id)
     listener_count = len(kafka_addresses.split(",")) if kafka_addresses else 0
+    keys = config.oidc_keys or ""
+    if tokens and keys and "://" not in keys:
+        keys = tokens.keys.content
     return {
+        # The text includes --acl-model.
         "--acl-policy": _digest(authorization.file_content),
+        "--acl-replicated": _word(config.acl_replicated),
+        "--acl-administrators": _digest("\n".join(sorted(set(config.acl_administrators)))),
+        # A digest would let others guess the password.
+        "--acl-administrators-password-file": _presence(config.acl_administrators_password_file),
+        # The text includes the flags for the audience and the claims.
         "--oidc-issuer": _digest(str(tokens.settings) if tokens else ""),
+        "--oidc-keys": _digest(keys),
+        "--tls-ca": _authorities(authorities),
+        "--tls-peer-ca": _authorities(peer_authorities) if config.tls_peer_ca else NONE,
+        "--tls-peer-name": _digest(config.tls_peer_name),
         "--client-certificates": config.client_certificates,
         "--kafka-client-certificates": config.kafka_client_certificates,
-        "--allow-anonymous": str(config.allow_anonymous).lower(),
-        "--insecure-passwords": str(config.insecure_passwords).lower(),
+        "--allow-anonymous": _word(config.allow_anonymous),
+        "--insecure": _word(config.insecure),
+        "--insecure-passwords": _word(config.insecure_passwords),
+        "--http-open": _word(config.http_open),
         "--kafka-listen": f"{listener_count} listening",
-        "--object-store": "set" if config.object_store else NONE,
+        "--kafka-create-topics": _word(config.kafka_create_topics),
+        "--object-store": _presence(config.object_store),
         "--record-size-max": str(config.record_size_max),
     }
+
+
+def _word(is_on: bool) -> str:
+    return str(is_on).lower()
+
+
+def _presence(value: str | None) -> str:
+    return "set" if value else NONE
+
+
+def _authorities(pem: bytes) -> str:
+    """Return a digest of certificates that ignores their order."""
+    certificates = {each.strip() for each in pem.decode().split(END_OF_CERTIFICATE)}
+    return _digest("".join(sorted(certificates)))
 
 
 def _digest(text: str) -> str:

@@ -106,6 +106,11 @@ class IssuerKeys:
                 await self._begin_fetch()
             await asyncio.sleep(FILE_PAUSE_S)
 
+    @property
+    def content(self) -> str:
+        """The key set in force, without white space."""
+        return "".join(self._document.decode(errors="replace").split())
+
     def find(self, key_id: str | None) -> list[jwt.PyJWK]:
         """Return the keys with this id, or all keys if `key_id` is None."""
         return [key for key in self.keys if key_id in (None, key.key_id)]

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from distlog.base.flags import differing_flags
 from distlog.base.runtime import Clock
 from distlog.cluster.maintenance.job import Job
 from distlog.cluster.replica.attachment import Attachment
@@ -207,9 +208,7 @@ class Issuer:
             raise UpgradeNeeded(SHARDING.feature, f"the nodes of {name}")
 
     def _differing_flags(self, poll: Poll) -> tuple[str, ...]:
-        own = self._shared_settings()
-        flags = sorted(own.keys() | poll.settings.keys())
-        return tuple(flag for flag in flags if own.get(flag) != poll.settings.get(flag))
+        return differing_flags(self._shared_settings(), poll.settings | poll.later_settings)
 
     def _note(self, contact: _Contact, poll: Poll) -> None:
         contact.heard_at = self._clock.monotonic()

@@ -12,7 +12,7 @@ from distlog.cluster.maintenance.job import Job
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.links import Links
 from distlog.cluster.shards.petitions import Petitioner
-from distlog.cluster.shards.polls import ORDERS, POLL_WAIT_S, Orders, Poll, own_info
+from distlog.cluster.shards.polls import FIRST_FLAGS, ORDERS, POLL_WAIT_S, Orders, Poll, own_info
 from distlog.cluster.shards.usage import Usage
 from distlog.cluster.writes import Writes
 from distlog.errors import (
@@ -131,6 +131,7 @@ class Obedience:
             or state.has_access_control
             or any(each.log.next_offset for each in state.partitions())
         )
+        settings = self._shared_settings()
         return Poll(
             info=own_info(self._number, replica, self._links),
             term=replica.raft.term,
@@ -138,7 +139,10 @@ class Obedience:
             checksum=state.shards.checksum,
             size=self._size,
             has_data=has_data,
-            settings=self._shared_settings(),
+            settings={flag: text for flag, text in settings.items() if flag in FIRST_FLAGS},
+            later_settings={
+                flag: text for flag, text in settings.items() if flag not in FIRST_FLAGS
+            },
             problem=self.problem,
             usage=self._usage(),
         )

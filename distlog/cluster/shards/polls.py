@@ -17,6 +17,18 @@ from distlog.state.tables import TERM_JUMP
 
 # Shard 0 holds a poll for this long if it has no order.
 POLL_WAIT_S = 2.0
+# The flags of `Poll.settings`.  A shard 0 of 0.5.0 takes any other flag there for a difference.
+FIRST_FLAGS = (
+    "--acl-policy",
+    "--allow-anonymous",
+    "--client-certificates",
+    "--insecure-passwords",
+    "--kafka-client-certificates",
+    "--kafka-listen",
+    "--object-store",
+    "--oidc-issuer",
+    "--record-size-max",
+)
 
 
 class Poll(msgspec.Struct, frozen=True):
@@ -35,6 +47,8 @@ class Poll(msgspec.Struct, frozen=True):
     problem: str
     # Shards of 0.5.0 do not send it.
     usage: Usage = Usage()
+    # As `settings`, for all other flags.  Shards of 0.5.0 do not send it.
+    later_settings: dict[str, str] = {}
 
 
 class Orders(msgspec.Struct, frozen=True):

@@ -19,6 +19,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.base.addresses import host_and_port, is_loopback
 from distlog.base.disk import SYNC_WAIT_MAX_S
 from distlog.base.display import count_text, duration_text
+from distlog.base.flags import differing_flags
 from distlog.base.runtime import Network
 from distlog.errors.shortages import DELETE_RECORDS, shortage_of
 
@@ -53,6 +54,7 @@ ORDERS_BEHIND_MAX = 1000
 # The commands in remedies that need `--shard` on a further shard.
 SHARD_COMMAND = re.compile(r"`distlog (cluster remove|serve)")
 STUCK_SHARD = "Correct the cause. Until then, its topics, users and rules cannot change."
+START_ALIKE = "Start the nodes of all shards alike: each node judges by its own flags."
 # By the state of a shard.
 SHARD_REMEDIES = {
     "silent": (
@@ -181,6 +183,7 @@ def examine(
     found += _transactions(survey.status)
     found += _queues(queues)
     found += _issuers(survey)
+    found += _shared_flags(survey)
     return sorted(found, key=lambda each: (each.severity, each.check, each.subject))
 
 
@@ -220,8 +223,7 @@ def examine_shards(shards: Sequence[log_pb2.ShardSummary]) -> list[Finding]:
             found.append(Finding("shard", "warning", subject, problem, remedy))
         if flags := ", ".join(shard.differing_flags):
             problem = f"Shard {shard.number} differs from shard 0 in {flags}."
-            remedy = "Start the nodes of all shards alike: each node judges by its own flags."
-            found.append(Finding("shard", "warning", subject, problem, remedy))
+            found.append(Finding("shard", "warning", subject, problem, START_ALIKE))
     return found
 
 
@@ -470,6 +472,16 @@ def _issuers(survey: Survey) -> Iterator[Finding]:
         listed = "; ".join(f"{name} has {found[name] or 'none'}" for name in sorted(found))
         problem = f"The nodes accept different tokens: {listed}."
         yield Finding("access", "warning", "", problem, "Give all nodes the same `--oidc-*` flags.")
+
+
+def _shared_flags(survey: Survey) -> Iterator[Finding]:
+    """Compare each node of a shard with its leader.  `examine_shards` compares the leaders."""
+    leader = survey.status
+    for name, answer in survey.answers.items():
+        flags = differing_flags(leader.vitals.shared_settings, answer.status.vitals.shared_settings)
+        if flags:
+            problem = f"{name} differs from {leader.node_id} in {', '.join(flags)}."
+            yield Finding("access", "warning", name, problem, START_ALIKE)
 
 
 def _versions(survey: Survey) -> Iterator[Finding]:

@@ -17,6 +17,7 @@ async def refused_machine(shards, number):
     shards[0].used()[0].node.shared_settings = lambda: {"--allow-anonymous": "true"}
     group = shards.create(number, names=("x1",))
     await group.start()
+    group.used()[0].node.shared_settings = lambda: {"--allow-anonymous": "false"}
     await asyncio.sleep(3)
     return group.used()[0]
 

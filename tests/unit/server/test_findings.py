@@ -92,6 +92,15 @@ def test_one_fault_gives_one_finding(name: str, path: str, value: Any, expected:
     assert found(answers) == [expected]
 
 
+def test_follower_is_compared_with_its_leader_in_the_flags_that_both_report() -> None:
+    answers = healthy()
+    answers["n1"].status.vitals.shared_settings.update({"--a": "1", "--b": "1"})
+    answers["n2"].status.vitals.shared_settings.update({"--a": "1", "--c": "2"})
+    assert found(answers) == []
+    answers["n2"].status.vitals.shared_settings["--b"] = "2"
+    assert found(answers) == ["warning access n2"]
+
+
 def test_slow_answer_is_no_wrong_clock() -> None:
     answers = healthy()
     answers["n2"] = answers["n2"]._replace(asked_ms=NOW_MS - 9000)
