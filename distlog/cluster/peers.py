@@ -11,6 +11,10 @@ from typing import Protocol
 from distlog.cluster.reads.read_replicas import ReadOffer
 from distlog.state.configuration import Addresses
 
+# How long Kafka clients are still told the address of a node after its connection was lost.
+# Kafka lists a crashed broker for 9 s.
+LOST_LISTED_S = 10.0
+
 
 class Peers(Protocol):
     """The other nodes, as this node knows them from its connections."""
@@ -26,6 +30,9 @@ class Peers(Protocol):
 
     def lost_kafka_address_of(self, node_id: str) -> str:
         """Like `kafka_address_of`, for a node whose connection was lost a moment ago."""
+
+    def last_kafka_address_of(self, node_id: str) -> str:
+        """Like `kafka_address_of`, for any node that was connected since this node started."""
 
     def offer_of(self, node_id: str) -> ReadOffer:
         """Return which consumers a node serves as a follower.

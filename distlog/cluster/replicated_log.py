@@ -58,6 +58,7 @@ from distlog.cluster.replica.delegation import (
     DelegatedWrite,
     RunCommand,
 )
+from distlog.cluster.replica.isolation import Isolation
 from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.cluster.replica.proposals import Proposals
@@ -123,12 +124,15 @@ class ReplicatedLog:
         self.has_object_store = archive.store is not None
         self.read_replicas = ReadReplicas(peers.offer_of)
         self._staleness = Staleness()
+        self._isolation = Isolation()
         # Whether the other nodes committed without this node's slow journal at the last tick.
         self._is_left_behind = False
         self._role_changed: Listeners[[]] = Listeners()
 
         remote = RemoteReads(archive.store, archive.make_worker, self.clock)
-        reads = TopicReads(attachment, read_worker, remote, settings.waiting_reads_max)
+        reads = TopicReads(
+            attachment, read_worker, remote, self._isolation, settings.waiting_reads_max
+        )
         self.reads = reads
         capacity = Capacity(attachment, self.clock)
         writes = Writes(
@@ -323,6 +327,8 @@ class ReplicatedLog:
         if self._staleness.tick(self._attachment.replica.raft, self.clock.monotonic()):
             self.policy.set_stale(self._staleness.is_stale)
             self._role_changed.notify()
+        if self._isolation.tick(self._attachment.replica.raft, self.clock.monotonic()):
+            self.reads.tails.interrupt()
         if self._attachment.replica.disk_watch.is_left_behind != self._is_left_behind:
             self._is_left_behind = not self._is_left_behind
             self._role_changed.notify()
@@ -382,6 +388,11 @@ class ReplicatedLog:
         """Tell whether this node is a ready leader, or has recently heard from the leader."""
         return self._attachment.attached is not None and self._attachment.attached.raft.is_led
 
+    @property
+    def is_cut_off(self) -> bool:
+        """Tell whether this node has had no leader for longer than an election takes."""
+        return self._isolation.is_cut_off
+
     def on_role_change(self, callback: Callable[[], None]) -> None:
         """Call `callback` whenever the leader, the term or this node's readiness changes.
 
@@ -410,8 +421,15 @@ class ReplicatedLog:
     def nodes(self) -> ClusterNodes:
         """Return the members and the leader as this node knows them.
 
+        A node that is cut off gives the last addresses of the members that it has lost, because
+        its clients may still reach them.  If it knows the leader of another shard, it does not:
+        that leader can tell the clients which members are alive.
+
         Raises NoLeader while this node has no state.
         """
+        address_of = self.peers.kafka_address_of
+        if self.is_cut_off and not self._knows_any_leader():
+            address_of = self.peers.last_kafka_address_of
         raft = self._attachment.replica.raft
         members = self._attachment.replica.configuration.members
         leader = raft.leader_id or ""
@@ -424,7 +442,7 @@ class ReplicatedLog:
                     node_id=each,
                     is_leader=each == leader,
                     connected=each in reached,
-                    kafka_address=self.peers.kafka_address_of(each),
+                    kafka_address=address_of(each),
                     lost_kafka_address=self.peers.lost_kafka_address_of(each),
                     rack=self.peers.offer_of(each).rack,
                     spreads_reads=self.peers.offer_of(each).spreads,
@@ -433,11 +451,20 @@ class ReplicatedLog:
             ),
         )
 
+    def _knows_any_leader(self) -> bool:
+        return any(self.links.view(shard).leader_id for shard in self.shards.cluster_ids())
+
     def nodes_by_shard(self) -> dict[int, ClusterNodes]:
-        """As `nodes`, for all shards."""
+        """As `nodes`, for all shards.
+
+        A node cannot tell a dead shard from a cut link.  If it is in touch with shard 0, it takes a
+        silent shard for dead.  Otherwise it names the last leaders that it knew.
+        """
         found = {self.shards.number: self.nodes()}
+        is_lost = self.is_cut_off or self.links.is_silent(0)
+        has_lost_first = is_lost and not self.links.view(0).leader_id
         for shard in self._attachment.state.shards.by_number.keys() - found.keys():
-            view = self.links.view(shard)
+            view = self.links.last_led_view(shard) if has_lost_first else self.links.view(shard)
             members = tuple(
                 KnownNode(
                     node_id=each.node_id,

@@ -150,6 +150,13 @@ class Tails:
                 if offset < end and not future.done():
                     future.set_result(None)
 
+    def interrupt(self) -> None:
+        """End every wait early, so that its reader checks whether to wait on."""
+        for waiting in self.waiting.values():
+            for future in waiting:
+                if not future.done():
+                    future.set_result(None)
+
     def fail(self, error: DistlogError) -> None:
         """End every wait with `error`."""
         for waiting in self.waiting.values():

@@ -16,6 +16,7 @@ from collections.abc import Iterator, Mapping
 from functools import partial
 
 from distlog.base.runtime import Worker
+from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.reads.read_worker import ReadWorker
 from distlog.cluster.reads.remote_reads import Downloading, RemoteReads
 from distlog.cluster.reads.searches import Searches
@@ -30,6 +31,7 @@ from distlog.cluster.reads.status import (
 )
 from distlog.cluster.reads.tails import Tails
 from distlog.cluster.replica.attachment import STOP_RETRY_DELAY_S, Attachment, not_found
+from distlog.cluster.replica.isolation import CUT_OFF, Isolation
 from distlog.errors import (
     CorruptBatch,
     DistlogError,
@@ -60,9 +62,15 @@ class TopicReads:
     """
 
     def __init__(
-        self, attachment: Attachment, worker: Worker, remote: RemoteReads, waiting_max: int
+        self,
+        attachment: Attachment,
+        worker: Worker,
+        remote: RemoteReads,
+        isolation: Isolation,
+        waiting_max: int,
     ) -> None:
         self._attachment = attachment
+        self._isolation = isolation
         self._worker = ReadWorker(attachment, worker)
         self.remote = remote
         self.tails = Tails(waiting_max)
@@ -344,18 +352,24 @@ class TopicReads:
     def _end(self, partition: Partition, uncommitted: bool) -> int:
         return self._attachment.state.readable_end(partition, committed=not uncommitted)
 
-    async def wait_for(self, partition: TopicPartition, offset: int) -> None:
+    async def wait_for(
+        self,
+        partition: TopicPartition,
+        offset: int,
+        consistency: Consistency = Consistency.LINEARIZABLE,
+    ) -> None:
         """Wait until the stable offset of the log exceeds `offset`.  Waiting uses no CPU.
 
         Raises TopicNotFound, ShuttingDown if this node stops, and Overloaded if too many readers
-        wait.
+        wait.  Unless the wait is LOCAL, raises NoLeader if this node is cut off: the record may
+        exist on the other nodes, and would never arrive.
         """
         found = self._attachment.state.partition_by_name(partition)
         if type(found) is not Partition:
             await self._attachment.replica.reads.wait()
             found = self._attachment.partition(partition)
         try:
-            await self._wait({found.partition_id: offset}, uncommitted=False)
+            await self._wait({found.partition_id: offset}, consistency, uncommitted=False)
         except TopicNotFound:
             # `Tails` knows only the partition's id, so raise the error again with the name.
             raise not_found(partition) from None
@@ -373,9 +387,11 @@ class TopicReads:
             self._attachment.partition(name).partition_id: offset
             for name, offset in offsets.items()
         }
-        await self._wait(by_id, uncommitted=uncommitted)
+        await self._wait(by_id, Consistency.LINEARIZABLE, uncommitted=uncommitted)
 
-    async def _wait(self, offsets: Mapping[int, int], *, uncommitted: bool) -> None:
+    async def _wait(
+        self, offsets: Mapping[int, int], consistency: Consistency, *, uncommitted: bool
+    ) -> None:
         # `Tails` knows only the high watermark.
         # So while a transaction is open, it wakes a reader at every change of the partition.
         while True:
@@ -387,6 +403,8 @@ class TopicReads:
                     return
             if self._attachment.is_closing:
                 raise ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S)
+            if self._isolation.is_cut_off and consistency is not Consistency.LOCAL:
+                raise no_leader(CUT_OFF)
             await self.tails.wait_for_any(offsets)
 
     def wake_changed(self) -> None:

@@ -186,12 +186,14 @@ class Links:
 
     def _update_remotes(self) -> None:
         catalogue = self._catalogue
+        now_s = self._loop.time()
         numbers = {0, *catalogue}
         for number in sorted(self._remotes.keys() - numbers - {self._shard}):
             self._remotes.pop(number).close()
         for number in sorted(numbers - {self._shard}):
             info = catalogue.get(number)
             self._remote(number).update(
+                now_s,
                 cluster_id=info.cluster_id if info else None,
                 members=info.nodes if info else (),
                 seeds=self._first_shard if number == 0 else (),
@@ -199,7 +201,7 @@ class Links:
             )
         if own := self._remotes.get(self._shard):
             members = [(node.node_id, node.peer_address) for node in self._own_view().nodes]
-            own.update(self._origin().cluster_id, members, seeds=())
+            own.update(now_s, self._origin().cluster_id, members, seeds=())
 
     def _remote(self, number: int) -> RemoteShard:
         if number not in self._remotes:
@@ -297,6 +299,16 @@ class Links:
             return self._own_view()
         remote = self._remotes.get(shard)
         return ShardView() if remote is None else remote.view
+
+    def last_led_view(self, shard: int) -> ShardView:
+        """As `view`, but if another shard has no leader now, return its last view that had one."""
+        remote = self._remotes.get(shard)
+        return (remote and remote.last_led_view) or self.view(shard)
+
+    def is_silent(self, shard: int) -> bool:
+        """Tell whether this node has lost its links to all nodes of another shard."""
+        remote = self._remotes.get(shard)
+        return shard != self._shard and remote is not None and remote.is_silent
 
     @property
     def has_met(self) -> bool:

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from distlog.base.addresses import host_and_port
 from distlog.base.runtime import Network
+from distlog.cluster.peers import LOST_LISTED_S
 from distlog.cluster.shards.link_connection import OutgoingLink
 from distlog.cluster.shards.link_messages import Presence, ShardNode, ShardView
 from distlog.cluster.transport.dialling import Backoff, Dialler
@@ -45,9 +46,14 @@ class RemoteShard:
         self.view = ShardView()
         # Whether all links to that group have closed since the view last had a leader.
         self._was_silent = False
+        # Since when no node of that group has a link to this node; None while one has.
+        self._silent_since_s: float | None = None
+        # The last view that had a leader; None if this node has not seen one.
+        self.last_led_view: ShardView | None = None
 
     def update(
         self,
+        now_s: float,
         cluster_id: str | None,
         members: Sequence[tuple[str, str]],
         seeds: Sequence[str],
@@ -64,7 +70,14 @@ class RemoteShard:
         if cluster_id != self._cluster_id or cluster_id is None:
             self._cluster_id = cluster_id
             self.view = ShardView(term_min)
-        self.view = self._merged_view(members, term_min)
+            self.last_led_view = None
+        if reports := [far for _, far in self._reports() if self._is_bound(far)]:
+            self._silent_since_s = None
+            self.view = self._merged_view(reports, term_min)
+        else:
+            self.view = self._silent_view(members, now_s)
+        if self.view.leader_id:
+            self.last_led_view = self.view
         for link, far in self._reports():
             if self._is_deposed(far):
                 # A frozen leader would keep its callers waiting.
@@ -92,14 +105,19 @@ class RemoteShard:
     def _is_deposed(self, far: Presence) -> bool:
         return far.is_leader and self._is_bound(far) and far.view.term < self.view.term
 
-    def _merged_view(self, members: Sequence[tuple[str, str]], term_min: int) -> ShardView:
+    def _silent_view(self, members: Sequence[tuple[str, str]], now_s: float) -> ShardView:
+        self._was_silent = True
+        if self._silent_since_s is None:
+            self._silent_since_s = now_s
+        nodes = [replace(node, connected=False) for node in self.view.nodes]
+        if now_s - self._silent_since_s >= LOST_LISTED_S:
+            # Some Kafka clients ask any listed broker, and wait long for a silent one.
+            nodes = [replace(node, kafka_address="", lost_kafka_address="") for node in nodes]
+        listed = [ShardNode(node_id, peer_address=address) for node_id, address in members]
+        return ShardView(self.view.term, "", tuple(nodes or listed))
+
+    def _merged_view(self, reports: Sequence[Presence], term_min: int) -> ShardView:
         last = self.view
-        reports = [far for _, far in self._reports() if self._is_bound(far)]
-        if not reports:
-            self._was_silent = True
-            nodes = [replace(node, connected=False) for node in last.nodes]
-            listed = [ShardNode(node_id, peer_address=address) for node_id, address in members]
-            return ShardView(last.term, "", tuple(nodes or listed))
         if self._was_silent and _is_set_back(reports, last.term):
             last = ShardView(term_min)
         led = [far for far in reports if far.view.leader_id and far.view.term >= last.term]
@@ -119,6 +137,11 @@ class RemoteShard:
             if address not in self._endpoints and (place := host_and_port(address)):
                 endpoint = Endpoint(place, self._network, self._random, self._changed)
                 self._endpoints[address] = endpoint
+
+    @property
+    def is_silent(self) -> bool:
+        """Whether no node of the bound group has a link to this node."""
+        return self._silent_since_s is not None
 
     @property
     def is_met(self) -> bool:

@@ -19,6 +19,7 @@ import msgspec
 from distlog.base.addresses import address_text, host_and_port
 from distlog.cluster.discovery.backend import Backend
 from distlog.cluster.discovery.view import NodeDescription
+from distlog.cluster.peers import LOST_LISTED_S
 from distlog.cluster.reads.read_replicas import NO_OFFER, ReadOffer
 from distlog.cluster.relay import RELAY_LEVEL
 from distlog.cluster.replica.replica import Replica
@@ -34,9 +35,6 @@ from distlog.state.configuration import NOWHERE, Addresses, Configuration
 
 logger = logging.getLogger("distlog.membership.known_peers")
 
-# How long Kafka clients are still told the address of a peer after its connection was lost.
-# Kafka lists a crashed broker for 9 s.
-LOST_LISTED_S = 10.0
 # After a restart, Metadata waits at most this long for the addresses of the other voters.
 MEETING_S = 10.0
 
@@ -370,6 +368,10 @@ class KnownPeers:
         lost_at = self._lost_at.get(node_id)
         is_recent = lost_at is not None and self._clock.monotonic() - lost_at < LOST_LISTED_S
         return self._kafka_addresses[node_id] if is_recent else ""
+
+    def last_kafka_address_of(self, node_id: str) -> str:
+        """Return the last Kafka addresses of a node, however old; "" if it was never connected."""
+        return self.kafka_address_of(node_id) or self._kafka_addresses.get(node_id, "")
 
     def offer_of(self, node_id: str) -> ReadOffer:
         """Return which consumers a node serves as a follower; none if it is not connected."""

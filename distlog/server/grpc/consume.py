@@ -11,6 +11,8 @@ A stream is a *tail* of one log:
 A log holds only committed records, so a tail sends them without asking the leader.
 Only the start of a tail asks the leader: to learn that the topic was deleted, and to confirm that
 an offset does not exist.  Without a leader, a tail still begins at a record that the node has.
+A node that is cut off ends a tail at the end of the log, unless the tail is LOCAL, so that the
+client continues at another node.
 
 Kafka clients write Kafka batches.
 Clients that read single records, or do not know Kafka batches, get the unpacked records.
@@ -125,7 +127,7 @@ class ConsumeCalls:
         consistency = consistency_of(request)
         async with read_deadline(self._limits.read_timeout_s):
             if request.HasField("min_offset"):
-                await self._log.reads.wait_for(name, request.min_offset)
+                await self._log.reads.wait_for(name, request.min_offset, consistency)
             batch, *_ = await self._log.reads.read(
                 name, offset, size_max=ONE_BATCH, consistency=consistency
             )
@@ -169,7 +171,9 @@ class ConsumeCalls:
             # know whether the metadata was sent, and so how to end the call.
             await context.send_initial_metadata(())
             with self.read_budget.reader(context.peer()) as reader:
-                await tail_records(self._log, name, offset, context.write, reader, self._kafka)
+                await tail_records(
+                    self._log, name, offset, consistency, context.write, reader, self._kafka
+                )
 
     async def consume_batch(self, request: log_pb2.ConsumeBatchRequest, context: Any) -> None:
         """Send all batches from an offset on."""
@@ -179,7 +183,7 @@ class ConsumeCalls:
         async with self._streams.open_tail():
             async with read_deadline(self._limits.read_timeout_s):
                 if request.HasField("min_offset"):
-                    await self._log.reads.wait_for(name, request.min_offset)
+                    await self._log.reads.wait_for(name, request.min_offset, consistency)
                 await self._starts.check(name, request.offset, consistency)
                 if not self._has_id(name, request.topic_id):
                     await self._log.reads.confirm()
@@ -287,7 +291,7 @@ async def tail_rendered(
     render: Render,
     write: Callable[[Any], Awaitable[None]],
     reader: Reader,
-    wait: Callable[[int], Awaitable[None]] | None = None,
+    wait: Callable[[int], Awaitable[None]],
     note: Any = None,
 ) -> NoReturn:
     """Read a partition from `offset` on, and write the messages that `render` makes, for ever.
@@ -297,10 +301,11 @@ async def tail_rendered(
         size_max: The bytes of one read, unless a single batch is larger.
         write(message): Returns when there is room for another message.
         reader: Limits the bytes that were read but not yet taken by the client.
-        wait(offset): Returns when the log may have grown; None waits for nothing but new records.
+        wait(offset): Returns when the log may have grown.
         note: A message to write from time to time while a quota holds records back, or None.
 
     Raises:
+        NoLeader: The node is cut off.
         Overloaded: The reader had no room for too long.
         OffsetOutOfRange: The log was trimmed past this tail.
         TopicNotFound: The topic was deleted, even if a new topic has the same name now.
@@ -314,10 +319,7 @@ async def tail_rendered(
         if extent.partition_id != partition_id:
             raise not_found(name)
         if extent.stable_offset <= offset:
-            if wait is None:
-                await log.reads.wait_for(name, offset)
-            else:
-                await wait(offset)
+            await wait(offset)
             continue
         meter = stream_meter()
         read_size = size_max
@@ -377,6 +379,7 @@ async def tail_records(
     log: ReplicatedLog,
     name: TopicPartition,
     offset: int,
+    consistency: Consistency,
     write: Callable[[log_pb2.ConsumeResponse], Awaitable[None]],
     reader: Reader,
     kafka: KafkaRecords,
@@ -399,7 +402,8 @@ async def tail_records(
         )
         return Rendered(chain.from_iterable(responses), frames_size(batches), end_of(batches))
 
-    await tail_rendered(log, name, offset, READ_SIZE, render, write, reader)
+    wait = partial(log.reads.wait_for, name, consistency=consistency)
+    await tail_rendered(log, name, offset, READ_SIZE, render, write, reader, wait)
 
 
 class BatchTail:
@@ -416,6 +420,7 @@ class BatchTail:
         self._log = log
         self._request = request
         self._name = partition_of(request)
+        self._consistency = consistency_of(request)
         self._write = write
         self._kafka = kafka
         self._limits = limits
@@ -427,10 +432,8 @@ class BatchTail:
 
         Raises like `tail_rendered`.
         """
-        wait = None
-        if self._request.counts_partitions:
-            await self._send_partition_count()
-            wait = self._wait
+        await self._send_partition_count()
+        wait = self._wait_and_count if self._request.counts_partitions else self._wait
         needed = ATTRIBUTE_KAFKA | KNOWS_GAPS
         knows_all = self._request.attributes_known & needed == needed
         render = self._as_stored if knows_all else self._for_older_client
@@ -486,10 +489,13 @@ class BatchTail:
             yield large_field.join(response.SerializeToString(), FRAMES_FIELD, block.frames)
 
     async def _wait(self, offset: int) -> None:
+        await self._log.reads.wait_for(self._name, offset, self._consistency)
+
+    async def _wait_and_count(self, offset: int) -> None:
         """Return when the log may be longer, and tell the client about new partitions."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._limits.partitions_refresh_interval_s):
-                await self._log.reads.wait_for(self._name, offset)
+                await self._wait(offset)
         await self._send_partition_count()
 
     async def _send_partition_count(self) -> None:

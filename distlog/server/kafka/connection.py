@@ -51,7 +51,8 @@ TURN_SIZE = SMALL_SIZE_MAX
 # The buffer for the rest of a request has at least this size, so that one read gets more than the
 # size field.
 REST_SIZE_MIN = 1 << 10
-# A stale node keeps a connection this long, so that its client learns the other nodes.
+# A node that is stale or cut off keeps a connection this long, so that its client learns the other
+# nodes.
 STALE_LIFETIME_S = 1.0
 # How long a client that is still sending has to read its last responses.
 LINGER_S = 2.0
@@ -772,10 +773,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def _end_if_idle_or_stale(self, now_s: float) -> None:
         caller = self._caller
+        is_outdated = self._context.log.is_cut_off or (caller is not None and caller.is_node_stale)
         if self.is_idle and now_s - self._active_at_s >= self._limits.idle_timeout_s:
             # Clients expect idle connections to close, and connect again later.
             self.end()
-        elif caller and caller.is_node_stale and now_s - self._opened_at_s >= STALE_LIFETIME_S:
-            # Clients ask the same node for metadata as long as their connection lasts.  At a stale
-            # node, they would never find their topics.
-            self.end()
+        elif is_outdated and now_s - self._opened_at_s >= STALE_LIFETIME_S:
+            # Clients ask the same node for metadata as long as their connection lasts.  At this
+            # node, they would never find their topics or the leader.
+            self._end_after_login()

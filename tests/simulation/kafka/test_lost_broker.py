@@ -9,22 +9,16 @@ import asyncio
 
 import pytest
 
-from distlog.node.membership.known_peers import LOST_LISTED_S, MEETING_S
-from distlog.node.node import Node
-from distlog.security.authorizer import Authorizer
-from distlog.server.kafka.messages.metadata import METADATA
-from tests.support.kafka_protocol import read_response, request
-from tests.support.kafka_recorder import PORT, Port
+from distlog.cluster.peers import LOST_LISTED_S
+from distlog.node.membership.known_peers import MEETING_S
+from tests.simulation.kafka.broker_lists import announce_kafka_addresses, listing, port_of
 from tests.support.running import run_by
-from tests.support.stories import followers, led, log_of, simulated
-
-VERSION = 4
+from tests.support.stories import followers, led, simulated
 
 
 @pytest.fixture(autouse=True)
 def kafka_addresses(monkeypatch):
-    start = Node.start
-    monkeypatch.setattr(Node, "start", lambda node, address: start(node, address, kafka(address)))
+    announce_kafka_addresses(monkeypatch)
 
 
 @run_by(simulated)
@@ -73,20 +67,9 @@ async def test_metadata_does_not_wait_if_the_leader_stayed(cluster):
 
 async def asker(machine):
     """Return a function that asks a machine for Metadata, and returns the brokers' hosts."""
-    log = log_of(machine)
-    address_of = log.peers.kafka_address_of
-    port = Port(machine, Authorizer.open_to_all())
-    log.peers.kafka_address_of = address_of
-    await port.start()
-    connection = await port.connect()
+    connection = await (await port_of(machine)).connect()
 
     async def hosts(*topics: str) -> set[str]:
-        values = {"topics": [{"name": name} for name in topics]}
-        frame = await connection.call(request(METADATA.key, VERSION, values))
-        return {each.host for each in read_response(METADATA.key, VERSION, frame).brokers}
+        return (await listing(connection, *topics)).hosts
 
     return hosts
-
-
-def kafka(client_address: str) -> str:
-    return f"{client_address.partition(':')[0]}:{PORT}"

@@ -8,6 +8,7 @@ from distlog.client.transport.nodes import RemoteNode
 from tests.simulation.shards.python_clients import client_at
 from tests.support.running import run_by
 from tests.support.simulated_client import MachineServices
+from tests.support.simulated_shards import sharded
 from tests.support.stories import cut_off, followers, led, simulated
 
 ALIAS = "alias:8400"
@@ -76,7 +77,68 @@ async def test_idle_client_leaves_a_cut_off_node_unless_local(cluster, *, was_le
             await asyncio.sleep(70)
             cut_off(cluster, lost)
             await writer.produce("t", b"later")
-            await asyncio.wait([waiting], timeout=120)
+            await asyncio.wait([waiting], timeout=8)
             assert waiting.done() != local
             cluster.network.heal()
             assert (await waiting).value == b"later"
+
+
+@run_by(simulated)
+async def test_new_consumer_reads_what_a_cut_off_node_has_and_moves_on(cluster):
+    await led(cluster)
+    healthy, lost = followers(cluster)
+    async with client_at(healthy) as writer:
+        await writer.create_topic("t")
+        await writer.produce("t", b"first")
+        await asyncio.sleep(1)
+        cut_off(cluster, lost)
+        await asyncio.sleep(60)
+        await writer.produce("t", b"later")
+    async with client_at(lost) as client, client.consume("t") as records, asyncio.timeout(3):
+        assert [(await anext(records)).value for _ in range(2)] == [b"first", b"later"]
+
+
+@run_by(simulated)
+async def test_election_does_not_end_a_waiting_stream(cluster):
+    await led(cluster)
+    async with client_at(followers(cluster)[0]) as client:
+        await client.create_topic("t")
+        async with client.consume("t", outage_timeout_s=0) as records:
+            waiting = asyncio.ensure_future(anext(records))
+            await asyncio.sleep(2)
+            cut_off(cluster, cluster.leader())
+            await asyncio.sleep(20)
+            await client.produce("t", b"later")
+            assert (await waiting).value == b"later"
+
+
+@run_by(simulated)
+async def test_consumer_outlasts_the_loss_of_the_majority(cluster):
+    await led(cluster)
+    dead = followers(cluster)
+    async with client_at(cluster.leader()) as client:
+        await client.create_topic("t")
+        async with client.consume("t") as records:
+            waiting = asyncio.ensure_future(anext(records))
+            for machine in dead:
+                machine.kill()
+            await asyncio.sleep(120)
+            await dead[0].start()
+            await client.produce("t", b"later")
+            assert (await waiting).value == b"later"
+
+
+@pytest.mark.parametrize("is_whole", [False, True])
+@run_by(sharded, 2)
+async def test_new_client_of_a_cut_off_node_uses_all_shards(shards, *, is_whole):
+    async with client_at(shards[0].leader()) as client:
+        await client.create_topic("t", partition_count=2, shards="all")
+    await asyncio.sleep(1)
+    lost = shards[1].leader()
+    names = set(shards[1].machines) if is_whole else {lost.name}
+    shards.network.partition(names, set(shards.machines) - names)
+    await asyncio.sleep(30)
+    async with client_at(lost) as client, client.consume("t") as records, asyncio.timeout(10):
+        for partition in (0, 1):
+            await client.produce("t", b"a record", partition=partition)
+            assert (await anext(records)).partition == partition

@@ -165,7 +165,8 @@ async def test_shard_serves_records_without_shard_0(shards):
         assert await kafka.code(1, "Fetch", 11, **fetching({topic: [0]})) == code
         assert await kafka.code(1, "ListOffsets", 6, **listing({topic: [0]})) == code
     assert code_in(await metadata(kafka, 1, "no")) == Code.LEADER_NOT_AVAILABLE
-    assert await kafka.code(1, "FindCoordinator", 3, key="g") == Code.COORDINATOR_NOT_AVAILABLE
+    # Shard 0 may be only cut off, so its last leader is named.
+    assert (await kafka.ask(1, "FindCoordinator", 3, key="g"))["node_id"] == 1
     assert await kafka.code(1, "ListGroups", 4) == Code.COORDINATOR_NOT_AVAILABLE
 
 

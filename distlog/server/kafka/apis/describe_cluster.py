@@ -15,7 +15,14 @@ from distlog.server.kafka.messages.describe_cluster import (
     DescribeClusterResponse,
 )
 from distlog.server.kafka.steps.authorized_operations import OMITTED, cluster_operations
-from distlog.server.kafka.steps.brokers import NO_STATE, all_brokers, cluster_id_of, hang_up
+from distlog.server.kafka.steps.brokers import (
+    NO_STATE,
+    NO_WAY_OUT,
+    all_brokers,
+    cluster_id_of,
+    hang_up,
+    is_dead_end,
+)
 from distlog.server.kafka.wire.error_codes import Code
 
 # The types of endpoints.
@@ -36,6 +43,8 @@ async def describe_cluster(
     if context.log.shards.closed_because:
         return hang_up(context, request, context.log.shards.closed_because)
     shards = all_brokers(context, request.caller.listener)
+    if is_dead_end(context, shards):
+        return hang_up(context, request, NO_WAY_OUT)
     described = [
         DescribeClusterBroker(
             broker_id=each.broker_id,

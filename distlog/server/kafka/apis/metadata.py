@@ -26,11 +26,13 @@ from distlog.server.kafka.steps.authorized_operations import (
 )
 from distlog.server.kafka.steps.brokers import (
     NO_STATE,
+    NO_WAY_OUT,
     Broker,
     ShardBrokers,
     all_brokers,
     cluster_id_of,
     hang_up,
+    is_dead_end,
 )
 from distlog.server.kafka.steps.known_topics import all_topics, identified_topics, named_topics
 from distlog.server.kafka.wire.codec import INT32, encode, encode_array
@@ -79,6 +81,8 @@ async def metadata(
     names_shown = [each.name for each in described if each.name and not each.code]
     operations = await topic_operations(context, request, names_shown)
     brokers = all_brokers(context, request.caller.listener)
+    if is_dead_end(context, brokers):
+        return hang_up(context, request, NO_WAY_OUT)
     cluster_id = cluster_id_of(context)
     # Thousands of topics share a few lists of partitions.
     partitions_of = cache(partial(_partitions, request, brokers))

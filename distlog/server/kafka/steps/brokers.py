@@ -27,6 +27,7 @@ BROKER_ID_MAX = (1 << 31) - 1
 NO_BROKER_ID = -1
 IDS_PER_SHARD = 1000
 NO_STATE = "this node has not joined a cluster yet, or is opening its files"
+NO_WAY_OUT = "this node has no leader, and knows too few other nodes to send clients there"
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +64,7 @@ class Brokers:
     # The epoch of every partition.
     leader_epoch: int
     # The node to which clients send administrative requests: the leader.  If there is no leader,
-    # this node is named, and waits for the election.
+    # this node is named, and waits for the election, unless it is cut off.
     controller_id: int = NO_BROKER_ID
     # Members that were reachable some seconds ago.
     lost: tuple[Broker, ...] = ()
@@ -211,9 +212,7 @@ def all_brokers(context: KafkaContext, listener: int = 0) -> ShardBrokers:
     """
     log = context.log
     try:
-        if not log.shards.is_sharded:
-            return ShardBrokers({0: brokers_of(log.nodes(), context.node_id, listener)})
-        shards = log.nodes_by_shard()
+        shards = log.nodes_by_shard() if log.shards.is_sharded else {0: log.nodes()}
     except DistlogError:
         return ShardBrokers()
     own = log.shards.number
@@ -222,9 +221,32 @@ def all_brokers(context: KafkaContext, listener: int = 0) -> ShardBrokers:
         # Nodes of different shards may have the same name.
         node_id = context.node_id if shard == own else ""
         found[shard] = brokers_of(shards[shard], node_id, listener, ids)
+    if log.is_cut_off and found[0].leader_id == NO_BROKER_ID:
+        found[0] = replace(found[0], controller_id=_other_broker_id(found, own))
     if found[0].controller_id == NO_BROKER_ID:
         found[0] = replace(found[0], controller_id=found[own].controller_id)
     return found
+
+
+def _other_broker_id(shards: ShardBrokers, own: int) -> int:
+    """Return a broker that may reach a leader although this node is cut off, or NO_BROKER_ID."""
+    leaders = [each.leader_id for each in shards.values() if each.leader_id != NO_BROKER_ID]
+    listed = [each.broker_id for each in shards[own].reachable]
+    lost = [each for each in listed if each not in shards[own].connected_ids]
+    return next(iter(lost + leaders), shards[own].controller_id)
+
+
+def is_dead_end(context: KafkaContext, shards: ShardBrokers) -> bool:
+    """Tell whether this node is cut off, and its list of brokers would trap a client.
+
+    librdkafka forgets every broker that a response leaves out.  A node that has started while it
+    was cut off does not know the addresses of the others.
+    """
+    if not context.log.is_cut_off:
+        return False
+    own = shards[context.log.shards.number]
+    knows_leader = any(each.leader_id != NO_BROKER_ID for each in shards.values())
+    return not knows_leader and len(own.reachable) < len(own.ids)
 
 
 def known_brokers(context: KafkaContext, listener: int = 0) -> Brokers:

@@ -1,0 +1,163 @@
+"""A node that is cut off sends Kafka clients to the other nodes.
+
+librdkafka asks one broker for as long as its connection lasts, and forgets every broker that a
+response leaves out.  aiokafka asks any listed broker, and waits long for a silent one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from distlog.cluster.peers import LOST_LISTED_S
+from distlog.storage.segment_files import SegmentLimits
+from tests.simulation.kafka.broker_lists import announce_kafka_addresses, listing, port_of
+from tests.support.running import run_by
+from tests.support.simulated_shards import sharded
+from tests.support.stories import cut_off, followers, led, simulated
+
+# A node closes its Kafka connections within this time after a cut.
+NOTICED_S = 8
+# By then it has forgotten the members that it has lost.
+FORGOTTEN_S = NOTICED_S + LOST_LISTED_S
+
+
+@pytest.fixture(autouse=True)
+def kafka_addresses(monkeypatch):
+    announce_kafka_addresses(monkeypatch)
+
+
+async def listing_at(machine, topic="default"):
+    port = await port_of(machine)
+    found = await listing(await port.connect(), topic)
+    await port.listener.stop()
+    return found
+
+
+async def spread_topic(shards):
+    """Create a topic with a partition on each shard, and return their leaders."""
+    admin = (await led(shards[0])).admin
+    numbers = tuple(range(len(shards)))
+    await admin.create_topic("t", SegmentLimits(), partition_count=len(numbers), shards=numbers)
+    await asyncio.sleep(1)
+    return {each.leader().name for each in shards}
+
+
+@pytest.mark.parametrize("fault", ["leader", "follower", "one link"])
+@run_by(simulated)
+async def test_cut_off_node_names_all_members_and_closes(cluster, *, fault):
+    await led(cluster)
+    await asyncio.sleep(1)
+    lost = cluster.leader() if fault == "leader" else followers(cluster)[0]
+    port = await port_of(lost)
+    old = await port.connect()
+    await listing(old)
+    if fault == "one link":
+        cluster.network.partition([lost.name], [cluster.leader().name])
+    else:
+        cut_off(cluster, lost)
+    await asyncio.sleep(NOTICED_S)
+    assert old.is_closed
+
+    await asyncio.sleep(FORGOTTEN_S)
+    new = await port.connect()
+    found = await listing(new, "default")
+    assert found.hosts == set(cluster.machines)
+    assert found.controller in found.hosts - {lost.name}
+    assert found.leaders == [None]
+    assert (await listing(new)).hosts == found.hosts
+    await asyncio.sleep(2.5)
+    assert new.is_closed
+
+    cluster.network.heal()
+    await asyncio.sleep(NOTICED_S)
+    healed = await port.connect()
+    assert (await listing(healed, "default")).leaders == [cluster.leader().name]
+    await asyncio.sleep(NOTICED_S)
+    assert not healed.is_closed
+
+
+@run_by(simulated)
+async def test_node_that_starts_cut_off_gives_no_list(cluster):
+    await led(cluster)
+    lost = followers(cluster)[0]
+    lost.kill()
+    cut_off(cluster, lost)
+    await lost.start()
+    await asyncio.sleep(FORGOTTEN_S)
+    assert await listing_at(lost) is None
+
+
+@pytest.mark.parametrize("fault", ["kill", "pause", "cut"])
+@run_by(simulated)
+async def test_election_closes_no_connection_of_the_other_nodes(cluster, *, fault):
+    await led(cluster)
+    old = cluster.leader()
+    connections = [await (await port_of(each)).connect() for each in followers(cluster)]
+    for each in connections:
+        await listing(each)
+    {"kill": old.kill, "pause": old.pause, "cut": lambda: cut_off(cluster, old)}[fault]()
+    await asyncio.sleep(FORGOTTEN_S)
+    for each in connections:
+        assert (await listing(each, "default")).leaders == [cluster.leader().name]
+    old.resume()
+
+
+@run_by(sharded, 3)
+async def test_silent_shard_stays_listed_only_briefly(shards):
+    leaders = await spread_topic(shards)
+    dead = set(shards[2].machines)
+    shards.cut(2, 0)
+    shards.cut(2, 1)
+    await asyncio.sleep(NOTICED_S)
+    for shard in (0, 1):
+        assert (await listing_at(shards[shard].leader(), "t")).hosts == set(shards.machines)
+    await asyncio.sleep(LOST_LISTED_S)
+    for shard in (0, 1):
+        found = await listing_at(shards[shard].leader(), "t")
+        assert found.hosts == set(shards.machines) - dead
+        assert set(found.leaders) == leaders - dead | {None}
+    shards.heal()
+    await shards.ready()
+    assert set((await listing_at(shards[0].leader(), "t")).leaders) == leaders
+
+
+@run_by(sharded, 3)
+async def test_shard_that_lost_shard_0_names_the_last_leaders(shards):
+    leaders = await spread_topic(shards)
+    shards.cut(2, 0)
+    shards.cut(2, 1)
+    await asyncio.sleep(2 * FORGOTTEN_S)
+    for machine in shards[2].used():
+        found = await listing_at(machine, "t")
+        assert found.hosts == set(shards.machines)
+        assert set(found.leaders) == leaders
+        assert found.controller == shards[0].leader().name
+
+
+@pytest.mark.parametrize("shard", [0, 1])
+@run_by(sharded, 2)
+async def test_cut_off_zone_names_the_nodes_of_all_shards(shards, *, shard):
+    await spread_topic(shards)
+    zone = [followers(each)[0] for each in shards]
+    names = {each.name for each in zone}
+    shards.network.partition(names, set(shards.machines) - names)
+    await asyncio.sleep(2 * FORGOTTEN_S)
+    found = await listing_at(zone[shard], "t")
+    assert found.hosts == set(shards.machines)
+    assert set(found.leaders) == {None, shards[1 - shard].leader().name}
+
+
+@pytest.mark.parametrize("shard", [0, 1])
+@run_by(sharded, 2)
+async def test_last_node_of_a_shard_lists_no_dead_members(shards, *, shard):
+    await spread_topic(shards)
+    dead = followers(shards[shard])
+    last = shards[shard].leader()
+    for machine in dead:
+        machine.kill()
+    await asyncio.sleep(FORGOTTEN_S)
+    found = await listing_at(last, "t")
+    assert found.hosts == {last.name, *shards[1 - shard].machines}
+    assert found.controller == shards[1 - shard].leader().name
