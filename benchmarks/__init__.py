@@ -1,10 +1,11 @@
-"""Programs that measure distlog on this machine.  `make bench` runs them all.
+"""Programs that measure distlog on this machine.  `make bench` runs all but `cuts`.
 
 usual            the loads of Kafka's users, beside Kafka and an earlier release; writes the
                  headline of docs/operate/performance.md
 speed            latency and throughput of distlog's own client, beside etcd and an earlier release;
                  writes a table of that page
 operations       failover, membership changes, restarts and memory; writes a table of that page
+cuts             the pauses of four clients while nodes are cut off, in network namespaces
 celery_brokers   Celery on distlog, RabbitMQ and Redis; writes a table of docs/use/celery.md
 clients          the other ways in which one client writes and reads
 many_clients     hundreds of producers, and the commits of a consumer group

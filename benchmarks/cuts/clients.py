@@ -1,0 +1,179 @@
+"""Python clients with their default settings, which write or read steadily until they are killed.
+
+    python -m benchmarks.cuts.clients LIBRARY ADDRESSES TOPIC PARTITION_COUNT INSTANCE_COUNT
+
+A client prints `ROLE INSTANCE PARTITION` whenever it makes progress in a partition, and
+`ROLE INSTANCE error TEXT` when its program sees an error.  A producer makes progress when a record
+is acknowledged.  A member, which is alone in its group, makes progress when it has read new records
+and committed them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import sys
+import time
+from collections.abc import Iterable
+from dataclasses import dataclass
+from functools import partial
+from threading import Thread
+from typing import Any
+
+import aiokafka
+import confluent_kafka
+from aiokafka.errors import KafkaError
+
+from distlog import Client
+from distlog.errors import DistlogError
+
+INTERVAL_S = 0.5
+RECORD_COUNT_MAX = 10_000
+VALUE = b"a record"
+
+
+@dataclass(frozen=True, slots=True)
+class Job:
+    """The work of one client."""
+
+    role: str
+    instance: int
+    addresses: str
+    topic: str
+    partition_count: int
+
+    def progressed(self, partitions: Iterable[int]) -> None:
+        for partition in set(partitions):
+            self._say(str(partition))
+
+    def failed(self, error: object) -> None:
+        self._say(f"error {error!r}")
+
+    def acknowledged(self, partition: int, future: asyncio.Future[Any]) -> None:
+        if error := future.exception():
+            self.failed(error)
+        else:
+            self.progressed([partition])
+
+    def _say(self, text: str) -> None:
+        # One write keeps the lines of several threads apart.
+        os.write(sys.stdout.fileno(), f"{self.role} {self.instance} {text}\n".encode())
+
+
+def confluent_producer(job: Job) -> None:
+    def delivered(error: object, message: Any) -> None:
+        if error:
+            job.failed(error)
+        else:
+            job.progressed([message.partition()])
+
+    producer = confluent_kafka.Producer({"bootstrap.servers": job.addresses, "log_level": 0})
+    while True:
+        for partition in range(job.partition_count):
+            producer.produce(job.topic, VALUE, partition=partition, on_delivery=delivered)
+        producer.flush(INTERVAL_S)
+        time.sleep(INTERVAL_S)
+
+
+def confluent_member(job: Job) -> None:
+    group = f"confluent-{job.instance}"
+    settings = {"bootstrap.servers": job.addresses, "group.id": group, "log_level": 0}
+    consumer = confluent_kafka.Consumer(settings)
+    consumer.subscribe([job.topic])
+    while True:
+        partitions = []
+        for message in consumer.consume(RECORD_COUNT_MAX, INTERVAL_S):
+            if message.error():
+                job.failed(message.error())
+            else:
+                partitions.append(message.partition() or 0)
+        try:
+            if partitions:
+                consumer.commit(asynchronous=False)
+        except confluent_kafka.KafkaException as error:
+            # The automatic commit may have been faster.
+            if error.args[0].code() != confluent_kafka.KafkaError._NO_OFFSET:
+                job.failed(error)
+                continue
+        job.progressed(partitions)
+
+
+async def aiokafka_producer(job: Job) -> None:
+    async with aiokafka.AIOKafkaProducer(bootstrap_servers=job.addresses) as producer:
+        while True:
+            for partition in range(job.partition_count):
+                try:
+                    future = await producer.send(job.topic, VALUE, partition=partition)
+                    future.add_done_callback(partial(job.acknowledged, partition))
+                except KafkaError as error:
+                    job.failed(error)
+            await asyncio.sleep(INTERVAL_S)
+
+
+async def aiokafka_member(job: Job) -> None:
+    group = f"aiokafka-{job.instance}"
+    consumer = aiokafka.AIOKafkaConsumer(job.topic, bootstrap_servers=job.addresses, group_id=group)
+    async with consumer:
+        while True:
+            await asyncio.sleep(INTERVAL_S)
+            try:
+                if records := await consumer.getmany():
+                    await consumer.commit()
+                    job.progressed(each.partition for each in records)
+            except KafkaError as error:
+                job.failed(error)
+
+
+async def distlog_producer(job: Job) -> None:
+    async with Client(job.addresses) as client, await client.open_producer(job.topic) as producer:
+        while True:
+            for partition in range(job.partition_count):
+                future = await producer.produce(VALUE, partition=partition)
+                future.add_done_callback(partial(job.acknowledged, partition))
+            await asyncio.sleep(INTERVAL_S)
+
+
+async def distlog_member(job: Job) -> None:
+    group = f"distlog-{job.instance}"
+    async with Client(job.addresses) as client, client.consume(job.topic, group=group) as consumer:
+        while True:
+            try:
+                if records := await consumer.take(RECORD_COUNT_MAX, timeout_s=INTERVAL_S):
+                    await consumer.commit()
+                    job.progressed(each.partition for each in records)
+            except DistlogError as error:
+                job.failed(error)
+
+
+async def distlog_reader(job: Job) -> None:
+    """Read without a group, in a client that does nothing else.  Begin at the instance's node."""
+    prefer = job.addresses.split(",")[job.instance]
+    async with Client(job.addresses) as client, client.consume(job.topic, prefer=prefer) as records:
+        async for record in records:
+            job.progressed([record.partition])
+
+
+LIBRARIES: dict[str, dict[str, Any]] = {
+    "confluent-kafka": {"producer": confluent_producer, "member": confluent_member},
+    "aiokafka": {"producer": aiokafka_producer, "member": aiokafka_member},
+    "distlog": {"producer": distlog_producer, "member": distlog_member, "reader": distlog_reader},
+}
+
+
+async def main() -> None:
+    library, addresses, topic, partition_count, instance_count = sys.argv[1:]
+    logging.disable(logging.CRITICAL)
+    async with asyncio.TaskGroup() as tasks:
+        for role, work in LIBRARIES[library].items():
+            count = len(addresses.split(",")) if role == "reader" else int(instance_count)
+            for instance in range(count):
+                job = Job(role, instance, addresses, topic, int(partition_count))
+                if asyncio.iscoroutinefunction(work):
+                    tasks.create_task(work(job))
+                else:
+                    Thread(target=work, args=(job,)).start()
+
+
+if __name__ == "__main__":
+    asyncio.run(main())
