@@ -23,8 +23,10 @@ seq 1000 | distlog produce -
 # Local volumes cannot grow, so this shows only that Kubernetes and Helm accept the commands, and that no pod restarts.
 pods() { kubectl get pods -o jsonpath='{.items[*].metadata.uid}'; }
 before=$(pods)
-manual "kubectl patch pvc data-distlog-0 --patch '{\"spec\": {\"resources\": {\"requests\": {\"storage\": \"20Gi\"}}}}'"
-manual 'kubectl delete statefulset distlog --cascade=orphan'
+for pod in $(kubectl get pods --selector distlog/cluster=distlog --output name); do
+  kubectl patch pvc "data-${pod#pod/}" --patch '{"spec": {"resources": {"requests": {"storage": "20Gi"}}}}'
+done
+manual 'kubectl delete statefulset --selector distlog/cluster=distlog --cascade=orphan'
 manual 'helm upgrade distlog deploy/helm/distlog --reuse-values --set storage.size=20Gi'
 ready
 [ "$(pods)" = "$before" ]
