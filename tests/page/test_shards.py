@@ -7,10 +7,17 @@ import asyncio
 from confluent_kafka import Producer
 from playwright.async_api import expect
 
+from distlog import Client
 from tests.page.browser import console, fill_in, follow, needs_chromium, press, shows
 from tests.support.console import Api
 
 pytestmark = needs_chromium
+# Counts the lines of an element's text.
+LINE_COUNT = """(element) => {
+  const range = document.createRange();
+  range.selectNodeContents(element);
+  return range.getClientRects().length;
+}"""
 
 
 def fill(node):
@@ -34,6 +41,30 @@ def fill(node):
         producer.produce("clicks", b"open", partition=partition)
     assert producer.flush(30) == 0
     return producer
+
+
+async def test_further_shard_links_to_the_console_of_all_shards(make_cluster):
+    cluster = make_cluster(["n1"])
+    cluster.add_shard()
+    cluster.serve_console()
+    cluster.start()
+    await cluster.all_ready()
+    first = cluster["n1"].console_url
+    async with Client(cluster["n1"].address) as client:
+        await client.create_topic("clicks", partition_count=2, shards="all")
+    async with console(cluster["s1n1"].console_url) as page:
+        await page.goto("/topics/clicks")
+        await shows(page, "This node belongs to shard 1.")
+        link = page.get_by_role("link", name=first)
+        await expect(link).to_have_attribute("href", f"{first}/topics/clicks")
+    async with console(first) as page:
+        await page.goto("/topics/clicks")
+        word = page.locator(".stats dd", has_text="everything")
+        for width in (360, 800, 1100, 1280):
+            await page.set_viewport_size({"width": width, "height": 700})
+            assert await word.evaluate(LINE_COUNT) == 1, width
+        await page.goto("/shards")
+        await shows(page, "0 B/s")
 
 
 async def test_console_outlasts_a_shard(make_cluster):

@@ -8,6 +8,7 @@ the browser marks as coming from another origin, which includes other ports of t
 
 from __future__ import annotations
 
+import html
 import logging
 import math
 import re
@@ -15,6 +16,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from functools import cache
 from importlib.resources import files
+from string import Template
 from typing import Any
 
 from starlette.datastructures import Headers
@@ -60,6 +62,8 @@ logger = logging.getLogger("distlog.server.console")
 VIEWS = re.compile(
     r"/|/(topics|groups|queues|quotas|registry|search|transactions|access|cluster|shards)(/.*)?"
 )
+# The files that the page of a further shard needs.
+STYLE_FILES = ("/page/style.css", "/page/icon.svg")
 POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; font-src "
     "'self'; connect-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'; "
@@ -100,6 +104,7 @@ class ConsoleApp:
         self._patterns = [(compile_path(route.path)[0], route) for route in self.routes]
         self._description = cache(lambda: describe_api(self.routes))
         self._index = cache((files(__package__) / "page" / "index.html").read_text)
+        self._elsewhere = cache((files(__package__) / "page" / "elsewhere.html").read_text)
         self._files = StaticFiles(directory=str(files(__package__) / "page"), check_dir=False)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -116,9 +121,9 @@ class ConsoleApp:
             try:
                 if problem := host_problem(request.headers.get("host", ""), self._host_names):
                     raise HttpRefusal(421, "Host", problem)
-                if self._gateway.log.shards.number:
-                    raise self._misdirected()
-                if is_api:
+                if self._gateway.log.shards.number and scope["path"] not in STYLE_FILES:
+                    response = self._misdirected(request)
+                elif is_api:
                     response = await self._api(request, held)
                 else:
                     response = await self._page(request)
@@ -132,13 +137,21 @@ class ConsoleApp:
         """Describe this API in OpenAPI 3.1."""
         return self._description()
 
-    def _misdirected(self) -> HttpRefusal:
-        """Return the refusal of a further shard, which names the consoles of shard 0."""
+    def _misdirected(self, request: Request) -> Response:
+        """Return the refusal of a further shard, which names the consoles of shard 0.
+
+        A browser gets a page with links, and a program gets JSON.
+        """
         shards = self._gateway.log.shards
         urls = [each.console_url for each in shards.links.view(0).nodes if each.console_url]
+        if request.method == "GET" and "text/html" in request.headers.get("accept", ""):
+            page = Template(self._elsewhere()).substitute(
+                shard=shards.number, links=_links(urls, request.scope)
+            )
+            return HTMLResponse(_with_relative_links(page, request.scope), 421)
         remedy = " or ".join(urls) or "the --console-listen address of one of its nodes"
         problem = f"is a node of shard {shards.number}, and only shard 0 serves HTTP: use {remedy}"
-        return HttpRefusal(421, "Host", problem)
+        return self._refusal(request, HttpRefusal(421, "Host", problem))
 
     async def _page(self, request: Request) -> Response:
         path: str = request.scope["path"]
@@ -155,14 +168,10 @@ class ConsoleApp:
         raise HttpRefusal(404, "path", "there is no such page; the API begins with /v1/")
 
     def _view(self, request: Request) -> Response:
-        """Return the page.
-
-        Its links are relative, so that it works under any prefix of a proxy.
-        """
+        """Return the page."""
         if request.method not in ("GET", "HEAD"):
             return _wrong_method(["GET", "HEAD"])
-        up = "../" * (request.scope["raw_path"].count(b"/") - 1)
-        return HTMLResponse(self._index().replace('="page/', f'="{up}page/'))
+        return HTMLResponse(_with_relative_links(self._index(), request.scope))
 
     async def _api(self, request: Request, held: ExitStack) -> Response:
         _check_origin(request.headers)
@@ -238,6 +247,27 @@ class ConsoleApp:
             if self._gateway.gate.tokens is not None:
                 headers["www-authenticate"] += ', Bearer realm="distlog"'
         return respond(body, status, headers)
+
+
+def _with_relative_links(page: str, scope: Scope) -> str:
+    """Let a page find its files from the path of a request, under any prefix of a proxy."""
+    up = "../" * (scope["raw_path"].count(b"/") - 1)
+    return page.replace('="page/', f'="{up}page/')
+
+
+def _links(urls: Sequence[str], scope: Scope) -> str:
+    """Return HTML with a link to the requested view at each of these consoles."""
+    if not urls:
+        return (
+            "<p>This node knows no console there. Open the <code>--console-listen</code> address "
+            "of a node of shard 0.</p>"
+        )
+    path = scope["raw_path"].decode("latin-1")
+    view = path if VIEWS.fullmatch(path) else "/"
+    return "".join(
+        f'<p><a href="{html.escape(url.rstrip("/") + view)}">{html.escape(url)}</a></p>'
+        for url in urls
+    )
 
 
 def _check_origin(headers: Headers) -> None:
