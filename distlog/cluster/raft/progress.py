@@ -39,7 +39,8 @@ class Followers:
         self.with_space: set[str] = set()
         # The followers that reported too little space, each with the cause.
         self.lacking_space: dict[str, str] = {}
-        # `has_allowance` from each follower's last reply that reported too little space.
+        # Whether each follower that lacks space takes commands without records.  None for a version
+        # without an allowance.
         self.allowances: dict[str, bool | None] = {}
         # The free bytes that each follower last reported.
         self.free_sizes: dict[str, int | None] = {}
@@ -63,7 +64,7 @@ class Followers:
             self.with_readers.discard(follower)
         self.free_sizes[follower] = reply.free_size
         if reply.lacks_space:
-            self.allowances[follower] = reply.has_allowance
+            self.allowances[follower] = reply.has_allowance and not reply.is_full
             self.lacking_space[follower] = reply.space_cause or "bytes"
             self.with_space.discard(follower)
         elif follower not in self.with_space:

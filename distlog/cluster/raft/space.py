@@ -104,8 +104,8 @@ class Space:
         self._unapplied: deque[tuple[int, int, int]] = deque()
         # The total cost of `_unapplied`.
         self.unapplied_cost = 0
-        # Whether this node has refused entries since the reserve was last intact.
-        self._has_refused = False
+        # The cost of the entry that this node has refused since the reserve was last intact, or 0.
+        self._refused_cost = 0
         # Whether no majority of the voters has space, as this node knows as leader or from its
         # leader.
         self.is_cluster_full = False
@@ -156,7 +156,7 @@ class Space:
         self.is_cluster_full = is_cluster_full
         if is_cluster_full:
             # The node may take more entries now.
-            self._has_refused = False
+            self._refused_cost = 0
 
     @property
     def can_write_later(self) -> bool:
@@ -169,9 +169,13 @@ class Space:
     @property
     def is_refusing(self) -> bool:
         """Tell whether the leader should stop sending entries to this node for lack of space."""
-        if self._has_refused and self._reserve.is_intact:
-            self._has_refused = False
-        return self._has_refused
+        if self._refused_cost:
+            # A full cluster goes on with commits.  Their cost is far above their size, so a node
+            # that refused a part of a backlog has room again when it has applied the rest.
+            has_room = self.is_cluster_full and self._refused_cost <= self.room()
+            if has_room or self._reserve.is_intact:
+                self._refused_cost = 0
+        return self._refused_cost > 0
 
     def refresh(self) -> None:
         """Refresh the state of the reserve.
@@ -327,11 +331,12 @@ class Space:
         if not self._reserve.is_intact:
             older_count = 0
         for payload in payloads:
-            room -= self.cost(payload)
+            cost = self.cost(payload)
+            room -= cost
             is_exempt = payload == NO_OP or count < older_count or (count == 0 and self.may_exceed)
             if room < 0 and not is_exempt:
                 if self.is_full:
-                    self._has_refused = True
+                    self._refused_cost = cost
                 break
             count += 1
         return count

@@ -46,6 +46,8 @@ logger = logging.getLogger("distlog.consensus.checkpoints")
 
 # Minimum interval between checkpoints that are written to free disk space or file descriptors.
 RELIEF_INTERVAL_S = 5.0
+# The same while a full node has journaled a quarter of its allowance since the last checkpoint.
+ALLOWANCE_INTERVAL_S = 0.5
 # The number of log syncs started in one step of the event loop.
 # Starting that many syncs takes about 2 ms, because each sync first writes its log's buffer.
 SYNCS_PER_STEP = 64
@@ -210,6 +212,7 @@ class Checkpoints:
             or (self._state_machine.has_access_control and not self._has_access_control)
             or self.index < self._requested_index <= self._raft.last_applied
             or (elapsed >= RELIEF_INTERVAL_S and self._lacks_resources())
+            or (elapsed >= ALLOWANCE_INTERVAL_S and self._uses_allowance_fast())
         )
         if due and self._is_possible():
             self._begin()
@@ -228,6 +231,13 @@ class Checkpoints:
         A checkpoint frees both by deleting obsolete files.
         """
         return self._space.is_full or self._state_machine.is_short_of_files
+
+    def _uses_allowance_fast(self) -> bool:
+        """Tell whether a full node must not wait the usual time to get its allowance back."""
+        space = self._space
+        # After a failed checkpoint, the journal must grow again before the next attempt.
+        grown = min(space.growth, self._journal.size - self._journal_size_at_checkpoint)
+        return space.is_full and 4 * grown > space.allowance_size > 0
 
     def _is_possible(self) -> bool:
         # The journal must not end before the checkpoint, or recovery could not tell whether the

@@ -67,6 +67,7 @@ from distlog.state.commands import (
     Append,
     Atomic,
     Command,
+    CreateTopic,
     ProducerStamp,
     RaiseLevel,
     command_count,
@@ -93,6 +94,7 @@ ENTRY_SIZE_TARGET = 1 << 20
 WAITING_SIZE_MAX = 256 << 10
 # The bytes that an entry takes in the journal beside its commands.
 ENTRY_OVERHEAD = operation_size(ENTRY_HEADER.size)
+CHOOSE_SHARD = "create the topic on another shard with --shards"
 
 # Receives the outcome of a command: a future, or a callback that gets the result or the error.
 Waiter = asyncio.Future[Any] | Callable[[Any], None]
@@ -383,9 +385,14 @@ class Proposals:
             return None
         if kind.finishes_work and self._finishing_size < self._space.finishing_size_max:
             return None
-        if stores_records(command):
-            return self._space.refusal()
-        return self._space.allowance_refusal(pending_size)
+        if not stores_records(command):
+            return self._space.allowance_refusal(pending_size)
+        refusal = self._space.refusal()
+        may_move = isinstance(command, CreateTopic) and bool(self._state_machine.shards.lists)
+        if may_move and isinstance(refusal, StorageFull):
+            advice = ", or ".join(filter(None, (CHOOSE_SHARD, refusal.advice)))
+            return StorageFull(refusal.path, refusal.cause, advice)
+        return refusal
 
     def _refuse_waiting(self, refusal: Callable[[Command], DistlogError | None]) -> None:
         """Refuse each waiting command for which `refusal` returns an error.

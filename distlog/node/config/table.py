@@ -477,7 +477,7 @@ class ServeConfig:
         BYTES,
         None,
         "disk space kept in reserve. When the disk is full, the node uses it to finish what it "
-        "has accepted",
+        "has accepted. It keeps a quarter more, for commits and other changes without records",
         derived="64 MiB, or what two of the largest records need",
         minimum=MIB,
         maximum=1024 * GIB,

@@ -548,7 +548,7 @@ CHAPTERS = (
                 "reserve_bytes",
                 "Unused part of the disk space in reserve, which completes accepted writes.",
             ),
-            _gauge("reserve_max_bytes", "Full size of this reserve, and of the journal's."),
+            _gauge("reserve_max_bytes", "Full size of each reserve, with its allowance."),
             _gauge(
                 "journal_disk_free_bytes",
                 "With --journal-dir: bytes that the node can still write to that file system.",

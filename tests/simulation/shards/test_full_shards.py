@@ -46,8 +46,8 @@ async def test_full_cluster_gains_a_shard_that_does_all_work(shards):
         await client.reset_group("billing", topic="orders", to="latest")
         await client.add_partitions("orders", partition_count=2)
         await client.set_quota(client_id="greedy", producer_byte_rate=1 << 20)
-        with pytest.raises(StorageFull):
-            await client.create_topic("history", shards=0)
+        with pytest.raises(StorageFull, match="on another shard with --shards"):
+            await client.create_topic("history")
         with pytest.raises(StorageFull):
             await client.produce("", b"a record for shard 0")
 

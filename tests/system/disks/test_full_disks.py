@@ -10,6 +10,7 @@ import asyncio
 import json
 import shutil
 import time
+from collections import Counter
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from random import Random
@@ -17,8 +18,10 @@ from typing import Any
 from urllib.request import urlopen
 
 import pytest
+from confluent_kafka import Consumer, TopicPartition
 
 from distlog.client.client import Client
+from distlog.cluster.replica.checkpoints import RELIEF_INTERVAL_S
 from distlog.errors import NoLeader, OutcomeUnknown, StorageFull
 from tests.support.process_cluster import NODE_IDS, ProcessCluster, until
 from tests.system.commands import run
@@ -40,6 +43,8 @@ STEP = 300
 # The largest size that suits one call, so that the disk fills sooner.
 RECORD_SIZE = 200_000
 CALL_TIMEOUT_S = 2.0
+COMMIT_METADATA = "m" * 1000
+COMMITS_TIMEOUT_S = 90.0
 
 
 def cluster_on(
@@ -193,7 +198,8 @@ def test_either_full_disk_stops_writes_until_space_returns(
         ]
         assert ["journal's disk" in each for each in errors] == [which == "journal"]
         metrics = await asyncio.to_thread(scrape, node.http_address)
-        assert (metrics["distlog_journal_reserve_bytes"] < 40 * MIB) == (which == "journal")
+        is_used = metrics["distlog_journal_reserve_bytes"] < metrics["distlog_reserve_max_bytes"]
+        assert is_used == (which == "journal")
         assert (metrics["distlog_journal_disk_free_bytes"] < 40 * MIB) == (which == "journal")
         assert ("trim or delete topics" in node.says()) == (which == "data")
         (shown,) = await asyncio.to_thread(console_nodes, node.console_url)
@@ -296,6 +302,53 @@ def test_operator_frees_disks_of_different_sizes(
         assert await cluster.read_log("n1", 2) == [(0, b"kept"), (1, b"again")]
 
     asyncio.run(scenario())
+
+
+def commit_all(address: str, count: int) -> list[object]:
+    """Commit with up to 500 requests in flight, and return the error of each, or None."""
+    errors: list[object] = []
+
+    def committed(error: object, partitions: list[TopicPartition]) -> None:
+        errors.append(error or partitions[0].error)
+
+    consumer = Consumer({"bootstrap.servers": address, "group.id": "g", "on_commit": committed})
+    deadline = time.monotonic() + COMMITS_TIMEOUT_S
+    sent_count = 0
+    while len(errors) < count and time.monotonic() < deadline:
+        while sent_count < min(count, len(errors) + 500):
+            consumer.commit(offsets=[TopicPartition("large", 0, 1, COMMIT_METADATA)])
+            sent_count += 1
+        consumer.poll(0.01)
+    consumer.close()
+    return errors
+
+
+async def test_full_cluster_takes_100_000_commits(
+    disks: FileSystems, make_cluster: MakeCluster, figure: Callable[[str], None]
+) -> None:
+    """The settings are the defaults, and the commits together are larger than the reserve."""
+    cluster = make_cluster(NODE_IDS)
+    for node in cluster:
+        node.place(disks.tmpfs(DISK_SIZE).place / "data")
+    cluster.serve_kafka()
+    cluster.start()
+    await cluster.leader()
+    value = Random(1).randbytes(RECORD_SIZE)
+    async with client_of(cluster) as client:
+        await client.create_topic("large")
+        # The first checkpoints of a full node free the records in its journal.
+        written_at = time.monotonic()
+        while time.monotonic() - written_at < 2 * RELIEF_INTERVAL_S:
+            with suppress(StorageFull, NoLeader, OutcomeUnknown):
+                await client.produce(value, topic="large")
+                written_at = time.monotonic()
+        begun = time.monotonic()
+        errors = await asyncio.to_thread(commit_all, cluster["n1"].kafka_address, 100_000)
+        figure(f"100,000 commits on full disks: {time.monotonic() - begun:.0f} s")
+        assert Counter(errors) == {None: 100_000}
+        with pytest.raises(StorageFull):
+            await client.produce(value, topic="large")
+    assert not any("refuses commits" in node.says() for node in cluster)
 
 
 def test_operator_frees_a_disk_without_inodes(
