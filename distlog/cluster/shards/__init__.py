@@ -6,6 +6,7 @@
 
     shards.py      what the rest of a node knows about the shards: `ReplicatedLog.shards`
     placement.py   chooses the shards of new partitions
+    usage.py       measures a shard's free space and writes, which its polls report
     owners.py      asks other shards about their partitions
     transactions.py, first_shard.py   serve Kafka's transactions, and its tools
     trim_limits.py asks shard 0 which finished records the consumer groups still need
