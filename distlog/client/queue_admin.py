@@ -60,8 +60,7 @@ class QueuePartition:
         partition: The number of the partition.
         start_offset: All jobs before this offset are finished.
         end_offset: One past the last job.
-        waiting_count: The number of jobs that wait for a worker.  It includes gaps, and delayed
-            jobs that no worker has reached yet.
+        waiting_count: The number of jobs that wait for a worker.  It includes gaps.
         locked_count: The number of jobs that workers have locked.
         delayed_count: The number of jobs that are not due yet.
         dead_count: The dead letters that were not sent back.

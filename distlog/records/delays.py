@@ -7,6 +7,7 @@ from collections.abc import Iterable
 # The header's value is milliseconds since the Unix epoch, as decimal digits.
 # Any other value delays nothing.
 DELIVER_AT = "distlog-deliver-at"
+DELAY_HEADER = DELIVER_AT.encode()
 DELAY_MS_MAX = 30 * 86_400_000
 
 

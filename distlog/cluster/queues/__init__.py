@@ -12,6 +12,7 @@ Python workers, Kafka's share groups and the HTTP API all use this engine.
     wakeups       knows which partitions have work, and wakes one waiting member
     folding       folds the delayed jobs beyond a queue's limit into few rows
     read_ahead    reads delayed jobs shortly before they are due
+    unread_delays finds the delayed jobs that no worker has reached, for the counts
     dispatch      decides which records of one partition a member gets; no clock, no event loop
     crashes       finds the record that crashes its workers, and spares its neighbours
     schedule      finds delayed rows in the order of their times

@@ -29,6 +29,7 @@ from distlog.cluster.queues.read_ahead import read_ahead
 from distlog.cluster.queues.record_cache import CACHE_SIZE_MAX, Chunk, RecordCache
 from distlog.cluster.queues.settling import WARN_INTERVAL_S, Settling
 from distlog.cluster.queues.starts import Starts, appended_ms
+from distlog.cluster.queues.unread_delays import Unread, UnreadDelays
 from distlog.cluster.queues.wakeups import Feed, Waiter, Wakeups
 from distlog.cluster.reads.remote_reads import Downloading
 from distlog.cluster.reads.topic_reads import TopicReads
@@ -150,6 +151,7 @@ class QueueCoordinator:
         self._writes = writes
         self._clock = clock
         self.records = RecordCache(reads, worker)
+        self.unread_delays = UnreadDelays(reads, worker)
         self._shards = shards
         self.starts = Starts(attachment, reads, writes, clock, shards.owners)
         places = DeadLetterPlaces(attachment, writes, shards)
@@ -175,6 +177,7 @@ class QueueCoordinator:
         self._looks = Job(clock, LOOK_INTERVAL_S)
         self._folds = Job(clock, LOOK_INTERVAL_S)
         self._reads_ahead = Job(clock, LOOK_INTERVAL_S)
+        self._searches = Job(clock, LOOK_INTERVAL_S)
         self._throttle = Throttle(WARN_INTERVAL_S)
         self.delivered_count = 0
         # True if the node runs in the process of its workers.
@@ -483,10 +486,15 @@ class QueueCoordinator:
             wakeups.exit(waiter)
 
     def _feeds_of(self, member: Member) -> list[Feed]:
-        """Return the feeds of a member's topics, rotated so that the topics take turns."""
+        """Return the feeds of a member's topics by priority.  Equal topics take turns."""
         queue = self._queue_of(member)
+        member.take_count += 1
+        turn = member.take_count % max(1, len(member.topics))
+        names = [*member.topics[turn:], *member.topics[:turn]]
+        if member.priorities:
+            names.sort(key=lambda name: -member.priorities.get(name, 0))
         feeds = []
-        for name in member.topics:
+        for name in names:
             feed = queue.wakeups.feed(name)
             topic = self._attachment.state.topic_by_name(name)
             if feed.stamp != _stamp(queue, topic):
@@ -500,9 +508,7 @@ class QueueCoordinator:
                 feed.stamp = _stamp(queue, topic) if has_begun else None
                 feed.partition_count = len(found)
             feeds.append(feed)
-        member.take_count += 1
-        turn = member.take_count % max(1, len(feeds))
-        return feeds[turn:] + feeds[:turn]
+        return feeds
 
     async def _fill_from(self, wakeups: Wakeups, take: Take, waiter: Waiter, feed: Feed) -> None:
         """Give each ready partition of a topic one turn, while the take has room."""
@@ -935,11 +941,12 @@ class QueueCoordinator:
         for name in list(self.running):
             self.forget(name)
         self._term = 0
-        for job in (self._sweeps, self._looks, self._folds, self._reads_ahead):
+        for job in (self._sweeps, self._looks, self._folds, self._reads_ahead, self._searches):
             job.stop()
         self.capacity.clear()
         self.settling.stop()
         self.records.clear()
+        self.unread_delays.keep_only([])
 
     def tick(self) -> None:
         """End expired locks and sessions.  Call this often while this node leads."""
@@ -967,6 +974,7 @@ class QueueCoordinator:
             self._looks.tick(self._look_for_changes)
             self._folds.tick(self._fold)
             self._reads_ahead.tick(self._read_ahead)
+            self._searches.tick(self._search_unread)
 
     def _look_for_changes(self) -> None:
         """Wake takes for the changes of topics, settings and limits, which no event reports."""
@@ -1004,6 +1012,22 @@ class QueueCoordinator:
         usage = self._attachment.state.queues.usage
         all_count = usage.delayed_count + usage.retry_row_count
         await read_ahead(self.records, readers, self._clock.wall_ms(), all_count)
+
+    async def _search_unread(self) -> None:
+        places = [each for queue in self.running.values() for each in self.unread_of(queue)]
+        self.unread_delays.keep_only(places)
+        await self.unread_delays.search(places)
+
+    def unread_of(self, queue: RunningQueue) -> list[Unread]:
+        """Return the partitions in which a queue may have delayed jobs that it has not read."""
+        if not queue.settings.has_delays:
+            return []
+        places = []
+        for partition_id, position in queue.stored.positions.items():
+            partition = self._attachment.state.partition_by_id(partition_id)
+            if partition is not None and position.cursor < (end := self._end(queue, partition)):
+                places.append(Unread(partition, position, end, queue.settings.reads_committed))
+        return places
 
     async def _sweep(self) -> None:
         """Finish and report the unfinished records that were trimmed.

@@ -76,6 +76,8 @@ class Member:
     isolation: crashes.Isolation = field(default_factory=crashes.Isolation)
     # The member says which records it has begun.  Otherwise each delivered record counts as begun.
     reports_starts: bool = False
+    # By topic.  A take empties the topics with higher numbers first; the default is 0.
+    priorities: dict[str, int] = field(default_factory=dict)
     # Counts the member's takes, so that each take begins at another topic.
     take_count: int = 0
     has_left: bool = False

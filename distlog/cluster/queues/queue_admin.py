@@ -50,7 +50,7 @@ class MemberView:
 class PartitionView:
     """A queue in one partition.
 
-    `waiting_count` includes the gaps and the delayed records that the leader has not seen yet.
+    `waiting_count` includes the gaps and the delayed records that the leader has not found yet.
     """
 
     partition: TopicPartition
@@ -294,20 +294,21 @@ class QueueAdmin:
         start = partition.start_offset
         now_ms = self._clock.wall_ms()
         fresh = range(max(position.cursor, start), end)
-        due_count = len(fresh)
-        delayed_count = 0
+        unread = self._coordinator.unread_delays.delays_in(position, fresh, now_ms)
+        due_count = len(fresh) - unread.pending_count
+        delayed_count = unread.pending_count
         # A record with a delivery time has been due since that time, any other since its append.
-        due_since_ms = now_ms
-        oldest_undelayed_offset = fresh[0] if fresh else None
+        due_since_ms = min(now_ms, unread.earliest_ms or now_ms)
+        oldest_undelayed_offset = unread.undelayed_offset
         if position.rows:
             rows = position.rows.array()
             counts = job_counts(rows, start)
             is_due = rows["due_ms"] <= now_ms
             due_count += int(counts[is_due].sum())
-            delayed_count = int(counts[~is_due].sum())
+            delayed_count += int(counts[~is_due].sum())
             has_jobs = counts > 0
             was_delayed = rows["due_ms"] > 0
-            due_since_ms = int(rows["due_ms"][was_delayed & has_jobs].min(initial=now_ms))
+            due_since_ms = int(rows["due_ms"][was_delayed & has_jobs].min(initial=due_since_ms))
             undelayed_firsts = rows["first"][~was_delayed & has_jobs]
             if len(undelayed_firsts):
                 oldest_undelayed_offset = max(int(undelayed_firsts[0]), start)

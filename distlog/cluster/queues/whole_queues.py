@@ -53,11 +53,16 @@ class WholeQueues:
 
     async def describe(self, name: str) -> QueueView:
         """Describe one queue.  Raises QueueNotFound."""
-        self._coordinator.queue(name)
+        await self._find_delays(name)
         views = [each async for each in self.describe_all([name])]
         if not views:
             raise QueueNotFound(name)
         return views[0]
+
+    async def _find_delays(self, name: str) -> None:
+        """Make the counts of a queue cover its newest delayed jobs.  Raises QueueNotFound."""
+        places = self._coordinator.unread_of(self._coordinator.queue(name))
+        await self._coordinator.unread_delays.search(places)
 
     async def describe_all(self, names: Sequence[str]) -> AsyncIterator[QueueView]:
         """Describe queues in order.  Those that are deleted meanwhile are left out."""
@@ -101,6 +106,8 @@ class WholeQueues:
         for name in names:
             with contextlib.suppress(GroupNotFound):
                 await self._coordinator.starts.complete(name)
+                if len(names) == 1:
+                    await self._find_delays(name)
                 views.append(self._admin.describe(name))
             await asyncio.sleep(0)
         return views

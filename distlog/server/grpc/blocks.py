@@ -25,7 +25,7 @@ from distlog.records.block import (
     Block,
     frame_positions,
 )
-from distlog.records.delays import DELIVER_AT, due_ms_of
+from distlog.records.delays import DELAY_HEADER, due_ms_of
 from distlog.records.kafka import BatchRefused, check_batch, records_of
 from distlog.records.kafka.fetching import native_records
 from distlog.records.kafka.packing import NO_TIME, TIME_MAX_MS, kafka_block, loose_record, stamped
@@ -41,7 +41,6 @@ RECORD_COUNT_MAX = 1000
 # Protobuf libraries write fields in the order of their numbers, so a `Record` with a key begins
 # with this tag.
 KEY_TAG = 0x0A
-DELAY_HEADER = DELIVER_AT.encode()
 
 
 class LeaderTime(NamedTuple):

@@ -1,0 +1,148 @@
+"""Finds the delayed jobs that no worker has reached, so that they do not count as waiting.
+
+A queue learns the time of a job when a worker reaches that job.  Without this module, one reminder
+for next week would make an autoscaler start a worker.  The findings serve only for counts.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from array import array
+from bisect import bisect_left
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import numpy as np
+
+from distlog.base.runtime import Worker
+from distlog.cluster.queues.capacity import DELAYED_COUNT_MAX
+from distlog.cluster.reads.status import Consistency
+from distlog.cluster.reads.topic_reads import TopicReads
+from distlog.errors import DistlogError
+from distlog.records.delays import DELAY_HEADER, due_ms_of
+from distlog.state.queues.table import Position
+from distlog.state.topics import Partition
+from distlog.storage.log import StoredBatch
+
+READ_SIZE = 256 << 10
+# One call of `search` makes at most this many reads.
+READ_COUNT_MAX = 16
+
+
+class Unread(NamedTuple):
+    """A queue in one partition."""
+
+    partition: Partition
+    position: Position
+    # One past the last record that the queue may deliver.
+    end: int
+    reads_committed: bool
+
+
+@dataclass(slots=True)
+class Findings:
+    # The records before this offset were searched.
+    end: int = 0
+    # The offsets of the delayed jobs in ascending order, and the due time of each.
+    offsets: array[int] = field(default_factory=lambda: array("q"))
+    times_ms: array[int] = field(default_factory=lambda: array("q"))
+
+
+class Delays(NamedTuple):
+    """The delayed jobs in a range of unread records."""
+
+    # How many of them are not due.
+    pending_count: int
+    # The earliest due time of any of them; None if there is none.
+    earliest_ms: int | None
+    # The first offset of the range that has no delay; None if there is none.
+    undelayed_offset: int | None
+
+
+class UnreadDelays:
+    """The findings of one leader."""
+
+    def __init__(self, reads: TopicReads, worker: Worker) -> None:
+        self._reads = reads
+        self._worker = worker
+        self._found: dict[Position, Findings] = {}
+        # The number of all jobs in `_found`.
+        self._count = 0
+
+    def delays_in(self, position: Position, unread: range, now_ms: int) -> Delays:
+        """Describe the delayed jobs that were found so far."""
+        findings = self._found.get(position)
+        if findings is None or not findings.offsets:
+            return Delays(0, None, unread[0] if unread else None)
+        offsets = np.array(findings.offsets)
+        is_unread = offsets >= unread.start
+        offsets = offsets[is_unread]
+        times_ms = np.array(findings.times_ms)[is_unread]
+        # The offsets ascend, so all before the first gap equal their counterparts in the range.
+        leading_count = int((offsets == np.arange(len(offsets)) + unread.start).sum())
+        return Delays(
+            pending_count=int((times_ms > now_ms).sum()),
+            earliest_ms=int(times_ms.min()) if len(times_ms) else None,
+            undelayed_offset=unread[leading_count] if leading_count < len(unread) else None,
+        )
+
+    def keep_only(self, places: Sequence[Unread]) -> None:
+        """Forget the other positions, and the jobs that workers have reached."""
+        kept = {each.position for each in places}
+        self._found = {key: each for key, each in self._found.items() if key in kept}
+        for position, findings in self._found.items():
+            reached_count = bisect_left(findings.offsets, position.cursor)
+            del findings.offsets[:reached_count]
+            del findings.times_ms[:reached_count]
+        self._count = sum(len(each.offsets) for each in self._found.values())
+
+    async def search(self, places: Sequence[Unread]) -> None:
+        """Search some more of the unread records.  Small backlogs come first."""
+        read_count = 0
+        for place in sorted(places, key=lambda each: each.end - self._next_offset(each)):
+            # A worker meets the same problem, and then the leader reports it.
+            with contextlib.suppress(DistlogError):
+                while self._next_offset(place) < place.end:
+                    if read_count == READ_COUNT_MAX or self._count >= DELAYED_COUNT_MAX:
+                        return
+                    read_count += 1
+                    await self._read(place)
+
+    def _next_offset(self, place: Unread) -> int:
+        partition = place.partition
+        findings = self._found.get(place.position) or Findings()
+        # Counts are not worth a download from the object store.
+        local_offset = max(partition.start_offset, partition.log.start_offset)
+        return max(findings.end, place.position.cursor, local_offset)
+
+    async def _read(self, place: Unread) -> None:
+        first = self._next_offset(place)
+        batches = await self._reads.read(
+            place.partition.name,
+            first,
+            size_max=READ_SIZE,
+            consistency=Consistency.LOCAL,
+            uncommitted=not place.reads_committed,
+            waits=False,
+        )
+        delayed = [each for each in batches if DELAY_HEADER in bytes(each.frames)]
+        jobs = await self._worker.submit(_delayed_jobs, delayed, first) if delayed else []
+        findings = self._found.setdefault(place.position, Findings())
+        for offset, due_ms in jobs:
+            # Another search may have read the same records meanwhile.
+            if offset >= findings.end:
+                findings.offsets.append(offset)
+                findings.times_ms.append(due_ms)
+                self._count += 1
+        findings.end = max(findings.end, batches[-1].next_offset)
+
+
+def _delayed_jobs(batches: Sequence[StoredBatch], first: int) -> list[tuple[int, int]]:
+    """Return the offset and the due time of each delayed job.  Raises CorruptBatch."""
+    return [
+        (record.offset, due_ms)
+        for batch in batches
+        for record in batch.decoded(first)
+        if (due_ms := due_ms_of(record.headers))
+    ]
