@@ -15,6 +15,9 @@ Invariants
   session reports a start after the job has begun, which costs no time.
 - A job whose last worker was lost may crash this worker before that report.  So such a job is
   "announced": it waits until a caller is free, and then until the leader has confirmed its start.
+
+A program that runs in the session's loop, as Celery's bridge does, may *steer* the session instead
+of waiting in `take`.  The session then needs no ticks while it is idle.
 """
 
 from __future__ import annotations
@@ -22,8 +25,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -83,6 +88,7 @@ IDLE_TICK_S = 0.25
 # Short locks are renewed more often, after a quarter of their time.
 RENEW_INTERVAL_S = 1.0
 IDLE_RENEW_INTERVAL_S = 5.0
+RARE_RENEW_INTERVAL_S = 15.0
 # The worker looks for another leader if a confirmation takes longer than this.
 SILENCE_MAX_S = 4.0
 # The same limit for a join, which may have to create the queue.
@@ -94,6 +100,8 @@ LEAVE_TIMEOUT_S = 2.0
 # After this silence, a worker with jobs repeatedly asks the other nodes for the leader.  It must
 # reach the successor of a frozen leader within the 3 s for which a new leader holds jobs back.
 DOUBT_S = 0.75
+# If the ticks stop for this long, as in a suspended process, the locks are in doubt.
+STALL_S = 2.0
 # A prefetched job goes back to the queue after this time, because other workers may be idle.
 PREFETCH_AGE_MAX_S = 1.0
 # Without the option `prefetch`, a worker prefetches as many jobs as it has just finished within a
@@ -127,7 +135,8 @@ class QueueSession:
         """Prepare a session, which `join` starts.
 
         Args:
-            on_change: Called in the session's loop when a job may be ready, or the session stops.
+            on_change: Called in the session's loop when a job may be ready, when the session stops,
+                and when locks come into doubt or out of it.
         """
         self.settings = settings
         self._routing = routing
@@ -162,8 +171,23 @@ class QueueSession:
         self._last_quick_count = 0
         # The size of a recent job, in bytes.
         self._job_size = 0
-        # The session's clock.  It adds up ticks, so it stands still while the loop is blocked.
-        self._now_s = 0.0
+        # The time of the last tick: on the session's clock, and on the loop's.
+        self._ticked_s = 0.0
+        self._ticked_at = 0.0
+        # The length of the present rest between two ticks; 0 unless the session rests.
+        self._rest_s = 0.0
+        # Ends a rest early.
+        self._roused = asyncio.Event()
+        # Whether the program has called `want`.
+        self._is_steered = False
+        # Whether the program has so many sessions that an idle one should rarely call the leader.
+        self.is_one_of_many = False
+        # Whether an outcome waits that must not linger.
+        self._is_urgent = False
+        # By topic.  The leader prefers higher numbers.
+        self._priorities: Mapping[str, int] = {}
+        # Whether the leader has reported that a job of the program has lost its lock.
+        self.has_lost_lock = False
         self._lock_s = settings.lock_s
         self._loop: asyncio.AbstractEventLoop | None = None
         self._task: asyncio.Task[None] | None = None
@@ -228,8 +252,10 @@ class QueueSession:
         if job.confirmation is None and not job.is_late and self.is_open:
             self.settle(job, RETURNED)
 
-    def settle(self, job: Job, outcome: Outcome) -> Confirmation:
+    def settle(self, job: Job, outcome: Outcome, *, may_linger: bool = False) -> Confirmation:
         """Queue the outcome of a job.
+
+        With `may_linger`, a steered session collects further outcomes for up to `linger_s`.
 
         Raises InvalidRequest if the job has a different outcome already, or the worker is closed.
         """
@@ -248,6 +274,8 @@ class QueueSession:
         confirmation = Confirmation(outcome)
         job.confirmation = confirmation
         self._streams[job.shard].outcomes.append((job, confirmation))
+        if not may_linger:
+            self._is_urgent = True
         if self.has_left:
             confirmation.end(OutcomeUnknown("the worker was closed meanwhile"))
         self.wake()
@@ -279,6 +307,7 @@ class QueueSession:
     def stop(self) -> None:
         self.is_stopped = True
         self._call_soon(self._changed)
+        self._call_soon(self._roused.set)
 
     def fail(self, error: Exception) -> None:
         """Leave the queue, retry the jobs in progress, and raise this error to the program."""
@@ -320,6 +349,50 @@ class QueueSession:
         if self._loop is not None:
             call_soon(self._loop, callback)
 
+    # --- Steering, in the session's loop ---
+
+    def want(self, count: int) -> None:
+        """Ask for this many jobs, instead of the earlier number."""
+        self._is_steered = True
+        if count != len(self.waiters):
+            self.waiters[:] = [None] * count
+            self.wake()
+
+    def return_prefetched(self) -> None:
+        """Give back the jobs that wait for the program, and prefetch none until it takes one."""
+        for stream in self._streams.values():
+            for job in self._drain_ready(stream):
+                self._is_stalled = True
+                self._is_urgent = True
+                self._return_early(job)
+                self.wake()
+
+    def read_topics(self, priorities: Mapping[str, int]) -> None:
+        """Replace the topics of the worker, which keeps its jobs."""
+        self._priorities = priorities
+        self.settings = replace(self.settings, topics=list(priorities))
+        self._reconnect()
+
+    def is_in_doubt(self, shard: int) -> bool:
+        """Tell whether a shard's leader may have given this worker's jobs to other workers."""
+        assert self._loop is not None, "a session with jobs has joined"
+        stream = self._streams[shard]
+        is_silent = bool(stream.sent) and self._now_s - stream.heard_s > DOUBT_S
+        is_stalled = self._loop.time() - self._ticked_at > self._rest_s + STALL_S
+        return is_silent or is_stalled or not stream.is_connected
+
+    @property
+    def has_doubt(self) -> bool:
+        """Whether the lock of any job is in doubt."""
+        return any(each.held and self.is_in_doubt(each.shard) for each in self._streams.values())
+
+    def _reconnect(self) -> None:
+        """End the current calls, so that the worker joins again and names its jobs."""
+        for stream in self._streams.values():
+            if stream.latest_call is not None:
+                _, call = stream.latest_call
+                call.cancel()
+
     # --- The life of the session ---
 
     async def join(self) -> None:
@@ -339,6 +412,8 @@ class QueueSession:
         """
         pending = [job.confirmation for job in self._pending.jobs() if job.confirmation]
         waiting = self._unconfirmed() + pending
+        self._is_urgent = True
+        self._wake_senders()
         try:
             async with LineTimeout(self.settings.timeout_s, self._routing.lines.excuses):
                 await self._until(lambda: all(each.is_done for each in reversed(waiting)))
@@ -392,6 +467,8 @@ class QueueSession:
             return
         self.is_stopped = True
         self._is_leaving = True
+        self._is_urgent = True
+        self._roused.set()
         self._ready.clear()
         self._release_pending()
         for job in self._pending.take_all():
@@ -501,6 +578,8 @@ class QueueSession:
                 stream.is_connected = False
                 connected_s = self._now_s
                 pauses.reset()
+                self._roused.set()
+                self._on_change()
             if (
                 isinstance(error, TopicNotFound)
                 and error.topic == settings.dead_letters
@@ -675,6 +754,7 @@ class QueueSession:
                 reports_empty=settings.until_empty and stream.shard == 0,
                 reports_starts=True,
                 shard=stream.shard,
+                priorities=self._priorities,
             )
         )
         # Report all starts again, because a new leader does not know them.
@@ -692,16 +772,27 @@ class QueueSession:
                     await stream.work.wait()
                 if settings.linger_s and self._ready:
                     await asyncio.sleep(settings.linger_s)
+                elif self._is_steered and stream.held:
+                    await self._linger(stream)
                 request = log_pb2.WorkRequest()
+
+    async def _linger(self, stream: QueueStream) -> None:
+        """Collect outcomes and starts while the leader can send further jobs without a request."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self.settings.linger_s):
+                while stream.asked_count > stream.received_count and not self._is_urgent:
+                    stream.work.clear()
+                    await stream.work.wait()
 
     def _fill(self, stream: QueueStream, request: log_pb2.WorkRequest) -> bool:
         """Add the pending outcomes, starts and demand to a request; return whether to send it."""
         settled = self._fill_outcomes(stream, request)
+        if self.is_open and not any(each.outcomes for each in self._streams.values()):
+            self._is_urgent = False
         announced = self._announce(stream)
         started = self._new_starts(stream) + announced
         request.started.extend(_ids({job.id: None for job in started}))
-        interval_s = RENEW_INTERVAL_S if stream.held else IDLE_RENEW_INTERVAL_S
-        if announced or self._now_s - stream.renewed_s >= min(interval_s, self._lock_s / 4):
+        if announced or self._now_s >= self._renewal_s(stream):
             request.renews = True
             stream.renewed_s = self._now_s
         request.leaves = self._is_leaving and not stream.outcomes
@@ -723,6 +814,19 @@ class QueueSession:
         stream.sent.append(Sent(settled, announced))
         stream.has_sent_leave = request.leaves
         return True
+
+    def _renewal_s(self, stream: QueueStream) -> float:
+        """Return when a stream's next renewal is due."""
+        if stream.held:
+            return stream.renewed_s + min(RENEW_INTERVAL_S, self._lock_s / 4)
+        return stream.renewed_s + self._idle_interval_s
+
+    @property
+    def _idle_interval_s(self) -> float:
+        if self.is_one_of_many:
+            # The leader sends no jobs after a silence of two thirds of a lock's time.
+            return min(RARE_RENEW_INTERVAL_S, self._lock_s / 2)
+        return min(IDLE_RENEW_INTERVAL_S, self._lock_s / 4)
 
     def _fill_outcomes(
         self, stream: QueueStream, request: log_pb2.WorkRequest
@@ -818,6 +922,7 @@ class QueueSession:
             if response.is_empty:
                 self.is_stopped = True
             if response.jobs or response.is_empty:
+                self._roused.set()
                 self._changed()
         raise Unreachable(node.title, "it ended the stream")
 
@@ -862,6 +967,7 @@ class QueueSession:
         self._add(job, RETURNED)
 
     def _confirmed(self, stream: QueueStream, message: log_pb2.WorkConfirmation) -> None:
+        was_in_doubt = self.is_in_doubt(stream.shard)
         stream.heard_s = self._now_s
         self._lock_s = message.lock_ms / 1000
         stream.has_joined = True
@@ -889,6 +995,10 @@ class QueueSession:
                 if confirmation is job.confirmation and confirmation.outcome is not RETURNED:
                     self.confirmed_count += 1
                 confirmation.end()
+        if any(stream.held[each].confirmation is None for each in lost & stream.held.keys()):
+            self.has_lost_lock = True
+        if was_in_doubt:
+            self._on_change()
         self._progress.set()
 
     def _lose(self, job: Job, confirmation: Confirmation) -> None:
@@ -926,18 +1036,60 @@ class QueueSession:
 
     # --- Time ---
 
+    @property
+    def _now_s(self) -> float:
+        """The session's clock.  It adds up ticks, so it stands still while the loop is blocked."""
+        if self._loop is None or not self._rest_s:
+            return self._ticked_s
+        return self._ticked_s + min(self._loop.time() - self._ticked_at, self._rest_s)
+
     async def _tick_for_ever(self) -> None:
         now = asyncio.get_running_loop().time
+        self._ticked_at = now()
         while True:
-            before_s = now()
             has_jobs = any(each.held for each in self._streams.values())
             tick_s = TICK_S if has_jobs else IDLE_TICK_S
-            await asyncio.sleep(tick_s)
-            self._tick(min(now() - before_s, 4 * tick_s))
+            if self._may_rest():
+                await self._rest()
+                passed_s = min(now() - self._ticked_at, self._rest_s)
+                self._rest_s = 0.0
+            else:
+                await asyncio.sleep(tick_s)
+                passed_s = min(now() - self._ticked_at, 4 * tick_s)
+            if self._is_steered and has_jobs and now() - self._ticked_at > self._lock_s / 2:
+                # Locks may have expired, which the leader reports only at a join.
+                self._reconnect()
+                await asyncio.sleep(TICK_S)
+            self._ticked_at = now()
+            self._tick(passed_s)
+
+    def _may_rest(self) -> bool:
+        """Tell whether nothing needs a tick before the next renewal."""
+        is_busy = self.is_stopped or self._quick_count or self._last_quick_count
+        if is_busy or self._turns.has_line or not self._is_steered:
+            return False
+        return all(
+            each.is_connected
+            and not (each.held or each.sent)
+            and self._renewal_s(each) > self._now_s
+            for each in self._streams.values()
+        )
+
+    async def _rest(self) -> None:
+        """Wait for the next renewal.  All sessions renew at once, so the process wakes only once."""
+        interval_s = self._idle_interval_s
+        self._rest_s = interval_s - self._ticked_at % interval_s
+        self._roused.clear()
+        try:
+            async with asyncio.timeout(self._rest_s):
+                await self._roused.wait()
+        except TimeoutError:
+            for stream in self._streams.values():
+                stream.renewed_s = -math.inf
 
     def _tick(self, passed_s: float) -> None:
         """Advance the session's clock, and apply the time limits of jobs and of the stream."""
-        self._now_s += passed_s
+        self._ticked_s += passed_s
         held = self._held_jobs()
         # The wait for a slow leader says nothing about the program's pace.  If that time counted,
         # the worker would get only one job for each round trip.
@@ -958,11 +1110,9 @@ class QueueSession:
                     returns_prefetched = True
                 if job.is_taken and age_s >= self.settings.time_limit_s:
                     self._time_out(job)
+        if returns_prefetched:
+            self.return_prefetched()
         for stream in self._streams.values():
-            if returns_prefetched:
-                for job in self._drain_ready(stream):
-                    self._is_stalled = True
-                    self._return_early(job)
             self._check_silence(stream)
         if self._pending:
             self._backlog.hurry()
@@ -977,6 +1127,7 @@ class QueueSession:
             self._cut_call(stream)
         elif stream.held and (stream.sent or not stream.is_connected) and silent_s > DOUBT_S:
             stream.doubt.set()
+            self._on_change()
 
     def _time_out(self, job: Job) -> None:
         reason = f"The job exceeded its time limit of {self.settings.time_limit_s:g} s."

@@ -97,6 +97,11 @@ class Turns:
         # The shards that have jobs, the next one first.  With each: since when it has been asked.
         self._line: dict[int, float | None] = {}
 
+    @property
+    def has_line(self) -> bool:
+        """Whether any shard is believed to have jobs."""
+        return bool(self._line)
+
     def enter(self, shard: int) -> None:
         """Note that a shard has jobs.  It keeps its place if it has one."""
         self._line[shard] = None

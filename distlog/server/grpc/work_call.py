@@ -117,6 +117,8 @@ class WorkCall:
         self._shards: Sequence[int] = ()
         # A warning about the worker's settings, which the first confirmation carries.
         self._warning = ""
+        # The jobs of earlier streams whose locks are lost, for the first confirmation too.
+        self._unlocked: Sequence[tuple[int, int]] = ()
 
     async def run(self) -> None:
         """Serve the stream to its end.  Raises the error that it ends with."""
@@ -215,8 +217,9 @@ class WorkCall:
         self._calls[member] = self
         try:
             member.reports_starts = first.join.reports_starts
+            member.priorities = {each: first.join.priorities.get(each, 0) for each in member.topics}
             self._return(_locked(member).difference(held))
-            queues.resume(member, held)
+            self._resume(held, first)
             self._unconfirmed.put_nowait(self._settle(first))
             self._tasks = [asyncio.create_task(self._confirm())]
             if not first.leaves:
@@ -233,6 +236,16 @@ class WorkCall:
                 del self._calls[member]
                 queues.linger(member, LINGER_S)
             await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def _resume(self, held: Sequence[tuple[int, int]], first: log_pb2.WorkRequest) -> None:
+        """Lock the jobs of the worker's earlier streams, and note those that it has lost."""
+        resumed = self._log.queues.resume(self._member, held)
+        settled = set(_named([each.jobs for each in first.outcomes]))
+        self._unlocked = [
+            job
+            for job, has_lock in zip(held, resumed, strict=True)
+            if not has_lock and job not in settled
+        ]
 
     def _cancel(self) -> None:
         for task in self._tasks:
@@ -311,10 +324,9 @@ class WorkCall:
             self._warning = ""
             if self._shards and not self._log.shards.number:
                 response.confirmation.shards.extend(self._shards)
-            for each in lost:
-                response.confirmation.lost.add(
-                    partition_id=each.partition_id, offsets=[each.offset]
-                )
+            for partition_id, offset, *_ in (*lost, *self._unlocked):
+                response.confirmation.lost.add(partition_id=partition_id, offsets=[offset])
+            self._unlocked = ()
             await self._write(response)
             self._unconfirmed.task_done()
             if is_last:

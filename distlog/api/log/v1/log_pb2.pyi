@@ -1656,7 +1656,7 @@ class WorkRequest(_message.Message):
     def __init__(self, join: _Optional[_Union[JoinQueue, _Mapping]] = ..., job_count_max: _Optional[int] = ..., outcomes: _Optional[_Iterable[_Union[JobOutcomes, _Mapping]]] = ..., renews: _Optional[bool] = ..., leaves: _Optional[bool] = ..., started: _Optional[_Iterable[_Union[JobIds, _Mapping]]] = ..., has_lost_job: _Optional[bool] = ..., has_trial_job: _Optional[bool] = ...) -> None: ...
 
 class JoinQueue(_message.Message):
-    __slots__ = ("group", "member_id", "topics", "client_id", "configs", "is_rejoin", "held", "reports_empty", "reports_starts", "shard")
+    __slots__ = ("group", "member_id", "topics", "client_id", "configs", "is_rejoin", "held", "reports_empty", "reports_starts", "shard", "priorities")
     class ConfigsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -1664,6 +1664,13 @@ class JoinQueue(_message.Message):
         key: str
         value: str
         def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    class PrioritiesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
     GROUP_FIELD_NUMBER: _ClassVar[int]
     MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
     TOPICS_FIELD_NUMBER: _ClassVar[int]
@@ -1674,6 +1681,7 @@ class JoinQueue(_message.Message):
     REPORTS_EMPTY_FIELD_NUMBER: _ClassVar[int]
     REPORTS_STARTS_FIELD_NUMBER: _ClassVar[int]
     SHARD_FIELD_NUMBER: _ClassVar[int]
+    PRIORITIES_FIELD_NUMBER: _ClassVar[int]
     group: str
     member_id: str
     topics: _containers.RepeatedScalarFieldContainer[str]
@@ -1684,7 +1692,8 @@ class JoinQueue(_message.Message):
     reports_empty: bool
     reports_starts: bool
     shard: int
-    def __init__(self, group: _Optional[str] = ..., member_id: _Optional[str] = ..., topics: _Optional[_Iterable[str]] = ..., client_id: _Optional[str] = ..., configs: _Optional[_Mapping[str, str]] = ..., is_rejoin: _Optional[bool] = ..., held: _Optional[_Iterable[_Union[JobIds, _Mapping]]] = ..., reports_empty: _Optional[bool] = ..., reports_starts: _Optional[bool] = ..., shard: _Optional[int] = ...) -> None: ...
+    priorities: _containers.ScalarMap[str, int]
+    def __init__(self, group: _Optional[str] = ..., member_id: _Optional[str] = ..., topics: _Optional[_Iterable[str]] = ..., client_id: _Optional[str] = ..., configs: _Optional[_Mapping[str, str]] = ..., is_rejoin: _Optional[bool] = ..., held: _Optional[_Iterable[_Union[JobIds, _Mapping]]] = ..., reports_empty: _Optional[bool] = ..., reports_starts: _Optional[bool] = ..., shard: _Optional[int] = ..., priorities: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
 class JobIds(_message.Message):
     __slots__ = ("partition_id", "offsets")
