@@ -82,6 +82,7 @@ from distlog.client.producing.producer import (
     ProducerOpening,
     is_orderly,
 )
+from distlog.client.producing.repeats import RepeatableWrite
 from distlog.client.producing.sharded_records import ShardedRecords
 from distlog.client.producing.single_records import SingleRecords
 from distlog.client.producing.window import (
@@ -124,6 +125,7 @@ from distlog.errors import (
     WrongShard,
 )
 from distlog.records.block import ATTRIBUTE_KAFKA
+from distlog.records.kafka.packing import NO_TIME
 
 if TYPE_CHECKING:
     from opentelemetry.trace import TracerProvider
@@ -438,15 +440,30 @@ class Client(AdminMethods):
             await self._require_partition(topic, whole_number("partition", partition))
         if expected_offset is not None:
             whole_number("expected_offset", expected_offset)
+        return await self._produce(
+            topic, record, partition, deadline, expected_offset, timestamp_ms, None
+        )
+
+    async def _produce(
+        self,
+        topic: str,
+        record: NewRecord,
+        partition: int | None,
+        deadline: Deadline,
+        expected_offset: int | None,
+        timestamp_ms: int,
+        write: RepeatableWrite | None,
+    ) -> int:
+        """Write a checked record, and return its offset; see `SingleRecords.produce`."""
         if not self._routing.shards.by_number:
             try:
                 return await self._single.produce(
-                    topic, record, partition, deadline, expected_offset, timestamp_ms
+                    topic, record, partition, deadline, expected_offset, timestamp_ms, write=write
                 )
             except WrongShard as error:
                 forget_placement(self._routing, topic, error)
         return await self._sharded.produce(
-            topic, record, partition, deadline, expected_offset, timestamp_ms
+            topic, record, partition, deadline, expected_offset, timestamp_ms, write
         )
 
     def producer(
@@ -1136,3 +1153,36 @@ class Client(AdminMethods):
             or each in self._backlog.producers
         ]
         self._open.append(opened)
+
+
+async def produce_once(
+    client: Client,
+    write: RepeatableWrite,
+    topic: str,
+    record: NewRecord,
+    partition: int | None = None,
+) -> None:
+    """Store a record, unless an earlier call with the same `write` has done so.
+
+    Raises the errors of `Client.produce`.  Like `routing_of`, this is not public API.
+    """
+    deadline = client._deadline()
+    try:
+        if not await write.finish(deadline):
+            await client._produce(topic, record, partition, deadline, None, NO_TIME, write)
+    finally:
+        # After a cancellation, the record's block would otherwise go on until the deadline.
+        deadline.expire()
+
+
+def session_to_steer(
+    client: Client,
+    topics: Sequence[str],
+    group: str,
+    options: QueueOptions,
+    on_change: Callable[[], object],
+) -> QueueSession:
+    """Return the session of a new worker, which runs in this event loop.  Not public API."""
+    client.needs_group_thread = False
+    session, _ = client._queue_session(topics, group, options, on_change)
+    return session

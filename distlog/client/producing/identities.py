@@ -79,8 +79,12 @@ class Delivery(Generic[Response]):
     send: Callable[[RemoteNode, float], Awaitable[Response]]
     deadline: Deadline
     span: Span | None = None
-    # The identity whose sequence the request carries; None before the first attempt.
+    # The identity whose sequence the request carries; None while the request cannot have an effect.
     identity: ProducerIdentity | None = None
+    # None until the request has taken effect.
+    response: Response | None = None
+    # Held by the caller that sends the request.  Each record of a shared block has a caller.
+    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
 class IdentityPool:
@@ -107,7 +111,9 @@ class IdentityPool:
         error the request has no effect.
         To continue after a cancellation or OutcomeUnknown, pass the same delivery again.
         """
-        async with self._turns:
+        async with delivery.turn, self._turns:
+            if delivery.response is not None:
+                return delivery.response
             if delivery.identity is not None:
                 try:
                     return await self._deliver(delivery.identity, delivery)
@@ -126,7 +132,6 @@ class IdentityPool:
                 except OutOfSequence:
                     # The topic was deleted and created again, so its sequences begin at 0.
                     pass
-                delivery.identity = None
             if self._assumes_no_shards:
                 await retries.meet(self._routing, delivery.deadline)
                 if self._routing.shards.by_number:
@@ -134,6 +139,18 @@ class IdentityPool:
             identity = await open_identity(self._routing, 0, delivery.deadline, delivery.span)
             self.first_producer_id = self.first_producer_id or identity.producer_id
             return await self._deliver(identity, delivery)
+
+    async def finish(self, delivery: Delivery[Response], deadline: Deadline) -> bool:
+        """Complete a request that its caller has given up, if that request is in doubt.
+
+        Returns whether the request has taken effect.  Raises OutcomeUnknown.
+        """
+        async with delivery.turn:
+            if delivery.identity is None:
+                return False
+        delivery.deadline = deadline
+        await self.deliver(delivery)
+        return True
 
     async def _deliver(self, identity: ProducerIdentity, delivery: Delivery[Response]) -> Response:
         appends = delivery.appends
@@ -166,13 +183,16 @@ class IdentityPool:
                 self._routing, delivery.send, delivery.deadline, failed=failed
             )
         except DistlogError as error:
-            if not (is_in_doubt or isinstance(error, SPOILS_IDENTITY)):
-                self._idle.append(identity)
+            if not is_in_doubt:
+                delivery.identity = None
+                if not isinstance(error, SPOILS_IDENTITY):
+                    self._idle.append(identity)
             # After a mismatch the outcome is known.  The node would have recognised a repeat, and
             # offsets never decrease, so no earlier attempt can still be written.
             raise mismatch or error from None
         for log in logs:
             identity.sequences[log] += 1
+        delivery.response = answer
         if len(identity.sequences) + APPEND_COUNT_MAX <= TOPIC_COUNT_MAX:
             self._idle.append(identity)
         if not isinstance(answer, log_pb2.TransactResponse) and answer.partition != logs[0][1]:

@@ -11,6 +11,7 @@ from functools import partial
 
 from distlog.base.tracing.spans import Tracer
 from distlog.client.producing.partitioning import KnownPartitions, needs_partition
+from distlog.client.producing.repeats import RepeatableWrite
 from distlog.client.producing.single_records import SingleRecords
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.placement import (
@@ -43,6 +44,7 @@ class ShardedRecords:
         deadline: Deadline,
         expected_offset: int | None,
         timestamp_ms: int,
+        write: RepeatableWrite | None,
     ) -> int:
         """Write a checked record, and return its offset; see `SingleRecords.produce`."""
         topic = topic or DEFAULT_TOPIC
@@ -52,7 +54,7 @@ class ShardedRecords:
                 self._by_shard[routing.shard] = SingleRecords(routing, self._tracer)
             records = self._by_shard[routing.shard]
             return await records.produce(
-                topic, record, chosen, deadline, expected_offset, timestamp_ms, count
+                topic, record, chosen, deadline, expected_offset, timestamp_ms, count, write
             )
 
         routing = self._routing

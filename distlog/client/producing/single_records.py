@@ -29,8 +29,9 @@ from distlog.api.log.v1 import log_pb2
 from distlog.api.record_size import size_metadata
 from distlog.base.tracing.spans import NO_TRACER, Span, Tracer
 from distlog.client.arguments import header_pairs
-from distlog.client.producing.identities import Delivery, IdentityPool
+from distlog.client.producing.identities import Delivery, IdentityPool, Response
 from distlog.client.producing.partitioning import KnownPartitions, needs_partition
+from distlog.client.producing.repeats import RepeatableWrite
 from distlog.client.producing.window import (
     ALONE_SIZE_MIN,
     BATCH_RECORD_COUNT,
@@ -97,6 +98,8 @@ class Call:
     form: int
     # The number of partitions from which `partition` was chosen, for the leader to check; or 0.
     partition_count: int = 0
+    # Only if the caller may send the record again.
+    write: RepeatableWrite | None = None
     span: Span | None = None
 
 
@@ -141,6 +144,7 @@ class SingleRecords:
         expected_offset: int | None = None,
         timestamp_ms: int = NO_TIME,
         partition_count: int = 0,
+        write: RepeatableWrite | None = None,
     ) -> Awaitable[int]:
         """Write a checked record; return an awaitable of its offset, which must be awaited at once.
 
@@ -150,6 +154,7 @@ class SingleRecords:
         Args:
             expected_offset: The only offset that the record may get; see OffsetMismatch.
             partition_count: Not 0: PartitionCountChanged unless the topic has so many partitions.
+            write: Learns which request carries the record.
         """
         size = len(record.value or b"")
         if record.key is not None or record.headers:
@@ -167,6 +172,7 @@ class SingleRecords:
             timestamp_ms,
             form,
             partition_count,
+            write,
         )
         if self._tracer.is_on:
             call.span = begin_send(self._tracer, topic, self._tracer.parent_here())
@@ -290,7 +296,14 @@ class SingleRecords:
         # The earliest deadline ends the attempts for the block.
         # `_expire_calls` continues for the other callers.
         deadline = min([call.deadline for call in calls], key=END)
-        return SharedBlock(calls, Delivery([request], send, deadline, span))
+        return SharedBlock(calls, self._noted(calls, Delivery([request], send, deadline, span)))
+
+    def _noted(self, calls: Sequence[Call], delivery: Delivery[Response]) -> Delivery[Response]:
+        """Tell the callers that may send their records again which request carries them."""
+        for call in calls:
+            if call.write is not None:
+                call.write.note(self._identities, delivery)
+        return delivery
 
     async def _call(
         self,
@@ -329,7 +342,8 @@ class SingleRecords:
             if len(calls) == 1:
                 _fail(calls, error)
             else:
-                await asyncio.gather(*map(self._send_alone, calls))
+                awaited = [call for call in calls if not call.offset.done()]
+                await asyncio.gather(*map(self._send_alone, awaited))
         except RETRIED as error:
             if self._expire_calls(block, error):
                 return
@@ -421,9 +435,8 @@ class SingleRecords:
             )
             return response
 
-        response = await self._identities.deliver(
-            Delivery([request], send, call.deadline, call.span)
-        )
+        delivery = Delivery([request], send, call.deadline, call.span)
+        response = await self._identities.deliver(self._noted([call], delivery))
         # A node checked the offset, so no older version can become a member from now on.
         self._has_conditions = self._has_conditions or is_conditional
         return offset_in(response.partition, of_several=partition_count > 1)(response.offset)
@@ -452,9 +465,8 @@ class SingleRecords:
             finally:
                 stream.cancel()
 
-        response = await self._identities.deliver(
-            Delivery([request], send, call.deadline, call.span)
-        )
+        delivery = Delivery([request], send, call.deadline, call.span)
+        response = await self._identities.deliver(self._noted([call], delivery))
         return offset_in(response.partition, of_several=partition_count > 1)(response.base_offset)
 
 

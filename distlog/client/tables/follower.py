@@ -20,6 +20,7 @@ import math
 from collections.abc import Awaitable, Callable
 from weakref import WeakSet
 
+from distlog.base.listeners import Listeners
 from distlog.client.arguments import bytes_of, topic_name
 from distlog.client.consuming.partition_reader import ReadSettings
 from distlog.client.tables.changes import Change, Changes
@@ -85,6 +86,8 @@ class TableFollower:
         self._served: list[asyncio.Future[TopicLoad]] = []
         self._due = asyncio.Event()
         self._changes = WeakSet[Changes]()
+        # Unlike `changes`, these hear of a change at once, and also after a failure.
+        self.listeners: Listeners[[Change]] = Listeners()
         self._task: asyncio.Task[None] | None = None
         self.is_closed = False
 
@@ -233,7 +236,7 @@ class TableFollower:
         self.records = records
         if load is not None:
             load.contents.on_change = self._notify
-        if self._changes:
+        if self._changes or self.listeners:
             for key in before.keys() - records.keys():
                 self._notify(key, before[key], None)
             for key, record in records.items():
@@ -241,10 +244,11 @@ class TableFollower:
                     self._notify(key, before.get(key), record)
 
     def _notify(self, key: bytes, old: Record | None, new: Record | None) -> None:
-        if self._changes:
+        if self._changes or self.listeners:
             change = Change(key, None if new is None else new.value)
             for each in self._changes:
                 each.add(change, had_value=old is not None)
+            self.listeners.notify(change)
 
     def _note_failure(self, error: DistlogError) -> None:
         if self.last_error is None and self.failure is None:

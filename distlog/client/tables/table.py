@@ -17,7 +17,7 @@ from types import TracebackType
 from typing import Any, Self
 
 from distlog.client.arguments import bytes_of, optional_number
-from distlog.client.tables.changes import Changes
+from distlog.client.tables.changes import Change, Changes
 from distlog.client.tables.follower import TableFollower
 from distlog.client.tables.load import TopicLoad
 from distlog.client.tables.waits import Lookups, Wait, Waits
@@ -334,6 +334,11 @@ class Table(TableView):
         if not key.startswith(prefix):
             raise InvalidRequest("key", f"this table has only the keys that begin with {prefix!r}")
         return key
+
+
+def listen_to(table: Table, listener: Callable[[Change], object]) -> None:
+    """Call a function at each change, before any lookup can see that change.  Not public API."""
+    table._follower.listeners.append(listener)
 
 
 def _home_of(load: TopicLoad, key: bytes) -> int:

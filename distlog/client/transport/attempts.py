@@ -241,6 +241,11 @@ class Deadline:
         if slow_at + self._timeout_s > self.end:
             self.end = min(slow_at + self._timeout_s, self._end_max)
 
+    def expire(self) -> None:
+        """Allow no further attempt, because nobody waits for the call any more."""
+        self.end = asyncio.get_running_loop().time()
+        self._end_max = self.end
+
     def allows(self, pause_s: float = 0.0) -> bool:
         """Return whether there is enough time for another attempt after the pause."""
         return asyncio.get_running_loop().time() + pause_s < self.end - self._least_s

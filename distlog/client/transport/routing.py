@@ -643,6 +643,15 @@ class Routing:
         else:
             self.shards.learn(address, response)
 
+    async def is_replaced(self) -> bool:
+        """Tell whether another cluster answers at all given addresses, and this one nowhere."""
+        if all(each in self._foreign for each in self._given):
+            try:
+                await self.ask_all()
+            except DistlogError:
+                return all(each in self._foreign for each in self._given)
+        return False
+
     def _replaced(self) -> InvalidRequest:
         problem = (
             f"shard {self.shard} was replaced, so its offsets may now mean other records: make "
