@@ -1,4 +1,6 @@
-"""Makes distlog a broker for Celery.  After this import, `distlog://HOST:PORT` is a broker's URL.
+"""Makes distlog a broker for Celery.  Its URL is `distlog://HOST:PORT`.
+
+kombu learns of that URL from `distlog.kombu_plugin`, or from the import of this package.
 
 The client runs in the *bridge*.  A worker shares one bridge process with its pool.
 A sender runs the bridge in a thread, so that its first task costs no start of Python.
@@ -11,7 +13,9 @@ A sender runs the bridge in a thread, so that its first task costs no start of P
     envelope    a message as the value of a record
     tasks       reads Celery's own fields: due times and revocations
     outages     requeues a task that could not send its retry or its next step
+    starts      begins no task that another worker may have got
     settings    the URL and the options
+    ignored     warns of the settings of other brokers that have no effect
     link        the sockets of one connection
     launcher    starts the bridge, and passes sockets to it
     protocol    the messages on these sockets
@@ -22,17 +26,16 @@ Invariants
 - Workers and programs with gevent start no thread for distlog.
 - The bridge listens at no address.  Only the program and its children can use its login.
 - A requeued task is the same job with one more attempt, never a copy.
+- A send that kombu repeats is the same write, with the same producer id and sequence.
 
 Only the import is public, not the modules.
 """
 
 try:
-    from kombu.transport import TRANSPORT_ALIASES
+    import distlog.kombu_plugin
 except ModuleNotFoundError as error:
     error.add_note("distlog.celery needs the extra `celery`: pip install '.[celery]' in a clone")
     raise
 
 # Imported now, or each short-lived child of a program would import the client for its first task.
 import distlog.celery.transport  # noqa: F401
-
-TRANSPORT_ALIASES["distlog"] = "distlog.celery.transport:Transport"

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 import re
+import time
 import uuid
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -17,8 +19,10 @@ from kombu.transport.base import StdChannel, to_rabbitmq_queue_arguments
 
 from distlog.celery import protocol, tasks
 from distlog.celery.envelope import Envelope, decode_envelope
-from distlog.celery.link import Link
+from distlog.celery.ignored import warn_of_arguments
+from distlog.celery.link import OUTAGE_PREFIX, Link
 from distlog.celery.protocol import Action, Delivery
+from distlog.celery.settings import shortest_s
 
 logger = logging.getLogger("distlog.client.celery")
 
@@ -31,6 +35,11 @@ REQUEUED = (
     "not send a message."
 )
 REJECTED = "The worker rejected the task. Its log has the cause."
+# A failed send leaves its id under this key, in a dict that kombu passes again when it repeats.
+FAILED_SEND = "distlog_failed_send"
+# Tasks begin for this long after the bridge has confirmed their locks.  A request for each task
+# would slow quick ones down.
+CONFIRMED_S = 0.02
 
 
 class Parent(Protocol):
@@ -55,6 +64,17 @@ class Consumer:
     last_tag: int = 0
 
 
+@dataclass(slots=True)
+class Held:
+    """An unacknowledged message."""
+
+    consumer_id: int
+    # None unless a worker has taken the message as a task.
+    acks_late: bool | None = None
+    # The task has begun, and keeps its lock if the connection ends.
+    is_running: bool = False
+
+
 class Channel(StdChannel):  # type: ignore[misc]
     """Consumers and their unacknowledged messages.  kombu defines the arguments of the methods."""
 
@@ -66,8 +86,11 @@ class Channel(StdChannel):  # type: ignore[misc]
         self.consumers: dict[int, Consumer] = {}
         # The consumer ids for `basic_get`, by queue.
         self._getters: dict[str, int] = {}
-        # The consumer ids of the unacknowledged messages, by tag.
-        self._unacknowledged: dict[int, int] = {}
+        # By tag.
+        self._unacknowledged: dict[int, Held] = {}
+        # After `close`, the link for the outcomes of the tasks that still run.
+        self._last_link: Link | None = None
+        self._confirmed_until_s = 0.0
         self._prefetch_count = 0
         self._ids = connection.ids
         # The kind of the next queue's exchange, which kombu declares just before the queue.
@@ -102,6 +125,8 @@ class Channel(StdChannel):  # type: ignore[misc]
         queue = queue or f"amq.gen-{uuid.uuid4()}"
         is_private = _is_private(queue, self._exchange_kind, options)
         self._exchange_kind = "direct"
+        if not is_private and not passive:
+            warn_of_arguments(options.get("arguments"), auto_delete=options.get("auto_delete"))
         # A sender may close its connection, and ask for the result on another one.
         owner_pid = os.getpid() if RESULT_QUEUE.fullmatch(queue) else None
         counts = self._link.call(protocol.DeclareQueue(queue, is_private, bool(passive), owner_pid))
@@ -145,13 +170,23 @@ class Channel(StdChannel):  # type: ignore[misc]
         return envelope
 
     def basic_publish(
-        self, message: Envelope, exchange: str = "", routing_key: str = "", **_: Any
+        self, message: Envelope, exchange: str = "", routing_key: str = "", **options: Any
     ) -> None:
         message.exchange = exchange or ""
         message.routing_key = routing_key or ""
-        if (revocation := tasks.revocation_in(message)) is not None:
-            self._link.call(revocation)
-        self._link.call(tasks.publish_request(message))
+        timeout_s = shortest_s(options.get("timeout"), options.get("confirm_timeout"))
+        # Each `delay()` and each `retry()` has new headers, and each `publish` has new properties.
+        # When Celery itself repeats `publish` for the next step of a chain, only the headers stay.
+        is_task = "task" in message.headers and "id" in message.headers
+        of_call = message.headers if is_task else message.properties
+        send_id = of_call.pop(FAILED_SEND, None) or os.urandom(12).hex()
+        try:
+            if (revocation := tasks.revocation_in(message)) is not None:
+                self._link.call(revocation)
+            self._link.call(tasks.publish_request(message, send_id, timeout_s))
+        except RecoverableConnectionError:
+            of_call[FAILED_SEND] = send_id
+            raise
 
     # --- Consuming ---
 
@@ -159,9 +194,7 @@ class Channel(StdChannel):  # type: ignore[misc]
         self, prefetch_size: int = 0, prefetch_count: int = 0, *_: Any, **__: Any
     ) -> None:
         self._prefetch_count = prefetch_count
-        for consumer_id, consumer in list(self.consumers.items()):
-            if not consumer.no_ack:
-                self._link.notify(protocol.SetPrefetch(consumer_id, prefetch_count))
+        self._link.notify(protocol.SetPrefetch(self.channel_id, prefetch_count))
 
     def basic_consume(
         self,
@@ -169,13 +202,18 @@ class Channel(StdChannel):  # type: ignore[misc]
         no_ack: bool,
         callback: Callable[[Message], object],
         consumer_tag: str = "",
+        arguments: dict[str, Any] | None = None,
         **_: Any,
     ) -> str:
         link = self._link
         consumer_id = next(self._ids)
         name = consumer_tag or f"distlog-{consumer_id}"
         self.consumers[consumer_id] = Consumer(name, callback, no_ack)
-        link.call(protocol.Consume(consumer_id, queue, 0 if no_ack else self._prefetch_count))
+        warn_of_arguments(arguments)
+        if no_ack:
+            link.call(protocol.Consume(consumer_id, queue, consumer_id, prefetch_count=0))
+        else:
+            link.call(protocol.Consume(consumer_id, queue, self.channel_id, self._prefetch_count))
         return name
 
     def basic_cancel(self, consumer_tag: str, **_: Any) -> None:
@@ -205,7 +243,7 @@ class Channel(StdChannel):  # type: ignore[misc]
 
     def _open(self, delivery: Delivery, no_ack: bool) -> Message | None:
         """Return the message of a delivery.  A record that is no message becomes a dead letter."""
-        self._unacknowledged[delivery.tag] = delivery.consumer_id
+        self._unacknowledged[delivery.tag] = Held(delivery.consumer_id)
         try:
             envelope = decode_envelope(delivery.value)
             body = envelope.raw_body()
@@ -252,9 +290,55 @@ class Channel(StdChannel):  # type: ignore[misc]
             self._settle(tag, Action.GIVE_BACK)
 
     def _settle(self, tag: int, action: Action, reason: str = "") -> None:
-        link = self._link
-        if (consumer_id := self._unacknowledged.pop(tag, None)) is not None:
-            link.notify(protocol.Settle(consumer_id, tag, action, reason))
+        last_link = self._last_link
+        link = last_link or self._link
+        held = self._unacknowledged.pop(tag, None)
+        if held is None:
+            return
+        if action is Action.ACCEPT and held.acks_late:
+            action = Action.ACCEPT_LATE
+        try:
+            link.notify(protocol.Settle(held.consumer_id, tag, action, reason))
+        finally:
+            if last_link is not None:
+                last_link.release()
+
+    # --- The tasks of a worker (starts.py) ---
+
+    def reserve(self, tag: int, *, acks_late: bool) -> None:
+        """Note that a message is a task that waits for its turn."""
+        if (held := self._unacknowledged.get(tag)) is not None:
+            held.acks_late = acks_late
+
+    def note_start(self, tag: int) -> None:
+        """Let a task keep its lock if the connection ends."""
+        if (held := self._unacknowledged.get(tag)) is not None:
+            held.is_running = True
+
+    def check_start(self, tag: int) -> None:
+        """Raise RecoverableConnectionError if another worker may run a task instead."""
+        try:
+            if self.connection is None:
+                raise RecoverableConnectionError(f"{OUTAGE_PREFIX}the task is back in its queue")
+            self._link.check()
+            held = self._unacknowledged.get(tag)
+            if held and not held.acks_late and time.monotonic() > self._confirmed_until_s:
+                self.confirm_locks()
+        except RecoverableConnectionError:
+            with contextlib.suppress(RecoverableConnectionError):
+                self._settle(tag, Action.GIVE_BACK)
+            raise
+
+    def confirm_locks(self) -> None:
+        """Wait until the tasks with early acknowledgement surely have their locks.
+
+        Raises RecoverableConnectionError after a few seconds, or if a lock is lost.
+        """
+        self._confirmed_until_s = 0.0
+        held = list(self._unacknowledged.values())
+        if consumer_ids := {each.consumer_id for each in held if each.acks_late is False}:
+            self._link.call(protocol.ConfirmLocks(consumer_ids))
+            self._confirmed_until_s = time.monotonic() + CONFIRMED_S
 
     # --- Closing ---
 
@@ -265,19 +349,39 @@ class Channel(StdChannel):  # type: ignore[misc]
         self._unacknowledged.clear()
 
     def close(self) -> None:
-        """Store the acknowledgements, and give back all other messages."""
+        """Store the acknowledgements, and give back all other messages.
+
+        If the bridge has ended the connection, the running tasks can still be settled afterwards.
+        """
         if self.connection is None:
             return
         try:
             if not self.connection.is_inherited:
-                ids = {*self.consumers, *self._getters.values(), *self._unacknowledged.values()}
-                for consumer_id in ids:
-                    self._link.notify(protocol.Cancel(consumer_id, last_tag=0))
-                self._link.call(protocol.Flush())
+                self._cancel_all(self._link)
         finally:
             self.connection.channels.remove(self)
             self.connection = None
-            self.forget()
+            self.consumers.clear()
+            if self._last_link is None:
+                self.forget()
+
+    def _cancel_all(self, link: Link) -> None:
+        held = self._unacknowledged.copy()
+        ids = {*self.consumers, *self._getters.values()}
+        ids.update(each.consumer_id for each in held.values())
+        running: frozenset[int] = frozenset()
+        if link.problem is not None:
+            running = frozenset(tag for tag, each in held.items() if each.is_running)
+        for consumer_id in ids:
+            link.notify(protocol.Cancel(consumer_id, last_tag=0, running_tags=running))
+        if link.problem is None:
+            link.call(protocol.Flush())
+        elif running:
+            for tag in held.keys() - running:
+                self._unacknowledged.pop(tag, None)
+            for _ in list(self._unacknowledged):
+                link.retain()
+            self._last_link = link
 
 
 def _is_private(queue: str, exchange_kind: str, options: dict[str, Any]) -> bool:

@@ -9,10 +9,13 @@ import msgspec
 from amqp import Message
 from kombu.utils import json
 
+# Beyond this size, a short record is worth more than a readable body.
+READABLE_SIZE_MAX = 1 << 19
+
 
 class Envelope(msgspec.Struct):
     body: str
-    # Only a body that is not UTF-8 is encoded.
+    # Only for a body that is not UTF-8, or that is large and needs many escapes.
     is_base64: bool = False
     content_type: str | None = None
     content_encoding: str | None = None
@@ -35,6 +38,14 @@ class Envelope(msgspec.Struct):
         return base64.b64decode(self.body) if self.is_base64 else self.body.encode()
 
     def encode(self) -> bytes:
+        value = self._json()
+        if len(value) > READABLE_SIZE_MAX and not self.is_base64:
+            body = base64.b64encode(self.raw_body()).decode()
+            packed = msgspec.structs.replace(self, body=body, is_base64=True)
+            return min(value, packed._json(), key=len)
+        return value
+
+    def _json(self) -> bytes:
         # kombu's JSON keeps the dates, decimals and UUIDs that headers may have.
         fields = msgspec.structs.asdict(self)
         try:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import atexit
 import contextlib
 import itertools
+import logging
 import os
 import socket
 import threading
@@ -21,7 +22,16 @@ from amqp.exceptions import ChannelError, RecoverableConnectionError, error_for_
 
 from distlog.celery import protocol
 from distlog.celery.launcher import end_bridges, hand_over
-from distlog.celery.protocol import ClientSettings, Delivery, Failure, Request, frame, pop_frame
+from distlog.celery.protocol import (
+    ClientSettings,
+    Delivery,
+    Doubt,
+    Failure,
+    LogLine,
+    Request,
+    frame,
+    pop_frame,
+)
 from distlog.client.sync.parts import close_with_child
 
 READ_SIZE = 1 << 16
@@ -51,6 +61,10 @@ class Link:
         self._calling = threading.RLock()
         self._sending = threading.RLock()
         self.is_open = True
+        # Why the bridge has ended the connection.  It still takes the outcomes of running tasks.
+        self.problem: str | None = None
+        # The connection, and each closed channel that has running tasks.
+        self._users: list[None] = [None]
         self._requests, their_requests = socket.socketpair()
         self._deliveries, their_deliveries = socket.socketpair()
         LINKS.add(self)
@@ -94,6 +108,8 @@ class Link:
         (reply,) = arrived
         if not isinstance(reply, Failure):
             return reply
+        if reply.is_final:
+            self.problem = reply.text
         if reply.code == protocol.CONNECTION_FORCED:
             raise RecoverableConnectionError(OUTAGE_PREFIX + reply.text)
         raise error_for_code(reply.code, reply.text, None, ChannelError)
@@ -102,7 +118,9 @@ class Link:
         self._read(self._requests, self._reply_buffer)
         while (data := pop_frame(self._reply_buffer)) is not None:
             number, reply = protocol.REPLIES.decode(data)
-            if number in self._replies:
+            if isinstance(reply, LogLine):
+                _log(reply)
+            elif number in self._replies:
                 self._replies[number].append(reply)
 
     def _send(self, data: bytes) -> None:
@@ -122,20 +140,31 @@ class Link:
             if rest:
                 raise self._fail("it takes no requests")
 
-    def receive(self, timeout_s: float | None) -> bool:
-        """Wait for bytes of deliveries, and tell whether any came."""
+    def check(self) -> None:
+        """Raise unless the connection still delivers."""
         if not self.is_open:
             raise self._fail("the connection is closed")
+        if self.problem is not None:
+            raise RecoverableConnectionError(OUTAGE_PREFIX + self.problem)
+
+    def receive(self, timeout_s: float | None) -> bool:
+        """Wait for bytes of deliveries, and tell whether any came."""
+        self.check()
         self._deliveries.settimeout(timeout_s)
         return self._read(self._deliveries, self._delivery_buffer)
 
-    def pop_delivery(self) -> Delivery | None:
-        """Return the next delivery that `receive` has read, if there is one."""
-        data = pop_frame(self._delivery_buffer)
-        found = None if data is None else protocol.DELIVERIES.decode(data)
-        if isinstance(found, Failure):
-            raise RecoverableConnectionError(OUTAGE_PREFIX + found.text)
-        return found
+    def pop_delivery(self) -> Delivery | Doubt | None:
+        """Return the next delivery or doubt that `receive` has read, if there is one."""
+        while (data := pop_frame(self._delivery_buffer)) is not None:
+            match found := protocol.DELIVERIES.decode(data):
+                case Failure():
+                    self.problem = found.text
+                    self.check()
+                case LogLine():
+                    _log(found)
+                case _:
+                    return found
+        return None
 
     def _read(self, source: socket.socket, buffer: bytearray) -> bool:
         try:
@@ -158,10 +187,24 @@ class Link:
         error: Exception = RecoverableConnectionError(text)
         return error
 
+    def retain(self) -> None:
+        """Keep the link open until one more `release`."""
+        self._users.append(None)
+
+    def release(self) -> None:
+        """Close the link, unless it has another user."""
+        del self._users[-1:]
+        if not self._users:
+            self.close()
+
     def close(self) -> None:
         self.is_open = False
         self._requests.close()
         self._deliveries.close()
+
+
+def _log(line: LogLine) -> None:
+    logging.getLogger(line.logger).log(line.level, "%s", line.text)
 
 
 LINKS: WeakSet[Link] = WeakSet()

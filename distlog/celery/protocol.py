@@ -1,7 +1,7 @@
 """The messages between a connection and its bridge.
 
 A connection has two sockets.  The first carries requests and their replies, and the bridge serves
-the requests in order.  The second carries only deliveries, so an event loop can wait for it.
+the requests in order.  The second carries deliveries and notices, so an event loop can wait for it.
 Each message is a 4-byte size and MessagePack.  Both ends are the same program, so the format has
 no versions.
 """
@@ -20,6 +20,10 @@ NO_REPLY = 0
 CONTROL_SUFFIX = ".pidbox"
 # How long an ending program waits for its bridge.
 END_TIMEOUT_S = 5.0
+# The steps of Celery's Redis transport.
+PRIORITY_STEPS = (0, 3, 6, 9)
+# AMQP's highest priority.
+PRIORITY_MAX = 255
 
 
 class Struct(msgspec.Struct, frozen=True, array_like=True, tag=True):
@@ -48,14 +52,28 @@ class ClientSettings(Struct, frozen=True):
         return f"ClientSettings({self.addresses})"
 
 
-class Open(Struct, frozen=True):
-    """The first request of a connection."""
+class BrokerSettings(Struct, frozen=True):
+    """The prefix and its options.  Connections with equal settings share a broker."""
 
     prefix: str
     attempts: int
     lock_s: float
     partition_count: int | None
     topic_configs: tuple[tuple[str, str], ...]
+    # Ascending, from 0.
+    priority_steps: tuple[int, ...] = PRIORITY_STEPS
+    reverse_priorities: bool = False
+    # None: only under a prefix that has never had workers of 0.5.0.
+    extra_topics: bool | None = None
+
+
+class Open(Struct, frozen=True):
+    """The first request of a connection.  Its timeouts are None unless the app has set them."""
+
+    settings: BrokerSettings
+    # How long a sender's request waits while no node answers, and how long it waits in all.
+    connect_timeout_s: float | None
+    request_timeout_s: float | None
 
 
 class DeclareExchange(Struct, frozen=True):
@@ -108,6 +126,11 @@ class Publish(Struct, frozen=True):
     stamps: list[bytes]
     # Whether the message may be lost, as an event may.
     is_transient: bool
+    priority: int = 0
+    # Stays the same when kombu repeats the send.
+    send_id: str = ""
+    # The timeout of the app's call.
+    timeout_s: float | None = None
 
 
 class Revoke(Struct, frozen=True):
@@ -118,6 +141,8 @@ class Revoke(Struct, frozen=True):
 class Consume(Struct, frozen=True):
     consumer_id: int
     queue: str
+    # The consumers with the same id share one prefetch count.
+    budget_id: int
     prefetch_count: int
 
 
@@ -129,7 +154,7 @@ class Get(Struct, frozen=True):
 
 
 class SetPrefetch(Struct, frozen=True):
-    consumer_id: int
+    budget_id: int
     prefetch_count: int
 
 
@@ -138,6 +163,8 @@ class Action(Enum):
     REQUEUE = 2
     REJECT = 3
     GIVE_BACK = 4
+    # The task has run, so its acknowledgement may wait for others.
+    ACCEPT_LATE = 5
 
 
 class Settle(Struct, frozen=True):
@@ -152,6 +179,14 @@ class Cancel(Struct, frozen=True):
 
     consumer_id: int
     last_tag: int
+    # The tasks that still run, and stay with the consumer.
+    running_tags: frozenset[int] = frozenset()
+
+
+class ConfirmLocks(Struct, frozen=True):
+    """Answered when these consumers surely have their locks.  Otherwise ends the connection."""
+
+    consumer_ids: set[int]
 
 
 class Flush(Struct, frozen=True):
@@ -173,6 +208,7 @@ Request = (
     | SetPrefetch
     | Settle
     | Cancel
+    | ConfirmLocks
     | Flush
 )
 
@@ -197,6 +233,20 @@ class Failure(Struct, frozen=True):
     text: str
     # AMQP's reply code.
     code: int
+    # Whether kombu must replace the connection.
+    is_final: bool = False
+
+
+class Doubt(Struct, frozen=True):
+    """Among the deliveries: locks of the connection may be lost."""
+
+
+class LogLine(Struct, frozen=True):
+    """A log message of a bridge process, among the deliveries or before a reply."""
+
+    logger: str
+    level: int
+    text: str
 
 
 # AMQP's reply codes.  Only after the first one may another attempt succeed.
@@ -207,10 +257,9 @@ PRECONDITION_FAILED = 406
 
 Reply = Counts | Delivery | Failure | int | None
 REQUESTS = msgspec.msgpack.Decoder(tuple[int, Request])
-REPLIES = msgspec.msgpack.Decoder(tuple[int, Reply])
-DELIVERIES: msgspec.msgpack.Decoder[Delivery | Failure] = msgspec.msgpack.Decoder(
-    Delivery | Failure
-)
+REPLIES = msgspec.msgpack.Decoder(tuple[int, Reply | LogLine])
+Pushed = Delivery | Doubt | Failure | LogLine
+DELIVERIES: msgspec.msgpack.Decoder[Pushed] = msgspec.msgpack.Decoder(Pushed)
 
 
 def frame(message: object) -> bytes:

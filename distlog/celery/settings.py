@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
+import operator
 import os
 import re
+import ssl
 from collections.abc import Mapping
 from typing import Annotated, Any
 
@@ -11,7 +14,14 @@ import msgspec
 from kombu import Connection
 from kombu.utils.url import parse_url
 
-from distlog.celery.protocol import ClientSettings, Open, TlsFiles
+from distlog.celery.protocol import (
+    PRIORITY_MAX,
+    PRIORITY_STEPS,
+    BrokerSettings,
+    ClientSettings,
+    Open,
+    TlsFiles,
+)
 from distlog.errors import InvalidRequest
 
 DEFAULT_HOST = "127.0.0.1"
@@ -20,10 +30,15 @@ DEFAULT_PREFIX = "celery"
 # A prefix has no dot, so that the topics of two prefixes never have the same name.
 PREFIX = re.compile(r"[A-Za-z0-9_-]{1,64}")
 RETENTION_CONFIGS = frozenset(["cleanup.policy", "retention.bytes", "retention.ms"])
+# The default of `broker_connection_timeout`.  It must not shorten `timeout_s`.
+DEFAULT_CONNECT_TIMEOUT_S = 4
+# Each step may need four topics, and a worker reads at most 100 topics of a queue.
+STEP_COUNT_MAX = 20
+TLS_FILES = ("ca_certs", "certfile", "keyfile")
 
 
 class Options(msgspec.Struct):
-    """The transport options.  Others are ignored, because kombu keeps its own among them."""
+    """The transport options.  Others are no error, because kombu keeps its own among them."""
 
     attempts: Annotated[int, msgspec.Meta(ge=1, le=1000)] = 10
     lock_s: Annotated[float, msgspec.Meta(ge=1, le=43_200)] = 30.0
@@ -33,6 +48,14 @@ class Options(msgspec.Struct):
     # A text or a path.
     token_file: Any = None
     insecure_passwords: bool = False
+    reverse_priorities: bool = False
+    extra_topics: bool | None = None
+    # The rest is from Celery's Redis and RabbitMQ transports.  An app may have any value there.
+    priority_steps: Any = PRIORITY_STEPS
+    socket_connect_timeout: Any = None
+    socket_timeout: Any = None
+    read_timeout: Any = None
+    write_timeout: Any = None
 
 
 def settings_of(connection: Connection) -> tuple[ClientSettings, Open]:
@@ -65,8 +88,40 @@ def settings_of(connection: Connection) -> tuple[ClientSettings, Open]:
     prefix = part("virtual_host").strip("/") or DEFAULT_PREFIX
     if not PREFIX.fullmatch(prefix):
         raise InvalidRequest("broker_url", "its path must be 1 to 64 of A-Z, a-z, 0-9, _ and -")
-    configs = tuple(options.topic_configs.items())
-    return client, Open(prefix, options.attempts, options.lock_s, options.partition_count, configs)
+    broker = BrokerSettings(
+        prefix=prefix,
+        attempts=options.attempts,
+        lock_s=options.lock_s,
+        partition_count=options.partition_count,
+        topic_configs=tuple(options.topic_configs.items()),
+        priority_steps=steps_in(options.priority_steps) or PRIORITY_STEPS,
+        reverse_priorities=options.reverse_priorities,
+        extra_topics=options.extra_topics,
+    )
+    connect_timeouts = [options.socket_connect_timeout]
+    if connection.connect_timeout != DEFAULT_CONNECT_TIMEOUT_S:
+        connect_timeouts.append(connection.connect_timeout)
+    request_s = shortest_s(options.socket_timeout, options.read_timeout, options.write_timeout)
+    return client, Open(broker, shortest_s(*connect_timeouts), request_s)
+
+
+def shortest_s(*timeouts: Any) -> float | None:
+    """Return the shortest of an app's timeouts; None if none is a positive number."""
+    found = []
+    for each in filter(None, timeouts):
+        with contextlib.suppress(TypeError, ValueError):
+            found.append(float(each))
+    return min((each for each in found if each > 0), default=None)
+
+
+def steps_in(given: Any) -> tuple[int, ...]:
+    """Return the option `priority_steps` in ascending order from 0; nothing if it is invalid."""
+    try:
+        steps = sorted({0, *map(operator.index, given)})
+    except TypeError:
+        return ()
+    is_valid = steps[0] == 0 and steps[-1] <= PRIORITY_MAX and len(steps) <= STEP_COUNT_MAX
+    return tuple(steps) if is_valid else ()
 
 
 def _address(host: str | None, port: int | None) -> str:
@@ -80,12 +135,26 @@ def _tls_files(given: object) -> TlsFiles | None:
     """Read TLS settings by the names of Celery's RabbitMQ transport, or of its Redis transport."""
     if not given:
         return None
+    files = tls_options(given)
+    files["ca_certs"] = files.get("ca_certs") or _system_authorities()
+    return TlsFiles(*(_path(files.get(name)) for name in TLS_FILES))
+
+
+def tls_options(given: object) -> dict[str, Any]:
+    """Return the items of `broker_use_ssl`, by the names of the RabbitMQ transport."""
     items = given.items() if isinstance(given, Mapping) else ()
-    files = {name.removeprefix("ssl_"): value for name, value in items}
-    if not files.get("ca_certs"):
-        problem = "needs `ca_certs`, the file with the authorities that sign the nodes"
-        raise InvalidRequest("broker_use_ssl", problem)
-    return TlsFiles(*(_path(files.get(name)) for name in ("ca_certs", "certfile", "keyfile")))
+    return {name.removeprefix("ssl_"): value for name, value in items}
+
+
+def _system_authorities() -> str:
+    """Return the file with the authorities that this machine trusts."""
+    paths = ssl.get_default_verify_paths()
+    # Debian's OpenSSL may name only the directory, which also has all authorities in one file.
+    for path in paths.cafile, os.path.join(paths.capath or os.devnull, "ca-certificates.crt"):
+        if path and os.path.isfile(path):
+            return path
+    problem = "this machine has no file of authorities: install one, or set `ca_certs`"
+    raise InvalidRequest("broker_use_ssl", problem)
 
 
 def _path(path: str | os.PathLike[str] | None) -> str:

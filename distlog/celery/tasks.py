@@ -15,7 +15,7 @@ from kombu.utils import json
 from kombu.utils.functional import maybe_list
 
 from distlog.celery.envelope import Envelope
-from distlog.celery.protocol import CONTROL_SUFFIX, Publish, Revoke
+from distlog.celery.protocol import CONTROL_SUFFIX, PRIORITY_MAX, Publish, Revoke
 
 # AMQP's delivery mode for messages that need not be stored.
 TRANSIENT = 1
@@ -26,7 +26,9 @@ CHORD_UNLOCK = "celery.chord_unlock"
 ANY_STAMP = "*"
 
 
-def publish_request(envelope: Envelope) -> Publish:
+def publish_request(
+    envelope: Envelope, send_id: str = "", timeout_s: float | None = None
+) -> Publish:
     task = envelope.headers if "task" in envelope.headers else {}
     stamps = _stamps(task.get("stamps") or {})
     if times := _stamp_times(task, stamps):
@@ -39,7 +41,18 @@ def publish_request(envelope: Envelope) -> Publish:
         due_ms=_due_ms(task.get("eta")),
         stamps=[f"{times[each]} {each}".encode() for each in stamps],
         is_transient=not task and envelope.properties.get("delivery_mode") == TRANSIENT,
+        priority=_priority(envelope.properties.get("priority")),
+        send_id=send_id,
+        timeout_s=timeout_s,
     )
+
+
+def _priority(given: Any) -> int:
+    """Return the nearest valid priority.  Like the Redis transport, take 0 for a non-number."""
+    try:
+        return max(0, min(int(given), PRIORITY_MAX))
+    except (TypeError, ValueError, OverflowError):
+        return 0
 
 
 def _due_ms(eta: Any) -> int | None:

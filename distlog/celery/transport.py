@@ -16,13 +16,17 @@ from kombu.transport import base
 
 from distlog.base.version import __version__
 from distlog.celery.channel import Channel
+from distlog.celery.ignored import warn_of_settings
 from distlog.celery.launcher import needs_process, note_worker, start_bridge
 from distlog.celery.link import Link
 from distlog.celery.outages import watch_request
+from distlog.celery.protocol import Doubt
 from distlog.celery.settings import DEFAULT_HOST, DEFAULT_PORT, settings_of
+from distlog.celery.starts import guard_start
 
 worker_init.connect(note_worker)
 task_received.connect(watch_request)
+task_received.connect(guard_start)
 
 
 class Transport(base.Transport):  # type: ignore[misc]
@@ -52,6 +56,10 @@ class Transport(base.Transport):  # type: ignore[misc]
     def verify_connection(self, connection: Connection) -> bool:
         return connection.is_usable
 
+    def qos_semantics_matches_spec(self, connection: Connection) -> bool:
+        # As with RabbitMQ, Celery then takes fewer tasks while those of a lost connection run.
+        return False
+
     def create_channel(self, connection: Connection) -> Channel:
         channel = Channel(connection)
         connection.channels.append(channel)
@@ -80,7 +88,9 @@ class Connection:
         # Numbers the channels and the consumers.
         self.ids: Iterator[int] = itertools.count(1)
         self._hub: Hub | None = None
+        warn_of_settings(client)
         self._link = self._connect()
+        self._is_closed = False
 
     def _connect(self) -> Link:
         settings, opening = settings_of(self.client)
@@ -109,7 +119,7 @@ class Connection:
 
     @property
     def is_usable(self) -> bool:
-        return self._link.is_open or self._link.is_inherited
+        return self._link.is_inherited or (self._link.is_open and self._link.problem is None)
 
     def drain_events(self, timeout: float | None = None) -> None:
         """Give one message to its consumer.  Raises TimeoutError."""
@@ -137,7 +147,10 @@ class Connection:
     def _deliver_one(self) -> bool:
         # The bridge itself gives back the deliveries of a cancelled consumer.
         while (delivery := self.link.pop_delivery()) is not None:
-            if any(channel.deliver(delivery) for channel in list(self.channels)):
+            if isinstance(delivery, Doubt):
+                for channel in list(self.channels):
+                    channel.confirm_locks()
+            elif any(channel.deliver(delivery) for channel in list(self.channels)):
                 return True
         return False
 
@@ -149,10 +162,13 @@ class Connection:
         self._hub = None
 
     def close(self) -> None:
+        if self._is_closed:
+            return
+        self._is_closed = True
         self.leave_loop()
         try:
             for channel in list(self.channels):
                 with contextlib.suppress(RecoverableConnectionError):
                     channel.close()
         finally:
-            self._link.close()
+            self._link.release()

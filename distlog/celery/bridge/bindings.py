@@ -6,6 +6,8 @@ Each key is a JSON list:
     ["queue", NAME]
     ["binding", EXCHANGE, PATTERN, QUEUE]
     ["private", EXCHANGE]                   a private queue was once bound to the exchange
+    ["topic", QUEUE, SUFFIX]                the queue has an extra topic (extra_topics.py)
+    ["extra topics"]                        the prefix has never had workers of 0.5.0
 
 Private queues have no rows of their own, because a crash would leave those behind.
 """
@@ -16,18 +18,26 @@ import asyncio
 import logging
 from collections.abc import Iterator
 from functools import lru_cache
+from itertools import takewhile
 
 import msgspec
 
+from distlog.base.listeners import Listeners
 from distlog.celery.bridge.failures import NotDeclared
-from distlog.client import NULL, Client, Table
+from distlog.client import NULL, Change, Client, Table
+from distlog.client.tables.table import listen_to
 from distlog.errors import DistlogError, InvalidRequest
 
 logger = logging.getLogger("distlog.client.celery")
 
+EXTRA_TOPICS = "extra topics"
 KINDS = ("direct", "topic", "fanout")
 # How often an idle program looks for its rows.  This needs no call unless a row is missing.
 WATCH_INTERVAL_S = 1.0
+# The index of bindings knows at most this many words of a pattern.
+INDEXED_WORD_COUNT = 8
+
+Row = tuple[str, ...]
 
 
 class Bindings:
@@ -38,7 +48,32 @@ class Bindings:
         self._table = table
         # The rows that this program has declared.  kombu declares each only once.
         self._own: dict[bytes, bytes] = {}
+        # The rows by each of their `_headings`, so that no lookup depends on the table's size.
+        self._index: dict[Row, set[Row]] = {}
+        # Notified with the name of a queue that has got an extra topic.
+        self.growths: Listeners[[str]] = Listeners()
+        for key, value in table.items():
+            self._note(Change(key, value))
+        listen_to(table, self._note)
         self._watching = asyncio.create_task(self._watch())
+
+    def _note(self, change: Change) -> None:
+        row = texts_in(change.key)
+        for heading in _headings(row):
+            rows = self._index.setdefault(heading, set())
+            if change.value is None:
+                rows.discard(row)
+            else:
+                rows.add(row)
+            if not rows:
+                del self._index[heading]
+        match row:
+            case ("topic", queue, _) if change.value is not None:
+                self.growths.notify(queue)
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._table
 
     async def refresh(self) -> None:
         """Read the latest rows, and restore this program's rows if the topic has lost them."""
@@ -76,9 +111,12 @@ class Bindings:
     def has(self, *row: str) -> bool:
         return msgspec.json.encode(row) in self._table
 
-    async def add(self, *row: str, value: bytes = b"true") -> None:
+    async def add(self, *row: str, value: bytes | None = None) -> None:
+        """Write a row unless it exists with that value; without a value, unless it exists."""
         key = msgspec.json.encode(row)
-        if self._table.get(key) != value:
+        present = self._table.get(key)
+        value = value or present or b"true"
+        if present != value:
             await self._table.put(key, value)
         self._own[key] = value
 
@@ -115,39 +153,52 @@ class Bindings:
 
     async def delete_exchange(self, exchange: str, *, if_unused: bool) -> None:
         await self.refresh()
-        for source, pattern, queue in self._all():
-            if source == exchange:
-                if if_unused:
-                    raise InvalidRequest("exchange", f"{queue!r} is bound to {exchange!r}")
-                await self.remove("binding", source, pattern, queue)
+        for row in self._rows("exchange", exchange):
+            if if_unused:
+                raise InvalidRequest("exchange", f"{row[-1]!r} is bound to {exchange!r}")
+            await self.remove(*row)
         await self.remove("private", exchange)
         await self.remove("exchange", exchange)
 
     async def delete_queue(self, queue: str) -> None:
         await self.refresh()
-        for exchange, pattern, target in self._all():
-            if target == queue:
-                await self.remove("binding", exchange, pattern, target)
+        for row in self._rows("queue", queue) + self._rows("topics", queue):
+            await self.remove(*row)
         await self.remove("queue", queue)
 
     def queues_for(self, exchange: str, kind: str, routing_key: str) -> set[str]:
         """Return the task queues that get a message."""
-        return {
-            queue
-            for source, pattern, queue in self._all()
-            if source == exchange and matches(kind, pattern, routing_key)
-        }
+        if kind == "fanout":
+            rows = self._rows("exchange", exchange)
+        else:
+            words = routing_key.split(".")[:INDEXED_WORD_COUNT]
+            beginnings = (words[:count] for count in range(len(words) + 1))
+            rows = [row for each in beginnings for row in self._rows("words", exchange, *each)]
+        return {queue for _, _, pattern, queue in rows if matches(kind, pattern, routing_key)}
 
-    def _all(self) -> Iterator[tuple[str, str, str]]:
-        """Yield the exchange, the pattern and the queue of each binding."""
-        for key in self._table:
-            match texts_in(key):
-                case ("binding", exchange, pattern, queue):
-                    yield exchange, pattern, queue
+    def suffixes_of(self, queue: str) -> list[str]:
+        """Return the suffixes of a queue's extra topics."""
+        return sorted(suffix for _, _, suffix in self._rows("topics", queue))
+
+    def _rows(self, *heading: str) -> list[Row]:
+        return list(self._index.get(heading, ()))
 
     def close(self) -> None:
         self._watching.cancel()
         self._table.close()
+
+
+def _headings(row: Row) -> Iterator[Row]:
+    """Yield the entries of the index that list a row."""
+    match row:
+        case ("binding", exchange, pattern, queue):
+            yield "exchange", exchange
+            yield "queue", queue
+            # Each routing key that matches the pattern begins with these words.
+            words = pattern.split(".")[:INDEXED_WORD_COUNT]
+            yield "words", exchange, *takewhile(lambda word: word not in ("*", "#"), words)
+        case ("topic", queue, _):
+            yield "topics", queue
 
 
 @lru_cache(maxsize=10_000)

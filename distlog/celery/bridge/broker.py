@@ -3,21 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
-import sys
 from collections.abc import Awaitable, Callable
 
+from distlog.base.listeners import Listeners
 from distlog.celery import protocol
-from distlog.celery.bridge.bindings import Bindings
+from distlog.celery.bridge.bindings import EXTRA_TOPICS, Bindings
 from distlog.celery.bridge.failures import NotDeclared
 from distlog.celery.bridge.private_queues import PrivateQueue, PrivateQueues
 from distlog.celery.bridge.revocations import Revocations
+from distlog.celery.bridge.sends import Sends, Writes
 from distlog.celery.bridge.task_queues import TaskQueue
-from distlog.celery.bridge.topics import FOREVER, ensure_topic, try_correction
+from distlog.celery.bridge.topics import FOREVER, ensure_topic, is_missing, try_correction
 from distlog.client import Client
-from distlog.client.admin import routing_of
-from distlog.client.forks import FORKS
-from distlog.errors import DistlogError, InvalidRequest
+from distlog.errors import DistlogError, InvalidRequest, NotAuthorized
 
 logger = logging.getLogger("distlog.client.celery")
 
@@ -31,10 +31,15 @@ CHECK_COUNT_MAX = 64
 class Broker:
     """Shared by the sessions with the same settings.  The methods raise NotDeclared."""
 
-    def __init__(self, client: Client, settings: protocol.Open) -> None:
-        self._client = client
+    def __init__(self, client: Client, settings: protocol.BrokerSettings, sends: Sends) -> None:
+        self.client = client
         self.settings = settings
+        self._sends = sends
         self.session_count = 0
+        # Another cluster answers at the client's addresses, so the sessions must end.
+        self.is_replaced = False
+        # Ends the sessions, with a reason.
+        self.endings: Listeners[[str]] = Listeners()
         # The program has begun to consume a task queue.
         self.is_worker = False
         self._bindings_topic = f"{settings.prefix}.bindings"
@@ -53,16 +58,33 @@ class Broker:
         """Check that the cluster answers, and read the bindings."""
         await self._check_bindings_topic()
         async with self._opening:
-            if self._bindings is None:
-                table = await self._client.table(self._bindings_topic)
-                self._bindings = Bindings(self._client, table)
+            is_first = self._bindings is None
+            if is_first:
+                table = await self.client.table(self._bindings_topic)
+                self._bindings = Bindings(self.client, table)
+                self._bindings.growths.append(self._note_growth)
                 self._checking = asyncio.create_task(self._check_topics())
-                return
-        # After a refused login, lookups fail until the table has read again.
-        await self._bindings.refresh()
+        if not is_first:
+            # After a refused login, lookups fail until the table has read again.
+            await self.bindings.refresh()
+        await self._mark_new_prefix()
+
+    async def _mark_new_prefix(self) -> None:
+        """Allow extra topics under a prefix that no program has used yet.
+
+        A worker of 0.5.0 leaves rows, and also the topic of the revocations.
+        """
+        is_new = self.bindings.is_empty and await is_missing(self.client, self.revocations.topic)
+        if is_new or self.bindings.has(EXTRA_TOPICS):
+            with contextlib.suppress(NotAuthorized):
+                await self.bindings.add(EXTRA_TOPICS)
+
+    def _note_growth(self, queue: str) -> None:
+        if queue in self._task_queues:
+            self._task_queues[queue].follow_topics()
 
     async def _ensure_bindings_topic(self) -> None:
-        await ensure_topic(self._client, self._bindings_topic, "compact", FOREVER)
+        await ensure_topic(self.client, self._bindings_topic, "compact", FOREVER)
 
     async def _check_bindings_topic(self) -> None:
         self._is_unsafe = not await try_correction(self._ensure_bindings_topic())
@@ -97,9 +119,12 @@ class Broker:
 
     def _task_queue(self, name: str) -> TaskQueue:
         if name not in self._task_queues:
-            queue = TaskQueue(self._client, self.settings, name, lambda: self.is_worker)
+            queue = TaskQueue(self.client, self.settings, self.bindings, name, self._is_worker)
             self._task_queues[name] = queue
         return self._task_queues[name]
+
+    def _is_worker(self) -> bool:
+        return self.is_worker
 
     async def declare_queue(self, request: protocol.DeclareQueue, owner: object) -> protocol.Counts:
         name = request.queue
@@ -112,8 +137,8 @@ class Broker:
                 await self.private.listen("direct")
             self.private.declare(name, owner, request.owner_pid)
         else:
-            await self._task_queue(name).ensure()
             await self.bindings.refresh()
+            await self._task_queue(name).ensure()
             await self.bindings.add("queue", name)
             self._declared.add(name)
             # Each sender and worker declares its queues at its start, and ignores the counts.
@@ -155,20 +180,24 @@ class Broker:
         if self._is_unsafe and request.task_id is not None and not self.is_worker:
             await self._ensure_bindings_topic()
             self._is_unsafe = False
-        if request.exchange:
-            await self._route(request)
-        elif request.routing_key in self._declared:
+        with self._sends.attempt(request) as writes:
+            if request.exchange:
+                await self._route(request, writes)
+            else:
+                await self._publish_by_name(request.routing_key, request, writes)
+
+    async def _publish_by_name(self, name: str, request: protocol.Publish, writes: Writes) -> None:
+        if name in self._declared:
             # kombu declares a queue only once.  If someone has deleted it since, it comes back, so
             # that no acknowledged task is dropped.
-            await self.bindings.add("queue", request.routing_key)
-            await self._task_queue(request.routing_key).publish(request)
-        elif await self.bindings.has_queue(request.routing_key):
-            await self._task_queue(request.routing_key).publish(request)
-        else:
+            await self.bindings.add("queue", name)
+        elif not await self.bindings.has_queue(name):
             self.private.refuse_stranded_task("direct", request)
-            await self.private.publish("direct", request)
+            await self.private.publish("direct", request, writes[""])
+            return
+        await self._task_queue(name).publish(request, writes[name])
 
-    async def _route(self, request: protocol.Publish) -> None:
+    async def _route(self, request: protocol.Publish, writes: Writes) -> None:
         kind = await self.bindings.kind_of(request.exchange)
         is_event = request.is_transient and kind == "topic"
         if not is_event:
@@ -178,7 +207,7 @@ class Broker:
         if not names:
             self.private.refuse_stranded_task(kind, request)
         for name in names:
-            await self._task_queue(name).publish(request)
+            await self._task_queue(name).publish(request, writes[name])
         if not self.bindings.has("private", request.exchange):
             if not names and request.task_id is not None:
                 logger.warning(
@@ -191,72 +220,14 @@ class Broker:
         if is_event:
             await self.private.publish_event(request)
         else:
-            await self.private.publish(kind, request)
+            await self.private.publish(kind, request, writes[""])
 
     async def close(self) -> None:
         if self._checking is not None:
             self._checking.cancel()
         if self._bindings is not None:
             self._bindings.close()
+        for queue in self._task_queues.values():
+            queue.close()
         self.revocations.close()
         await self.private.close()
-
-
-class Brokers:
-    """The brokers that have sessions or private queues, and their client."""
-
-    def __init__(self, settings: protocol.ClientSettings, *, is_in_program: bool = False) -> None:
-        # Whether the bridge is a thread of the program.
-        self._is_in_program = is_in_program
-        self._settings = settings
-        self.has_token_file = settings.token_file is not None
-        # Made by the first session, which can report an error in the settings.
-        self._client: Client | None = None
-        self._open: dict[protocol.Open, Broker] = {}
-
-    def acquire(self, settings: protocol.Open) -> Broker:
-        if self._client is None:
-            self._client = _client_of(self._settings)
-            if self._is_in_program:
-                routing_of(self._client).pool.avoids_grpcio = True
-                # At the exit, such a thread would end before the last acknowledgements reach it.
-                self._client.needs_group_thread = False
-        if settings not in self._open:
-            self._open[settings] = Broker(self._client, settings)
-        broker = self._open[settings]
-        broker.session_count += 1
-        return broker
-
-    async def release(self, broker: Broker) -> None:
-        broker.session_count -= 1
-        if not broker.session_count and not broker.private.by_name:
-            del self._open[broker.settings]
-            await broker.close()
-
-    async def close(self) -> None:
-        for broker in self._open.values():
-            await broker.close()
-        if self._client is not None:
-            await self._client.close()
-
-
-def _client_of(settings: protocol.ClientSettings) -> Client:
-    credentials = None
-    if (tls := settings.tls) is not None:
-        # Imported here, because the code for certificates slows the start.
-        with FORKS.lock:
-            from distlog.client.tls import tls_credentials
-
-        credentials = tls_credentials(tls.ca, tls.cert, tls.key)
-    # The bridge does not know the span of a send, so it adds nothing to the program's traces.
-    trace = sys.modules.get("opentelemetry.trace")
-    return Client(
-        settings.addresses,
-        timeout_s=settings.timeout_s,
-        credentials=credentials,
-        user=settings.user,
-        password=settings.password,
-        token_file=settings.token_file,
-        insecure_passwords=settings.insecure_passwords,
-        tracer_provider=None if trace is None else trace.NoOpTracerProvider(),
-    )

@@ -18,11 +18,20 @@ from datetime import timedelta
 
 import msgspec
 
+from distlog.base.listeners import Listeners
 from distlog.celery.bridge.bindings import matches, texts_in
-from distlog.celery.bridge.topics import ensure_topic
+from distlog.celery.bridge.topics import ensure_topic, raise_size_limit
 from distlog.celery.protocol import Counts, Publish
-from distlog.client import Client, Producer, Record
-from distlog.errors import DistlogError, InvalidRequest, OffsetOutOfRange, TopicNotFound
+from distlog.client import Client, NewRecord, Producer, Record
+from distlog.client.client import produce_once
+from distlog.client.producing.repeats import RepeatableWrite
+from distlog.errors import (
+    DistlogError,
+    InvalidRequest,
+    OffsetOutOfRange,
+    RecordTooLarge,
+    TopicNotFound,
+)
 
 logger = logging.getLogger("distlog.client.celery")
 
@@ -67,17 +76,17 @@ class PrivateQueue:
         # The sessions that use the queue.  It ends with the last of them, unless this process runs.
         self.owners: set[object] = set()
         self.owner_pid: int | None = None
-        self.consumer_count = 0
+        # One for each consumer.  Notified of each message, and of the failure.
+        self.consumers: Listeners[[]] = Listeners()
         self._jobs: deque[PrivateJob] = deque()
         self._size = 0
         self._has_overflowed = False
-        self._changed = asyncio.Event()
-        # The error for the consumers that wait; None while messages can come.
-        self._failure: DistlogError | None = None
+        # The error for the consumers; None while messages can come.
+        self.failure: DistlogError | None = None
 
     def put(self, job: PrivateJob, *, is_first: bool = False) -> None:
         while self._jobs and self._size + len(job.value) > QUEUE_SIZE_MAX:
-            self.pop(1)
+            self.take()
             if not self._has_overflowed:
                 self._has_overflowed = True
                 logger.warning("an unread queue drops its oldest messages queue=%r", self.name)
@@ -86,33 +95,31 @@ class PrivateQueue:
         else:
             self._jobs.append(job)
         self._size += len(job.value)
-        self._changed.set()
+        self.consumers.notify()
 
-    def pop(self, count_max: int) -> list[PrivateJob]:
-        jobs = [self._jobs.popleft() for _ in range(min(count_max, len(self._jobs)))]
-        self._size -= sum(len(job.value) for job in jobs)
-        return jobs
-
-    async def take(self, count_max: int) -> list[PrivateJob]:
-        while not self._jobs:
-            if self._failure is not None:
-                raise self._failure
-            self._changed.clear()
-            await self._changed.wait()
-        return self.pop(count_max)
+    def take(self) -> PrivateJob | None:
+        if not self._jobs:
+            return None
+        job = self._jobs.popleft()
+        self._size -= len(job.value)
+        return job
 
     def fail(self, error: DistlogError) -> None:
-        self._failure = error
-        self._changed.set()
+        self.failure = error
+        # A consumer that hears of the failure removes itself.
+        Listeners(self.consumers).notify()
 
     async def counts(self) -> Counts:
-        return Counts(len(self._jobs), self.consumer_count)
+        return Counts(len(self._jobs), len(self.consumers))
 
     async def unfinished_count(self) -> int:
         return len(self._jobs)
 
     async def purge(self) -> int:
-        return len(self.pop(len(self._jobs)))
+        count = len(self._jobs)
+        self._jobs.clear()
+        self._size = 0
+        return count
 
 
 class PrivateQueues:
@@ -131,7 +138,7 @@ class PrivateQueues:
     def declare(self, name: str, owner: object, owner_pid: int | None) -> None:
         queue = self.by_name.pop(name, None) or PrivateQueue(name)
         if len(self.by_name) >= QUEUE_COUNT_MAX:
-            unused = (each.name for each in self.by_name.values() if not each.consumer_count)
+            unused = (each.name for each in self.by_name.values() if not each.consumers)
             self.by_name.pop(next(unused, name), None)
         self.by_name[name] = queue
         queue.owners.add(owner)
@@ -198,16 +205,24 @@ class PrivateQueues:
         if request.task_id is None or kind == "fanout":
             return
         for queue in self._queues_for(request.exchange, kind, request.routing_key):
-            if not queue.consumer_count:
+            if not queue.consumers:
                 advice = "declare it without `exclusive`, `auto_delete` and `expires`"
                 problem = f"{queue.name!r} lives only in this program, and would lose the task"
                 raise InvalidRequest("queue", f"{problem}: {advice}")
 
-    async def publish(self, kind: str, request: Publish) -> None:
+    async def publish(self, kind: str, request: Publish, write: RepeatableWrite) -> None:
         topic = self._topics[kind]
+        record = NewRecord(request.value, _key(request))
         # Readers create the topic, so without it nobody waits for the message.
         with contextlib.suppress(TopicNotFound):
-            await self._client.produce(topic, request.value, key=_key(request), partition=0)
+            try:
+                await produce_once(self._client, write, topic, record, partition=0)
+            except RecordTooLarge:
+                # A reader of 0.5.0 may have created the topic.
+                found = await self._client.describe_topic(topic)
+                if not await raise_size_limit(self._client, found):
+                    raise
+                await produce_once(self._client, write, topic, record, partition=0)
 
     async def publish_event(self, request: Publish) -> None:
         """Send a message in order, but do not wait for the cluster, as the worker's loop would."""

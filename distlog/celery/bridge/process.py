@@ -12,13 +12,12 @@ import socket
 import msgspec
 import uvloop
 
-from distlog.celery.bridge.broker import Brokers
+from distlog.celery.bridge.brokers import Brokers
 from distlog.celery.bridge.session import serve
 from distlog.celery.protocol import SIZE, ClientSettings
 
 
 def main() -> None:
-    logging.basicConfig(format="[%(asctime)s: %(levelname)s/distlog] %(message)s")
     # The connections of all children add up here.
     _, descriptor_count_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     with contextlib.suppress(ValueError, OSError):
@@ -27,7 +26,12 @@ def main() -> None:
     control.setblocking(True)
     (size,) = SIZE.unpack(control.recv(SIZE.size, socket.MSG_WAITALL))
     settings = msgspec.msgpack.decode(control.recv(size, socket.MSG_WAITALL), type=ClientSettings)
-    uvloop.run(_accept(control, Brokers(settings)))
+    brokers = Brokers(settings)
+    logging.getLogger().addHandler(brokers.logs)
+    try:
+        uvloop.run(_accept(control, brokers))
+    finally:
+        brokers.logs.print_rest()
 
 
 async def _accept(control: socket.socket, brokers: Brokers) -> None:
@@ -36,6 +40,7 @@ async def _accept(control: socket.socket, brokers: Brokers) -> None:
         while True:
             data, descriptors, _, _ = await asyncio.to_thread(socket.recv_fds, control, 1, 2)
             if not data:
+                brokers.is_ending = True
                 break
             sockets = [socket.socket(fileno=each) for each in descriptors]
             sessions.create_task(serve(brokers, sockets))

@@ -38,7 +38,7 @@ class Revocations:
 
     def __init__(self, client: Client, prefix: str) -> None:
         self._client = client
-        self._topic = f"{prefix}.revoked"
+        self.topic = f"{prefix}.revoked"
         self._table: Table | None = None
         self._loading = asyncio.Lock()
         # The last read for jobs without a delay, and its start on the loop's clock.
@@ -47,7 +47,7 @@ class Revocations:
 
     async def add(self, request: protocol.Revoke) -> None:
         await self.ensure_topic()
-        async with self._client.producer(self._topic) as producer:
+        async with self._client.producer(self.topic) as producer:
             for key in (*map(str.encode, request.task_ids), *request.stamps):
                 await producer.produce(b"revoked", key=key)
 
@@ -56,7 +56,7 @@ class Revocations:
         async with self._loading:
             await try_correction(self.ensure_topic())
             if self._table is None:
-                self._table = await self._client.table(self._topic)
+                self._table = await self._client.table(self.topic)
             else:
                 await self._table.latest(b"any")
 
@@ -108,7 +108,7 @@ class Revocations:
         return False
 
     async def ensure_topic(self) -> None:
-        await ensure_topic(self._client, self._topic, "compact,delete", KEPT)
+        await ensure_topic(self._client, self.topic, "compact,delete", KEPT)
 
     def close(self) -> None:
         if self._reading is not None:

@@ -4,146 +4,183 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Container, Iterator
 
-from distlog.celery.bridge.failures import failure_of
+from distlog.base.listeners import Listeners
 from distlog.celery.bridge.private_queues import PrivateJob, PrivateQueue
 from distlog.celery.bridge.revocations import Revocations
 from distlog.celery.bridge.task_queues import TAKE_TIMEOUT_S, TaskQueue
-from distlog.celery.protocol import Action, Delivery, Settle, frame
-from distlog.client import Job, QueueWorker
-from distlog.errors import DistlogError
-
-TAKE_COUNT_MAX = 500
-# The limit for a consumer that sets none.  A worker of distlog holds no more jobs either.
-PREFETCH_COUNT_MAX = 8000
+from distlog.celery.protocol import Action, Delivery, Settle
+from distlog.client import Job
+from distlog.client.consuming.job import ACCEPTED
+from distlog.client.consuming.queue_session import QueueSession
+from distlog.errors import DistlogError, OutcomeUnknown
 
 
 class Subscription:
-    """Delivers the jobs of a task queue's worker, or of a private queue."""
+    """Takes jobs from a task queue or a private queue, and gives each one a tag."""
 
-    def __init__(
-        self,
-        consumer_id: int,
-        source: QueueWorker | PrivateQueue,
-        revocations: Revocations,
-        tags: Iterator[int],
-    ) -> None:
+    def __init__(self, consumer_id: int, revocations: Revocations, tags: Iterator[int]) -> None:
         self._consumer_id = consumer_id
-        self._source = source
         self._revocations = revocations
         self._tags = tags
+        # Set by `open`.
+        self._queue: TaskQueue | PrivateQueue
+        self._source: QueueSession | PrivateQueue
         # By tag, in the order of delivery.
-        self._held: dict[int, Job | PrivateJob] = {}
-        self._prefetch_count = 0
-        self._room_changed = asyncio.Event()
-        # None if the consumer asks for each message.
-        self._pushing: asyncio.Task[None] | None = None
+        self.held: dict[int, Job | PrivateJob] = {}
+        # Notified when a job may wait, when `held` has shrunk, and when the locks have news.
+        self.changes: Listeners[[Subscription]] = Listeners()
+        self._changed = asyncio.Event()
+        # Whether the consumer gets its messages without asking for each one.
+        self._consumes = False
+        self._is_stopped = False
         self._is_cancelled = False
+
+    async def open(
+        self, queue: TaskQueue | PrivateQueue, *, consumes: bool, is_one_of_many: bool
+    ) -> None:
+        self._queue = queue
+        self._consumes = consumes
+        if isinstance(queue, TaskQueue):
+            await self._revocations.load()
+            self._source = await queue.open_session(
+                self._notify, reads_ahead=consumes, is_one_of_many=is_one_of_many
+            )
+        else:
+            self._source = queue
+            if consumes:
+                queue.consumers.append(self._notify)
+
+    def _notify(self) -> None:
+        self._changed.set()
+        self.changes.notify(self)
 
     @property
     def is_finished(self) -> bool:
-        return self._is_cancelled and not self._held
+        return self._is_cancelled and not self.held
 
     @property
-    def _room(self) -> int:
-        return max(0, (self._prefetch_count or PREFETCH_COUNT_MAX) - len(self._held))
+    def failure(self) -> Exception | None:
+        """The error after which no more jobs come."""
+        return None if self._is_stopped else self._source.failure
 
-    def set_prefetch(self, count: int) -> None:
-        self._prefetch_count = count
-        self._room_changed.set()
+    @property
+    def has_lost_lock(self) -> bool:
+        return isinstance(self._source, QueueSession) and self._source.has_lost_lock
 
-    def start(self, tasks: asyncio.TaskGroup, writer: asyncio.StreamWriter) -> None:
-        self._pushing = tasks.create_task(self._push(writer))
+    @property
+    def has_doubt(self) -> bool:
+        """Whether another worker may get a job that this consumer has."""
+        session = self._source
+        if not isinstance(session, QueueSession) or not session.has_doubt:
+            return False
+        shards = {job.shard for job in self.held.values() if isinstance(job, Job)}
+        return any(map(session.is_in_doubt, shards))
+
+    # --- Taking ---
+
+    def want(self, count: int) -> None:
+        """Ask the cluster for this many jobs, instead of the earlier number."""
+        if isinstance(self._source, QueueSession):
+            self._source.want(count)
+
+    def return_prefetched(self) -> None:
+        if isinstance(self._source, QueueSession):
+            self._source.return_prefetched()
+
+    def take(self) -> int | None:
+        """Hold a job that has arrived, and return its tag."""
+        job = None if self._is_stopped else self._source.take()
+        if job is None:
+            return None
+        tag = next(self._tags)
+        self.held[tag] = job
+        return tag
+
+    async def get(self) -> int | None:
+        """Like `take`, but ask the cluster."""
         if isinstance(self._source, PrivateQueue):
-            self._source.consumer_count += 1
-
-    async def _push(self, writer: asyncio.StreamWriter) -> None:
+            return self.take()
+        # The count must include the jobs that were just requeued.
+        await self._source.flush()
+        if not (await self._queue.counts()).message_count:
+            return None
+        self.want(1)
         try:
-            while True:
-                while not self._room:
-                    self._room_changed.clear()
-                    await self._room_changed.wait()
-                jobs = await self._source.take(min(self._room, TAKE_COUNT_MAX))
-                # The prefetch count may have shrunk meanwhile.
-                for job in jobs[self._room :][::-1]:
-                    job.give_back()
-                deliveries = await self._hold(jobs[: self._room])
-                if writer.is_closing():
-                    return
-                writer.write(b"".join(map(frame, deliveries)))
-                await writer.drain()
-        except DistlogError as error:
-            if not writer.is_closing():
-                writer.write(frame(failure_of(error)))
-        except ConnectionError:
-            # The session notices the end of its connection too.
-            pass
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(TAKE_TIMEOUT_S):
+                    while not self._source.has_news:
+                        self._changed.clear()
+                        await self._changed.wait()
+            return self.take()
+        finally:
+            self.want(0)
 
-    async def get(self, queue: TaskQueue | PrivateQueue) -> Delivery | None:
-        """Return the next job of the queue; None if none waits."""
-        deliveries = []
-        if isinstance(queue, PrivateQueue):
-            deliveries = await self._hold(queue.pop(1))
-        elif isinstance(self._source, QueueWorker):
-            # The count must include the jobs that were just requeued.
-            await self._source.flush()
-            if (await queue.counts()).message_count:
-                deliveries = await self._hold(await self._source.take(1, timeout_s=TAKE_TIMEOUT_S))
-        return deliveries[0] if deliveries else None
+    def delivery(self, tag: int) -> Delivery:
+        job = self.held[tag]
+        is_revoked = isinstance(job, Job) and self._revocations.covers(job)
+        # A null value is no plain `bytes`, which the encoder needs.
+        return Delivery(self._consumer_id, tag, job.value or b"", job.attempt, is_revoked)
 
-    async def _hold(self, jobs: Sequence[Job | PrivateJob]) -> list[Delivery]:
-        tagged = {next(self._tags): job for job in jobs}
-        self._held.update(tagged)
-        if tasks := [job for job in jobs if isinstance(job, Job)]:
-            await self._revocations.catch_up(tasks)
-        deliveries = []
-        for tag, job in tagged.items():
-            is_revoked = isinstance(job, Job) and self._revocations.covers(job)
-            # A null value is no plain `bytes`, which the encoder needs.
-            value = job.value or b""
-            deliveries.append(Delivery(self._consumer_id, tag, value, job.attempt, is_revoked))
-        return deliveries
+    # --- Settling ---
 
     def settle(self, request: Settle) -> None:
-        job = self._held.pop(request.tag, None)
-        self._room_changed.set()
+        job = self.held.pop(request.tag, None)
         if job is None:
             return
-        match request.action:
-            case Action.ACCEPT:
+        self._notify()
+        match request.action, self._source:
+            case Action.ACCEPT_LATE, QueueSession() as session if isinstance(job, Job):
+                session.settle(job, ACCEPTED, may_linger=True)
+            case Action.ACCEPT | Action.ACCEPT_LATE, _:
                 job.accept()
-            case Action.REQUEUE:
+            case Action.REQUEUE, _:
                 job.retry(0, request.reason)
-            case Action.REJECT:
+            case Action.REJECT, _:
                 job.reject(request.reason)
-            case Action.GIVE_BACK:
+            case Action.GIVE_BACK, _:
                 job.give_back()
 
-    def cancel(self, last_tag: int) -> None:
-        """Deliver nothing more, and give back the jobs after `last_tag`."""
-        self._stop()
-        for tag in [each for each in reversed(self._held) if each > last_tag]:
-            # A worker that has failed has lost its jobs already.
-            with contextlib.suppress(DistlogError):
-                self._held.pop(tag).give_back()
-
-    def _stop(self) -> None:
+    def cancel(self, last_tag: int, running_tags: Container[int] = ()) -> None:
+        """Deliver nothing more, and give back the jobs after `last_tag` that do not run."""
+        self.stop()
         self._is_cancelled = True
-        if isinstance(self._source, QueueWorker):
+        for tag in [each for each in reversed(self.held) if each > last_tag]:
+            if tag not in running_tags:
+                # A worker that has failed has lost its jobs already.
+                with contextlib.suppress(DistlogError):
+                    self.held.pop(tag).give_back()
+        self._notify()
+
+    def stop(self) -> None:
+        if self._is_stopped:
+            return
+        self._is_stopped = True
+        if isinstance(self._source, QueueSession):
             self._source.stop()
-        elif self._pushing is not None:
-            self._source.consumer_count -= 1
-        if self._pushing is not None:
-            self._pushing.cancel()
-            self._pushing = None
+        elif self._consumes:
+            self._source.consumers.remove(self._notify)
+
+    async def store_outcomes(self, goes_on: Callable[[], bool]) -> None:
+        """Wait for the end of an outage that holds outcomes back, as long as `goes_on` says so."""
+        session = self._source
+        while isinstance(session, QueueSession) and not session.has_left and goes_on():
+            try:
+                await session.flush()
+            except OutcomeUnknown:
+                continue
+            except DistlogError:
+                # The session has ended, and has warned of its outcomes.
+                pass
+            return
 
     async def close(self) -> None:
         """Leave the queue.  A consumer that still has jobs did not cancel them, so it crashed."""
-        self._stop()
+        self.stop()
         if isinstance(self._source, PrivateQueue):
             self.cancel(last_tag=0)
-        elif self._held:
+        elif self.held:
             await self._source.abort()
         else:
             await self._source.close()

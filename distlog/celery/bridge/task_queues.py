@@ -1,34 +1,41 @@
-"""The queues that workers share.  Each is a topic, and a queue of distlog with the same name."""
+"""The queues that workers share.  Each is a queue of distlog, with the name of its first topic."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import hashlib
 import logging
 import math
-import re
-from collections.abc import AsyncIterator, Callable
-from functools import partial
+from collections.abc import Awaitable, Callable, Mapping
+from typing import TypeVar
+from weakref import WeakSet
 
+from distlog.celery.bridge.bindings import EXTRA_TOPICS, Bindings
+from distlog.celery.bridge.extra_topics import priority_of, suffix_for
+from distlog.celery.bridge.queue_topics import QueueTopics
 from distlog.celery.bridge.revocations import STAMP_HEADER
-from distlog.celery.bridge.topics import adopt_topic, matches_retention, try_correction
-from distlog.celery.protocol import Counts, Open, Publish
-from distlog.client import Client, QueueDescription, QueueWorker
-from distlog.client.admin import shards_of_topic
+from distlog.celery.bridge.topics import is_missing
+from distlog.celery.once import warn_once
+from distlog.celery.protocol import BrokerSettings, Counts, Publish
+from distlog.client import Client, NewRecord, QueueDescription, QueueOptions, QueueWorker
+from distlog.client.arguments import header_pairs
+from distlog.client.client import produce_once, session_to_steer
+from distlog.client.consuming.queue_session import QueueSession
+from distlog.client.delays import delayed
+from distlog.client.producing.repeats import RepeatableWrite
 from distlog.errors import (
+    DistlogError,
     GroupNotEmpty,
     GroupNotFound,
     InvalidRequest,
     NotAuthorized,
-    ShardUnavailable,
     TopicNotFound,
 )
 
 logger = logging.getLogger("distlog.client.celery")
 
-UNUSUAL = re.compile(r"[^A-Za-z0-9._-]")
-NAME_LENGTH_MAX = 150
+Result = TypeVar("Result")
+
 # The prefetch counts of all workers add up, so a queue gets the highest limit of locks.
 LOCK_COUNT_MAX = 10_000
 # Celery acknowledges tasks one by one, and a request for each would cost more than a quick task.
@@ -36,171 +43,237 @@ LINGER_S = 0.02
 PURGE_STEP_COUNT = 2000
 # How long to wait for a job that the leader has counted.  A new leader holds jobs back for 3 s.
 TAKE_TIMEOUT_S = 4.0
-# How long a step of a declaration or a join waits for further shards.
-SHARD_TIMEOUT_S = 2.0
-TRIMS_FINISHED = "distlog.trim.finished.enable"
+# The pause after a failed search for the queue's new topics.
+FOLLOW_PAUSE_S = 1.0
 
 
 class TaskQueue:
     """One queue.  Its tasks and their progress are in the cluster."""
 
     def __init__(
-        self, client: Client, settings: Open, name: str, is_worker: Callable[[], bool]
+        self,
+        client: Client,
+        settings: BrokerSettings,
+        bindings: Bindings,
+        name: str,
+        is_worker: Callable[[], bool],
     ) -> None:
-        self._is_worker = is_worker
         self._client = client
         self._settings = settings
-        self._topic = f"{settings.prefix}.queue.{topic_part(name)}"
-        self._dead_letters = f"{settings.prefix}.dead.{topic_part(name)}"
-        # The configs that each topic needs, whatever the app asks for.
-        self._needed_configs = {
-            self._dead_letters: {"errors.deadletterqueue.group.enable": "true"},
-            # While the nodes do not know the queue, any consumer group of the topic could otherwise
-            # have the waiting tasks trimmed.
-            self._topic: {"distlog.trim.finished.queue": self._topic},
-        }
-        # The last check found settings that can lose tasks, and could not correct them.
-        self._is_unsafe = False
+        self._bindings = bindings
+        self._name = name
+        self._is_worker = is_worker
+        self._topics = QueueTopics(client, settings, name)
+        self._group = self._topics.first
+        # The suffixes of the extra topics that this program has prepared for its tasks.
+        self._prepared: set[str] = set()
+        # The sessions of this program's consumers, and the task that gives them new topics.
+        self._sessions: WeakSet[QueueSession] = WeakSet()
+        self._following: asyncio.Task[None] | None = None
+
+    # --- Declaring ---
 
     async def ensure(self) -> None:
         """Create the topics and the queue if they are missing, and correct their settings."""
-        if await self._is_missing(self._topic):
-            await self._create(self._dead_letters)
-            await self._create(self._topic)
-        async with self._unless_a_shard_is_down():
-            await self._correct_settings()
-            # Join once, so that counts and alerts also cover a queue that never had a worker.
+        await self._topics.create_missing()
+        async with self._topics.unless_a_shard_is_down():
+            await self._topics.correct_all(list(self._extra_topics()))
             with contextlib.suppress(NotAuthorized):
-                if await self._describe() is None:
-                    worker = await self.join()
-                    await worker.close()
-
-    async def _correct_settings(self) -> None:
-        """Make the existing topics keep their records, or log why this program cannot."""
-        self._is_unsafe = not await try_correction(self._correct_topic(self._topic))
-        await try_correction(self._correct_topic(self._dead_letters))
+                if (queue := await self._describe()) is None:
+                    # Join once, so that counts and alerts also cover a queue without a worker.
+                    await (await self.join()).close()
+                    return
+                # The bindings may have lost these rows.
+                for suffix in map(self._topics.suffix_of, queue.topics):
+                    if suffix and priority_of(suffix, self._settings) is not None:
+                        await self._bindings.add("topic", self._name, suffix)
 
     async def check(self) -> None:
-        """Correct the settings, and restore a deleted topic of dead letters."""
-        await self._correct_settings()
-        if not await self._is_missing(self._topic):
-            await self._restore_dead_letters()
-
-    async def _restore_dead_letters(self) -> None:
-        # Operators delete this topic to discard the letters.  The client would create it again, but
-        # with the nodes' default retention.
-        if await self._is_missing(self._dead_letters):
-            async with self._unless_a_shard_is_down():
-                await self._create(self._dead_letters)
-
-    @contextlib.asynccontextmanager
-    async def _unless_a_shard_is_down(self) -> AsyncIterator[None]:
-        """Leave the body with a warning if a further shard of the queue does not answer."""
-        has_shards = any(await shards_of_topic(self._client, self._topic))
-        try:
-            async with asyncio.timeout(SHARD_TIMEOUT_S if has_shards else None):
-                yield
-        except (TimeoutError, ShardUnavailable):
-            logger.warning(
-                "a shard does not answer: see `distlog shard list` queue=%s", self._topic
-            )
+        """Correct the settings, restore deleted dead letters, and look for new topics."""
+        await self._topics.correct_all(list(self._extra_topics()))
+        if not await is_missing(self._client, self._topics.first):
+            await self._topics.restore_dead_letters()
+        self.follow_topics()
 
     async def _describe(self) -> QueueDescription | None:
-        """Describe the queue; None if the nodes do not know that it reads the topic."""
+        """Describe the queue; None if the nodes do not know that it reads the first topic."""
         try:
-            queue = await self._client.describe_queue(self._topic)
+            queue = await self._client.describe_queue(self._group)
         except GroupNotFound:
             return None
-        return queue if queue.partitions else None
+        return queue if self._topics.first in queue.topics else None
 
-    async def _is_missing(self, topic: str) -> bool:
+    def _extra_topics(self) -> dict[str, int]:
+        """Return the priority of each extra topic in the bindings."""
+        return {
+            self._topics.with_suffix(suffix): priority
+            for suffix in self._bindings.suffixes_of(self._name)
+            if suffix and (priority := priority_of(suffix, self._settings)) is not None
+        }
+
+    async def _existing_topics(self) -> dict[str, int]:
+        """Return the priority of the first topic, and of each extra topic that was not deleted."""
+        found = {self._topics.first: 0}
+        for topic, priority in self._extra_topics().items():
+            if not await is_missing(self._client, topic):
+                found[topic] = priority
+        return found
+
+    # --- Sending ---
+
+    async def publish(self, request: Publish, write: RepeatableWrite) -> None:
+        """Store a task.  Outside workers, raises InvalidRequest if the topic could lose it."""
+        headers = [(STAMP_HEADER, each) for each in request.stamps]
+        if request.due_ms is not None:
+            headers = list(header_pairs(delayed(headers, None, request.due_ms)))
+        key = request.task_id.encode() if request.task_id else None
+        record = NewRecord(request.value, key, tuple(headers))
         try:
-            await shards_of_topic(self._client, topic)
+            await produce_once(self._client, write, await self._topic_for(request), record)
         except TopicNotFound:
+            self._prepared.clear()
+            await self.ensure()
+            await produce_once(self._client, write, await self._topic_for(request), record)
+
+    async def _topic_for(self, request: Publish) -> str:
+        suffix = suffix_for(request, self._settings)
+        if suffix and not (self._has_extra_topics() and await self._prepare(suffix)):
+            suffix = ""
+        topic = self._topics.with_suffix(suffix)
+        if topic in self._topics.unsafe and not self._is_worker():
+            await self._topics.correct(topic)
+        return topic
+
+    def _has_extra_topics(self) -> bool:
+        if self._settings.extra_topics is not None:
+            return self._settings.extra_topics
+        if self._bindings.has(EXTRA_TOPICS):
             return True
+        warn_once(
+            "priorities are ignored, and long delays keep finished tasks on disk, because workers "
+            "of 0.5.0 may use this prefix: when all are upgraded, set the transport option "
+            "extra_topics=True prefix=%s",
+            self._settings.prefix,
+        )
         return False
 
-    async def _create(self, topic: str) -> None:
-        await self._client.create_topic(
-            topic,
-            partition_count=self._settings.partition_count,
-            # The nodes' default retention would delete waiting tasks.
-            retention_age_ms=0,
-            retention_size=0,
-            configs=self._configs_of(topic),
-            exist_ok=True,
-        )
+    async def _prepare(self, suffix: str) -> bool:
+        """Make the workers read an extra topic.  Return False if the task cannot wait there."""
+        if suffix not in self._prepared:
+            try:
+                async with self._topics.unless_a_shard_is_down():
+                    await self._add_topic(suffix)
+                    self._prepared.add(suffix)
+            except NotAuthorized as error:
+                text = "a task loses its priority, or keeps finished tasks on disk problem=%r"
+                warn_once(text, str(error))
+        if suffix not in self._prepared:
+            return False
+        # Another program may have deleted the queue and its rows.
+        await self._bindings.add("topic", self._name, suffix)
+        return True
 
-    async def _correct_topic(self, topic: str) -> None:
-        with contextlib.suppress(TopicNotFound):
-            found = await self._client.describe_topic(topic)
-            has_configs = self._needed_configs[topic].items() <= found.configs.items()
-            if has_configs and matches_retention(found):
-                return
-            was_set_up = has_configs and TRIMS_FINISHED in found.configs
-            if not was_set_up:
-                await adopt_topic(self._client, topic, self._configs_of(topic))
-            elif topic == self._topic:
-                # Operators may change its other settings, and the retention of the dead letters.
-                await adopt_topic(self._client, topic, {})
+    async def _add_topic(self, suffix: str) -> None:
+        topic = self._topics.with_suffix(suffix)
+        if await is_missing(self._client, topic):
+            topic_id = await self._topics.create_extra(topic)
+            # The row of a deleted topic may be left.  Workers notice only a change.
+            await self._bindings.add("topic", self._name, suffix, value=b"%d" % topic_id)
+        else:
+            await self._topics.correct_all([topic])
+        with contextlib.suppress(NotAuthorized):
+            queue = await self._describe()
+            if queue is not None and topic not in queue.topics:
+                # The counts must cover the topic.  The workers decide the queue's settings.
+                options = self._options(queue.configs)
+                async with self._client.queue(topic, group=self._group, **options):
+                    pass
 
-    def _configs_of(self, topic: str) -> dict[str, str]:
-        given = dict(self._settings.topic_configs)
-        if topic == self._dead_letters:
-            # After the queue's deletion, any reader of the letters would have them trimmed.
-            given[TRIMS_FINISHED] = "false"
-        return {TRIMS_FINISHED: "true", **given, **self._needed_configs[topic]}
+    # --- Working ---
 
-    async def publish(self, request: Publish) -> None:
-        """Store a task.  Outside workers, raises InvalidRequest if the topic could lose it."""
-        if self._is_unsafe and not self._is_worker():
-            await self._correct_topic(self._topic)
-            self._is_unsafe = False
-        produce = partial(
-            self._client.produce,
-            self._topic,
-            request.value,
-            key=request.task_id.encode() if request.task_id else None,
-            headers=[(STAMP_HEADER, each) for each in request.stamps],
-            deliver_at_ms=request.due_ms,
-        )
-        try:
-            await produce()
-        except TopicNotFound:
-            await self.ensure()
-            await produce()
-
-    async def join(self, *, reads_ahead: bool = False) -> QueueWorker:
-        """Return a new worker, which keeps its jobs for as long as it reaches the cluster."""
-        await self._restore_dead_letters()
-        worker = self._client.queue(
-            self._topic,
-            group=self._topic,
-            dead_letters=self._dead_letters,
+    def _options(self, configs: Mapping[str, str], *, reads_ahead: bool = False) -> QueueOptions:
+        """Return the options of a worker that keeps its jobs as long as it reaches the cluster."""
+        return QueueOptions(
+            dead_letters=self._topics.dead_letters,
             attempts=self._settings.attempts,
             lock_s=self._settings.lock_s,
             time_limit_s=math.inf,
             outage_timeout_s=math.inf,
             prefetch=None if reads_ahead else 0,
             linger_s=LINGER_S,
-            configs={"share.partition.max.record.locks": LOCK_COUNT_MAX},
+            configs={"share.partition.max.record.locks": LOCK_COUNT_MAX, **configs},
         )
+
+    async def join(self) -> QueueWorker:
+        """Return a new worker for a short job of the bridge itself."""
+        await self._topics.restore_dead_letters()
+        topics = list(await self._existing_topics())
+        worker = self._client.queue(topics, group=self._group, **self._options({}))
+        return await self._joined(worker.__aenter__())
+
+    async def open_session(
+        self, on_change: Callable[[], object], *, reads_ahead: bool, is_one_of_many: bool
+    ) -> QueueSession:
+        """Return the session of a consumer, which also gets the queue's later topics."""
+        await self._topics.restore_dead_letters()
+        topics = await self._existing_topics()
+        options = self._options({}, reads_ahead=reads_ahead)
+        session = session_to_steer(self._client, list(topics), self._group, options, on_change)
+        session.is_one_of_many = is_one_of_many
+        session.read_topics(topics)
         try:
-            return await worker.__aenter__()
+            await self._joined(session.join())
+        except BaseException:
+            await session.close()
+            raise
+        self._sessions.add(session)
+        # A topic may have come during the join.
+        self.follow_topics()
+        return session
+
+    async def _joined(self, joining: Awaitable[Result]) -> Result:
+        try:
+            return await joining
         except InvalidRequest as error:
             if error.field == "dead letters":
                 # The nodes name only one wrong setting.  This error has the whole command.
-                await self._correct_topic(self._dead_letters)
+                await self._topics.correct(self._topics.dead_letters)
             raise
+
+    def follow_topics(self) -> None:
+        """Let the consumers read the queue's present topics."""
+        self.close()
+        if self._sessions:
+            self._following = asyncio.create_task(self._follow_topics())
+
+    async def _follow_topics(self) -> None:
+        while sessions := [each for each in self._sessions if not each.is_stopped]:
+            try:
+                topics = await self._existing_topics()
+            except DistlogError as error:
+                logger.debug("cannot find a queue's topics yet problem=%r", str(error))
+                await asyncio.sleep(FOLLOW_PAUSE_S)
+                continue
+            for session in sessions:
+                if list(topics) != session.settings.topics:
+                    session.read_topics(topics)
+            return
+
+    def close(self) -> None:
+        if self._following is not None:
+            self._following.cancel()
+
+    # --- Counting and removing ---
 
     async def counts(self) -> Counts:
         if queue := await self._describe():
             return Counts(queue.waiting_count, queue.worker_count)
-        return Counts((await self._client.describe_topic(self._topic)).record_count, 0)
+        topics = [await self._client.describe_topic(each) for each in await self._existing_topics()]
+        return Counts(sum(each.record_count for each in topics), 0)
 
     async def counts_or_zeros(self) -> Counts:
         """Return zeros if a further shard of the queue does not answer."""
-        async with self._unless_a_shard_is_down():
+        async with self._topics.unless_a_shard_is_down():
             return await self.counts()
         return Counts(0, 0)
 
@@ -214,26 +287,34 @@ class TaskQueue:
 
         A trim would be simpler, but would lose the tasks that workers have and then requeue.
         """
+        await self._bindings.refresh()
         count = await self.unfinished_count()
         if not count:
             return 0
         try:
-            await self._client.configure_queue(self._topic)
-            await self._client.reset_queue(self._topic, "latest", topic=self._topic)
+            await self._client.configure_queue(self._group)
+            for topic in await self._existing_topics():
+                await self._client.reset_queue(self._group, "latest", topic=topic)
         except (GroupNotEmpty, NotAuthorized):
             return await self._accept_waiting()
         return count
 
     async def _accept_waiting(self) -> int:
-        found = await self._client.describe_topic(self._topic)
-        ends = {each.partition: each.high_watermark for each in found.partitions}
+        ends = {
+            (topic, each.partition): each.high_watermark
+            for topic in await self._existing_topics()
+            for each in (await self._client.describe_topic(topic)).partitions
+        }
         async with await self.join() as worker:
-            while (await self.counts()).message_count:
+            # The topics take turns, so a topic with only new tasks must not end the purge.
+            idle_count = 0
+            while idle_count < len(worker.topics) and (await self.counts()).message_count:
                 jobs = await worker.take(PURGE_STEP_COUNT, timeout_s=TAKE_TIMEOUT_S)
                 # The end of the block gives back the tasks that were sent during the purge.
-                old = [job for job in jobs if job.offset < ends.get(job.partition, 0)]
-                if not old:
+                old = [job for job in jobs if job.offset < ends.get((job.topic, job.partition), 0)]
+                if not jobs:
                     break
+                idle_count = 0 if old else idle_count + 1
                 for job in old:
                     job.accept()
                 await worker.flush()
@@ -241,15 +322,10 @@ class TaskQueue:
 
     async def delete(self) -> None:
         """Delete the tasks, but keep the dead letters."""
-        with contextlib.suppress(TopicNotFound):
-            await self._client.delete_topic(self._topic)
+        self.close()
+        await self._bindings.refresh()
+        for topic in (*self._extra_topics(), self._topics.first):
+            with contextlib.suppress(TopicNotFound):
+                await self._client.delete_topic(topic)
         with contextlib.suppress(GroupNotFound, GroupNotEmpty):
-            await self._client.delete_queue(self._topic)
-
-
-def topic_part(queue: str) -> str:
-    """Return a queue's name in a form that topics allow.  Different names stay different."""
-    plain = UNUSUAL.sub("_", queue)[:NAME_LENGTH_MAX]
-    if plain == queue:
-        return queue
-    return f"{plain}-{hashlib.sha256(queue.encode()).hexdigest()[:12]}"
+            await self._client.delete_queue(self._group)

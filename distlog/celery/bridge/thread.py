@@ -16,7 +16,7 @@ from weakref import WeakSet
 
 # The client would import the channel at its first call, and so again in each forked sender.
 import distlog.client.transport.h2_channel  # noqa: F401
-from distlog.celery.bridge.broker import Brokers
+from distlog.celery.bridge.brokers import Brokers
 from distlog.celery.bridge.session import serve
 from distlog.celery.protocol import END_TIMEOUT_S, ClientSettings
 from distlog.client.callback_thread import CallbackThread
@@ -70,6 +70,7 @@ class BridgeThread:
         session.add_done_callback(self._sessions.discard)
 
     async def _close(self) -> None:
+        self._brokers.is_ending = True
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(END_TIMEOUT_S):
                 await asyncio.gather(*self._sessions)

@@ -6,7 +6,9 @@ import logging
 from collections.abc import Awaitable
 from datetime import timedelta
 
+from distlog.celery.once import warn_once
 from distlog.client import Client, TopicRange
+from distlog.client.admin import shards_of_topic
 from distlog.errors import InvalidRequest, NotAuthorized, TopicNotFound
 
 logger = logging.getLogger("distlog.client.celery")
@@ -15,6 +17,18 @@ FOREVER = timedelta(0)
 MILLISECOND = timedelta(milliseconds=1)
 # Nodes free only whole segments.
 SEGMENT_SIZE = 8 << 20
+# The nodes' default limit for a record, and the highest limit that a topic can set.
+DEFAULT_RECORD_SIZE_MAX = 1 << 20
+RECORD_SIZE_MAX = 7 << 20
+
+
+async def is_missing(client: Client, topic: str) -> bool:
+    """Tell whether a topic is missing, even if one of its shards is down."""
+    try:
+        await shards_of_topic(client, topic)
+    except TopicNotFound:
+        return True
+    return False
 
 
 async def ensure_topic(client: Client, topic: str, policy: str, age: timedelta) -> None:
@@ -29,6 +43,7 @@ async def ensure_topic(client: Client, topic: str, policy: str, age: timedelta) 
             retention_age_ms=age,
             retention_size=0,
             segment_size_max=SEGMENT_SIZE,
+            record_size_max=record_size_max(client),
             # Queues need shard 0 anyway.  Any other shard would be a second cause of outages.
             shards=0,
             exist_ok=True,
@@ -37,6 +52,26 @@ async def ensure_topic(client: Client, topic: str, policy: str, age: timedelta) 
         # The topics that are not compacted hold only passing messages.
         if "compact" in policy and not matches_retention(found, policy, age):
             await adopt_topic(client, topic, {}, policy, age)
+        if "compact" not in policy:
+            await raise_size_limit(client, found)
+
+
+def record_size_max(client: Client) -> int:
+    """Return the limit for the messages of a new topic; 0 if the operator has chosen the nodes'."""
+    return RECORD_SIZE_MAX if client.record_size_max == DEFAULT_RECORD_SIZE_MAX else 0
+
+
+async def raise_size_limit(client: Client, topic: TopicRange) -> bool:
+    """Allow large messages in a topic from 0.5.0, or log the command.  Tell whether it changed."""
+    if topic.record_size_max or not record_size_max(client):
+        return False
+    try:
+        await client.configure_topic(topic.name, record_size_max=RECORD_SIZE_MAX)
+    except NotAuthorized:
+        command = f"distlog topic configure {topic.name} --record-size-max 7MiB"
+        warn_once("messages above 1 MiB fail until an administrator runs `%s`", command)
+        return False
+    return True
 
 
 async def try_correction(correction: Awaitable[None]) -> bool:

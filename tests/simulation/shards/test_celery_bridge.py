@@ -7,7 +7,8 @@ import pytest
 
 from distlog.celery.bridge.broker import CHECK_INTERVAL_S, Broker
 from distlog.celery.bridge.revocations import WAIT_MAX_S
-from distlog.celery.protocol import Bind, DeclareQueue, Open, Publish, Revoke
+from distlog.celery.bridge.sends import Sends
+from distlog.celery.protocol import Bind, BrokerSettings, DeclareQueue, Publish, Revoke
 from distlog.errors import ShardUnavailable
 from tests.simulation.queues.jobs import EAGER
 from tests.simulation.shards.python_clients import any_client, client_at
@@ -16,14 +17,14 @@ from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
 from tests.support.stories import followers
 
-SETTINGS = Open("app", 3, 30.0, 2, (("distlog.shards", "all"),))
+SETTINGS = BrokerSettings("app", 3, 30.0, 2, (("distlog.shards", "all"),))
 ROUTED = Publish("x", "video.cut", b"task", "a", None, [], False)
 
 
 @asynccontextmanager
 async def new_program(shards, machine=None):
     async with client_at(machine or shards[0].used()[0]) as client:
-        broker = Broker(client, SETTINGS)
+        broker = Broker(client, SETTINGS, Sends())
         try:
             yield broker
         finally:

@@ -152,7 +152,7 @@ def test_refusals_keep_the_connection(connection):
     with pytest.raises(PreconditionFailed, match="30 days"):
         send(connection, 1, headers=delayed(days=31))
     with pytest.raises(PreconditionFailed, match="RECORD_TOO_LARGE"):
-        send(connection, "x" * (2 << 20))
+        send(connection, "x" * (8 << 20))
     send(connection, 1)
     with pytest.raises(PreconditionFailed, match="not empty"):
         JOBS(connection).delete(if_empty=True)

@@ -4,7 +4,7 @@ import pytest
 from kombu import Connection
 
 from distlog.celery.bridge.bindings import matches
-from distlog.celery.bridge.task_queues import topic_part
+from distlog.celery.bridge.queue_topics import topic_part
 from distlog.celery.envelope import Envelope
 from distlog.celery.protocol import TlsFiles
 from distlog.celery.settings import settings_of
@@ -16,7 +16,7 @@ def test_all_urls_name_one_cluster():
     connection = Connection("distlog://ann:p%40ss@a:1/shop?ssl_ca_certs=/ca;distlog://[::1]")
     client, opening = settings_of(connection)
     assert client.addresses == ("a:1", "[::1]:8400")
-    assert (client.user, client.password, opening.prefix) == ("ann", "p@ss", "shop")
+    assert (client.user, client.password, opening.settings.prefix) == ("ann", "p@ss", "shop")
     assert client.tls == TlsFiles("/ca", "", "")
     assert "p@ss" not in repr(client)
     connection.maybe_switch_next()
@@ -27,7 +27,6 @@ def test_all_urls_name_one_cluster():
     ("url", "options", "named"),
     [
         ("distlog://a/b.c", {}, "broker_url"),
-        ("distlog://a", {"ssl": True}, "ca_certs"),
         ("distlog://a", {"transport_options": {"attempts": 0}}, "attempts"),
         ("distlog://a", {"transport_options": {"insecure_passwords": "no"}}, "insecure_passwords"),
     ],
