@@ -143,8 +143,8 @@ class Channel(StdChannel):  # type: ignore[misc]
 
     def queue_delete(
         self, queue: str, if_unused: bool = False, if_empty: bool = False, **_: Any
-    ) -> None:
-        self._link.call(protocol.DeleteQueue(queue, bool(if_unused), bool(if_empty)))
+    ) -> int:
+        return int(self._link.call(protocol.DeleteQueue(queue, bool(if_unused), bool(if_empty))))
 
     def after_reply_message_received(self, queue: str) -> None:
         self.queue_delete(queue)

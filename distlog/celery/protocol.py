@@ -98,6 +98,8 @@ class DeclareQueue(Struct, frozen=True):
 
 
 class DeleteQueue(Struct, frozen=True):
+    """Answered with the number of removed messages."""
+
     queue: str
     if_unused: bool
     if_empty: bool

@@ -9,6 +9,7 @@ Celery forgets to drop those that wait in a pool of threads, and the checks here
 
 from __future__ import annotations
 
+import contextlib
 import weakref
 from collections.abc import Callable
 from functools import partial
@@ -44,7 +45,7 @@ def _execute_in_child(reference: Callable[[], Any], *arguments: Any, **options: 
     return type(request).execute_using_pool(request, *arguments, **options)
 
 
-def _on_accepted(reference: Callable[[], Any], has_begun: bool, *arguments: Any) -> Any:
+def _on_accepted(reference: Callable[[], Any], has_begun: bool, *arguments: Any) -> None:
     request = reference()
     message = request.message
     # Celery never settles a task that it has cancelled, so the queue must get that task back.
@@ -52,4 +53,8 @@ def _on_accepted(reference: Callable[[], Any], has_begun: bool, *arguments: Any)
         message.channel.note_start(message.delivery_tag)
     if not has_begun:
         message.channel.check_start(message.delivery_tag)
-    return type(request).on_accepted(request, *arguments)
+    type(request).on_accepted(request, *arguments)
+    if request.acknowledged:
+        # Celery leaves this to its event loop, which a solo pool blocks and a thread does not wake.
+        with contextlib.suppress(RecoverableConnectionError):
+            message.channel.basic_ack(message.delivery_tag)

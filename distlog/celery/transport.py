@@ -90,6 +90,8 @@ class Connection:
         self._hub: Hub | None = None
         warn_of_settings(client)
         self._link = self._connect()
+        # Whether the consumers have got the error that has ended the connection.
+        self._has_raised = False
         self._is_closed = False
 
     def _connect(self) -> Link:
@@ -119,15 +121,22 @@ class Connection:
 
     @property
     def is_usable(self) -> bool:
-        return self._link.is_inherited or (self._link.is_open and self._link.problem is None)
+        """False makes kombu replace the connection in silence, and without its consumers."""
+        if self._link.is_inherited or (self._link.is_open and self._link.problem is None):
+            return True
+        return not self._has_raised and any(each.consumers for each in self.channels)
 
     def drain_events(self, timeout: float | None = None) -> None:
         """Give one message to its consumer.  Raises TimeoutError."""
         began_s = time.monotonic()
-        while not self._deliver_one():
-            left_s = None if timeout is None else max(0.0, began_s + timeout - time.monotonic())
-            if not self.link.receive(left_s):
-                raise TimeoutError("timed out")
+        try:
+            while not self._deliver_one():
+                left_s = None if timeout is None else max(0.0, began_s + timeout - time.monotonic())
+                if not self.link.receive(left_s):
+                    raise TimeoutError("timed out")
+        except RecoverableConnectionError:
+            self._has_raised = True
+            raise
         if self._hub is not None:
             # The socket no longer signals the deliveries that were read with this one.
             self._hub.call_soon(self._deliver_all)

@@ -17,7 +17,7 @@ from distlog.celery.bridge.sends import Sends, Writes
 from distlog.celery.bridge.task_queues import TaskQueue
 from distlog.celery.bridge.topics import FOREVER, ensure_topic, is_missing, try_correction
 from distlog.client import Client
-from distlog.errors import DistlogError, InvalidRequest, NotAuthorized
+from distlog.errors import DistlogError, InvalidRequest, NotAuthorized, TopicNotFound
 
 logger = logging.getLogger("distlog.client.celery")
 
@@ -145,14 +145,18 @@ class Broker:
             return await self._task_queue(name).counts_or_zeros()
         return await (await self.queue(name)).counts()
 
-    async def delete_queue(self, request: protocol.DeleteQueue) -> None:
+    async def delete_queue(self, request: protocol.DeleteQueue) -> int:
         try:
             queue = await self.queue(request.queue)
         except NotDeclared:
-            return
+            return 0
         if request.if_unused and (await queue.counts()).consumer_count:
             raise InvalidRequest("queue", f"{request.queue!r} has consumers")
-        if request.if_empty and await queue.unfinished_count():
+        count = 0
+        # An operator may have deleted the topic already.
+        with contextlib.suppress(TopicNotFound):
+            count = await queue.unfinished_count()
+        if request.if_empty and count:
             raise InvalidRequest("queue", f"{request.queue!r} is not empty")
         if isinstance(queue, PrivateQueue):
             del self.private.by_name[queue.name]
@@ -160,6 +164,7 @@ class Broker:
             await queue.delete()
             self._task_queues.pop(request.queue, None)
             await self.bindings.delete_queue(request.queue)
+        return count
 
     async def bind(self, request: protocol.Bind) -> None:
         exchange = request.exchange

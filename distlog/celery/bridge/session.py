@@ -182,7 +182,7 @@ class Session:
             case protocol.DeclareQueue():
                 return await broker.declare_queue(request, self)
             case protocol.DeleteQueue():
-                await broker.delete_queue(request)
+                return await broker.delete_queue(request)
             case protocol.Bind():
                 await broker.bind(request)
             case protocol.Purge():

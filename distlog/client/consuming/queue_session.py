@@ -1076,7 +1076,7 @@ class QueueSession:
         )
 
     async def _rest(self) -> None:
-        """Wait for the next renewal.  All sessions renew at once, so the process wakes only once."""
+        """Wait for the next renewal.  All sessions renew at once, which saves wake-ups."""
         interval_s = self._idle_interval_s
         self._rest_s = interval_s - self._ticked_at % interval_s
         self._roused.clear()
