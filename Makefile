@@ -228,6 +228,7 @@ bench: $(VENV)/installed-dev ## run all benchmarks, and write the tables of docs
 	python -m benchmarks.transactions $(BENCH)
 	python -m benchmarks.queues --write $(BENCH)
 	python -m benchmarks.celery_brokers --write $(BENCH)
+	python -m benchmarks.celery_faults --runs 1 --write $(BENCH)
 	python -m benchmarks.quotas --write $(BENCH)
 	python -m benchmarks.scaling --write $(BENCH)
 	python -m benchmarks.frames $(BENCH)

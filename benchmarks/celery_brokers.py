@@ -64,6 +64,16 @@ class Setup:
         ended_at = max(started_at for _, started_at in self._read(count, pause_s=0.05))
         return count / (sent_at - began_at), count / (ended_at - sent_at)
 
+    def send_ms(self, count: int) -> float:
+        """Return the median time of `delay()` while the worker runs the tasks."""
+        times_ms = []
+        for _ in range(count):
+            began_at = time.monotonic()
+            self._task.delay(began_at)
+            times_ms.append(1000 * (time.monotonic() - began_at))
+        self._read(count, pause_s=0.05)
+        return percentile(times_ms, 0.5)
+
     def latency_ms(self) -> float:
         time.sleep(PAUSE_S)
         self._task.delay(time.monotonic())
@@ -92,6 +102,8 @@ def brokers(bench: Bench) -> list[Figure]:
             sent, done = setup.rates(bench.size(10, 1000, 5000))
             times_ms = [setup.latency_ms() for _ in range(bench.size(2, 150, 1000))]
             runs[f"one thread sends: {name}", "tasks/s"].append(sent)
+            send_ms = setup.send_ms(bench.size(5, 500, 2000))
+            runs[f"`delay()` beside a running worker, p50: {name}", "ms"].append(send_ms)
             runs[f"one worker runs: {name}", "tasks/s"].append(done)
             for label, share in ("p50", 0.5), ("p99", 0.99):
                 key = f"from `delay()` to the start, {label}: {name}", "ms"

@@ -14,6 +14,7 @@ import pytest
 
 from benchmarks import (
     celery_brokers,
+    celery_faults,
     clients,
     cluster,
     console,
@@ -145,7 +146,13 @@ def test_celery_runs_without_peers(bench: Bench, monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(celery_brokers, "peer_urls", lambda _: {})
     with Bench(bench.directory, "quick", 1) as own:
         own.cluster = bench.cluster
-        assert [each.median > 0 for each in celery_brokers.brokers(own)] == [True] * 4
+        assert [each.median > 0 for each in celery_brokers.brokers(own)] == [True] * 5
+
+
+def test_celery_with_late_acknowledgements_loses_no_task(bench: Bench) -> None:
+    figures = celery_faults.figures_of("distlog, late", bench)
+    lost = [each.median for each in figures if each.name.endswith("lost")]
+    assert lost == [0] * len(celery_faults.FAULTS)
 
 
 def test_quotas_are_measured(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
