@@ -8,7 +8,9 @@ import pytest
 from distlog import SyncClient
 from distlog.cli.main import main
 from tests.compat.write_cluster import VALUES, archive_of, cluster_in, project_of
-from tests.support.released import RELEASES
+from tests.support.paths import ROOT
+from tests.support.released import RELEASES, variables
+from tests.system.celery.project import TIMEOUT_S
 
 # Shards came with level 6.
 VERSIONS = [version for version, release in RELEASES.items() if release.level >= 6]
@@ -56,3 +58,18 @@ def test_worker_runs_only_the_unfinished_tasks(cluster, tmp_path):
         (tmp_path / "go").touch()
         log.redrive_queue(project.queue)
         assert project.await_notes(5)[4:] == ["dead"]
+
+
+def test_older_worker_gets_all_tasks_of_its_prefix(cluster, tmp_path):
+    older = variables(RELEASES["0.5.0"].source)
+    older["PYTHONPATH"] += f":{ROOT}"
+    with SyncClient(cluster["n1"].address) as log, project_of(cluster, tmp_path) as project:
+        worker = project.worker(variables=older)
+        project.await_notes(3)
+        project.send("note", "urgent", priority=9)
+        project.send("note", "next week", countdown=7 * 86_400)
+        project.send("note", '"' * (2 << 20))
+        assert sorted(project.await_notes(5)[3:]) == ['"' * (2 << 20), "urgent"]
+        assert log.describe_queue(project.queue).topics == (project.queue,)
+        worker.terminate()
+        worker.wait(TIMEOUT_S)

@@ -1,14 +1,17 @@
-"""The Celery app of the tests' workers.  The variable TEST_CELERY has its settings."""
+"""The Celery app of the tests' workers.  The variable TEST_CELERY has its settings.
+
+Like a packaged application, it does not import distlog.
+"""
 
 import json
 import os
 import signal
+import sys
+import threading
 import time
 from pathlib import Path
 
 from celery import Celery
-
-import distlog.celery
 
 app = Celery()
 app.conf.update(json.loads(os.environ["TEST_CELERY"]))
@@ -25,7 +28,7 @@ def note(value):
 @app.task(name="add", bind=True)
 def add(task, first, second):
     """Succeed at the first retry, so that each run also sends a task."""
-    assert not distlog.celery.launcher.THREADS
+    assert not sys.modules["distlog.celery.launcher"].THREADS
     if not task.request.retries:
         raise task.retry(countdown=0.05)
     return first + second
@@ -37,6 +40,14 @@ def hold(value):
     note(value)
     (DIRECTORY / "gate").read_bytes()
     return value
+
+
+@app.task(name="poll")
+def poll(value):
+    """Run until the file `go` exists.  Unlike `hold`, this blocks no other greenlet."""
+    note(value)
+    while not (DIRECTORY / "go").exists():
+        threading.Event().wait(0.05)
 
 
 @app.task(name="hold_and_retry", bind=True)

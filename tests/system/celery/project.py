@@ -34,27 +34,29 @@ class Project(contextlib.ExitStack):
         self.app = self.enter_context(Celery(set_as_current=False))
         self.app.conf.update(self.settings)
         self.callback(disconnect, self.app)
-        self.queue = f"{self.app.connection().virtual_host}.queue.celery"
+        prefix = self.app.connection().virtual_host.strip("/") or "celery"
+        self.queue = f"{prefix}.queue.celery"
         self._worker_count = 0
         (directory / "notes").touch()
         os.mkfifo(directory / "gate")
         self.callback(os.unlink, directory / "gate")
 
-    def start(self, *arguments, **options):
+    def start(self, *arguments, variables=(), **options):
         process = subprocess.Popen(
             [sys.executable, "-m", *arguments],
             cwd=ROOT,
-            env=os.environ | {"TEST_CELERY": json.dumps(self.settings)},
+            env=os.environ | {"TEST_CELERY": json.dumps(self.settings)} | dict(variables),
             start_new_session=True,
             **options,
         )
         self.callback(kill, process)
         return process
 
-    def worker(self, *flags):
+    def worker(self, *flags, **options):
         self._worker_count += 1
         name = f"--hostname=w{self._worker_count}@test"
-        return self.start("celery", "-q", "-A", APP, "worker", name, "--concurrency=2", *flags)
+        arguments = "-q", "-A", APP, "worker", name, "--concurrency=2", *flags
+        return self.start("celery", *arguments, **options)
 
     def send(self, name, *arguments, **options):
         return self.app.send_task(name, arguments, **options)

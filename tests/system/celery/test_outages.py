@@ -1,10 +1,15 @@
-"""Tasks that send further tasks while the cluster is down."""
+"""Workers while the cluster is down, and while they are cut off from it."""
+
+import subprocess
 
 import pytest
 
+from benchmarks.cluster import HOST
+from benchmarks.relays import Relays
 from distlog import SyncClient
 from distlog.testing import node
-from tests.system.celery.project import Project, wait
+from tests.support.process_cluster import free_ports
+from tests.system.celery.project import TIMEOUT_S, Project, bridges_below, wait
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads"])
@@ -32,6 +37,56 @@ def test_chains_and_retries_outlast_an_outage(tmp_path, pool):
         notes = project.await_notes(6)
         assert sorted(notes) == ["chain", *["first run"] * 4, "retry"]
         assert log.describe_queue(project.queue).dead_count == 0
+
+
+@pytest.mark.parametrize(
+    ("pool", "acks_late"),
+    [("prefork", False), ("threads", False), ("solo", False), ("gevent", False), ("threads", True)],
+)
+def test_cut_off_worker_repeats_no_reserved_task(tmp_path, pool, acks_late):
+    (port,) = free_ports(HOST, 1)
+    address = f"{HOST}:{port}"
+    reserved = ["a", "b", "c"]
+
+    def locked_count():
+        return log.describe_queue(project.queue).locked_count
+
+    with (
+        Relays() as relays,
+        node(advertise=address) as server,
+        SyncClient(address) as log,
+        Project(tmp_path, f"distlog://{address}", task_acks_late=acks_late) as project,
+    ):
+        relays.add(port, server.address)
+        project.send("poll", "running")
+        for value in reserved:
+            project.send("note", value)
+        worker = project.worker(f"--pool={pool}", "--concurrency=1")
+        project.await_notes(1)
+        wait(lambda: locked_count() == len(reserved) + acks_late, "the reservations")
+        with relays.cutting(bridges_below(worker.pid)):
+            other = project.worker()
+            first_notes = project.await_notes(1 + len(reserved) + acks_late)
+            if not acks_late:
+                (tmp_path / "go").touch()
+        wait(lambda: log.describe_queue(project.queue).worker_count == 2, "the worker's return")
+        (tmp_path / "go").touch()
+        other.terminate()
+        other.wait(TIMEOUT_S)
+        project.send("note", "last")
+        assert project.await_notes(len(first_notes) + 1) == [*first_notes, "last"]
+
+
+def test_detached_worker_logs_the_bridges_warnings(tmp_path):
+    worker_log = tmp_path / "worker.log"
+    settings = {"broker_transport_options": {"global_keyprefix": "shop"}}
+    with node() as server, Project(tmp_path, f"distlog://{server.address}", **settings) as project:
+        project.worker(f"--logfile={worker_log}", stderr=subprocess.DEVNULL)
+        project.send("note", "first")
+        project.await_notes(1)
+        server.kill()
+        wait(lambda: "calls fail and are retried" in worker_log.read_text(), "the warning")
+    assert worker_log.read_text().count("global_keyprefix") == 1
 
 
 def open_for_good(gate):

@@ -202,7 +202,19 @@ def test_events_and_commands_survive_dead_bridge(project):
     assert project.app.control.ping(limit=1, timeout=TIMEOUT_S) == [{"w1@test": {"ok": "pong"}}]
 
 
-def test_login_with_the_documented_rules(tmp_path):
+def test_url_needs_no_import(project):
+    """Celery loads distlog's plugin for every broker, so that must be light."""
+    program = "import sys, celery; celery.Celery().connection(); print(*sys.modules)"
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    loaded = {each for each in done.stdout.split() if each.startswith(("distlog", "grpc"))}
+    assert loaded == {"distlog", "distlog.base", "distlog.base.version", "distlog.kombu_plugin"}
+    project.worker()
+    project.send("note", "first").get(TIMEOUT_S)
+    command = "-b", project.settings["broker_url"], "inspect", "ping", "-d", "w1@test", "-t", "30"
+    assert project.start("celery", *command).wait(TIMEOUT_S) == 0
+
+
+def test_login_with_the_documented_rules(tmp_path, monkeypatch):
     pki = tmp_path / "pki"
     subprocess.run([sys.executable, "-m", "distlog", "certs", pki], check=True)
     files = {"tls_ca": pki / "ca.pem", "tls_cert": pki / "n1.pem", "tls_key": pki / "n1.key"}
@@ -225,8 +237,11 @@ def test_login_with_the_documented_rules(tmp_path):
         ]:
             with Project(tmp_path, wrong_url, **settings) as project, pytest.raises(error):
                 project.send("note", "refused")
-        with Project(tmp_path, f"{url}/shop", result_backend="rpc://", **tls) as project:
-            project.send("note", "purged")
+        # Without `ca_certs`, the machine's authorities count.
+        monkeypatch.setenv("SSL_CERT_FILE", str(pki / "ca.pem"))
+        settings = {"result_backend": "rpc://", "broker_use_ssl": True}
+        with Project(tmp_path, f"{url}/shop", **settings) as project:
+            project.send("note", "purged", priority=9)
             assert project.app.control.purge() == 1
             project.worker()
             assert project.send("add", 1, 2).get(TIMEOUT_S) == 3

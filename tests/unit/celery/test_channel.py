@@ -20,6 +20,7 @@ from distlog.celery.launcher import start_bridge
 from distlog.celery.settings import settings_of
 from distlog.testing import node
 from tests.support.issuer import AUDIENCE, running_issuer
+from tests.system.celery.project import wait
 
 pytestmark = pytest.mark.slow
 
@@ -328,7 +329,7 @@ def test_late_token_counts_as_outage(tmp_path):
         assert payloads(JOBS(other)) == [2]
 
 
-def test_sender_that_cannot_adopt_a_topic_names_the_command(tmp_path):
+def test_sender_that_cannot_adopt_a_topic_names_the_command(tmp_path, caplog):
     policy = tmp_path / "policy.csv"
     rules = [f"p, oidc:shop, celery.*, {each}" for each in ("produce", "consume", "create")]
     rules += ["p, oidc:shop, group:celery.*, consume", "p, oidc:admin, *, *"]
@@ -354,6 +355,12 @@ def test_sender_that_cannot_adopt_a_topic_names_the_command(tmp_path):
         administer(str(refused.value).split("`")[1])
         send(connection, 2)
         assert payloads(JOBS(connection)) == [2]
+
+        command = "distlog topic configure celery.queue.jobs --record-size-max 7MiB"
+        wait(lambda: command in caplog.text, "the advice for large messages")
+        administer(command)
+        send(connection, bytes(2 << 20))
+        assert len(payloads(JOBS(connection))) == 1
 
         administer("distlog topic configure celery.queue.jobs --set retention.ms=60000")
         JOBS(connection).declare()

@@ -1,0 +1,72 @@
+"""Senders while their broker stands still, is down, or is replaced."""
+
+import pytest
+from kombu.exceptions import OperationalError
+
+from benchmarks.cluster import HOST
+from benchmarks.relays import Relays
+from distlog import SyncClient
+from distlog.testing import node
+from tests.support.process_cluster import free_ports
+from tests.system.celery.project import Project, wait
+
+
+@pytest.mark.parametrize("way", ["kombu", "the next step of a chain"])
+def test_repeated_send_is_one_task(tmp_path, way):
+    with (
+        node() as server,
+        SyncClient(server.address) as log,
+        Project(tmp_path, f"distlog://{server.address}") as project,
+        project.app.producer_or_acquire() as producer,
+    ):
+        project.send("note", "first", producer=producer)
+        options = {"routing_key": "celery", "headers": {"task": "note", "id": "a"}, "timeout": 1}
+        server.pause()
+        if way == "kombu":
+            policy = {"errback": lambda *_: server.resume(), "max_retries": 10}
+            producer.publish("task", retry=True, retry_policy=policy, **options)
+        else:
+            with pytest.raises(producer.connection.recoverable_connection_errors):
+                producer.publish("task", **options)
+            server.resume()
+            producer.publish("task", **options)
+        # As `task.retry()` does.
+        project.send("note", "again", task_id="a")
+        keys = [each.key for each in log.consume(project.queue, end="latest")]
+    assert keys[1:] == [b"a", b"a"]
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"broker_connection_timeout": 0.2},
+        {"broker_transport_options": {"timeout_s": 600, "socket_connect_timeout": 0.2}},
+    ],
+)
+def test_send_gives_up_when_no_node_answers(tmp_path, settings):
+    # Without the app's timeout, the test would wait for ten minutes.
+    settings = {"broker_transport_options": {"timeout_s": 600}, **settings}
+    with (
+        node() as server,
+        Project(tmp_path, f"distlog://{server.address}", **settings) as project,
+    ):
+        project.send("note", "first")
+        server.kill()
+        with pytest.raises(OperationalError, match="no connection within"):
+            project.send("note", "second")
+
+
+@pytest.mark.parametrize("keeps_its_name", [True, False])
+def test_programs_follow_a_replaced_broker(tmp_path, caplog, keeps_its_name):
+    """The URL names a relay, as with a container.  The node may announce another address."""
+    (port,) = free_ports(HOST, 1)
+    announced = {"advertise": f"{HOST}:{port}"} if keeps_its_name else {}
+    with Project(tmp_path, f"distlog://{HOST}:{port}") as project:
+        worker = project.worker()
+        for count, value in enumerate(["before", "after"], 1):
+            with node(**announced) as server, Relays() as relays:
+                relays.add(port, server.address)
+                project.send("note", value)
+                assert project.await_notes(count)[-1] == value
+        assert worker.poll() is None
+    wait(lambda: "has replaced the broker" in caplog.text, "the warning")
