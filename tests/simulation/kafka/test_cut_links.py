@@ -11,8 +11,10 @@ import asyncio
 import pytest
 
 from distlog.cluster.peers import LOST_LISTED_S
+from distlog.server.kafka.messages.find_coordinator import FIND_COORDINATOR
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.kafka.broker_lists import announce_kafka_addresses, listing, port_of
+from tests.support.kafka_protocol import request
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
 from tests.support.stories import cut_off, followers, led, simulated
@@ -76,6 +78,18 @@ async def test_cut_off_node_names_all_members_and_closes(cluster, *, fault):
     assert (await listing(healed, "default")).leaders == [cluster.leader().name]
     await asyncio.sleep(NOTICED_S)
     assert not healed.is_closed
+
+
+@run_by(simulated)
+async def test_cut_off_node_does_not_deny_the_coordinator(cluster):
+    await led(cluster)
+    lost = cluster.leader()
+    port = await port_of(lost)
+    asking = request(FIND_COORDINATOR.key, 1, {"key": "g"})
+    assert await (await port.connect()).call(asking)
+    cut_off(cluster, lost)
+    await asyncio.sleep(NOTICED_S)
+    assert not await (await port.connect()).call(asking)
 
 
 @run_by(simulated)

@@ -7,16 +7,17 @@ from __future__ import annotations
 
 from typing import Any
 
+from distlog.cluster.replica.isolation import CUT_OFF
 from distlog.security.operations import Operation
 from distlog.server.kafka.handling.context import KafkaContext
-from distlog.server.kafka.handling.request import Api, Request
+from distlog.server.kafka.handling.request import Api, Parts, Request
 from distlog.server.kafka.messages.find_coordinator import (
     FIND_COORDINATOR,
     Coordinator,
     FindCoordinatorRequest,
     FindCoordinatorResponse,
 )
-from distlog.server.kafka.steps.brokers import NO_BROKER_ID, Broker, all_brokers
+from distlog.server.kafka.steps.brokers import NO_BROKER_ID, Broker, all_brokers, hang_up
 from distlog.server.kafka.wire.error_codes import Code
 
 # The types of keys.
@@ -29,8 +30,11 @@ NO_BROKER = Broker(NO_BROKER_ID, "", -1)
 
 async def find_coordinator(
     context: KafkaContext, request: Request, body: FindCoordinatorRequest
-) -> FindCoordinatorResponse:
+) -> FindCoordinatorResponse | Parts:
     code, problem, broker = _coordinator(context, request, body.key_type)
+    if code == Code.COORDINATOR_NOT_AVAILABLE and context.log.is_cut_off:
+        # After that code, librdkafka would drop the coordinator that another node has named.
+        return hang_up(context, request, CUT_OFF)
     found: dict[str, Any] = {
         "error_code": request.note(code),
         "error_message": problem,
