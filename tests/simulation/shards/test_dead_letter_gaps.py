@@ -74,13 +74,14 @@ async def test_queue_gets_no_dead_letter_topic_with_a_gap(shards):
 
 
 @two_shards
-async def test_share_group_gets_no_topic_with_a_gap(shards):
+async def test_share_group_gets_no_topic_with_a_gap(shards, *, caplog):
     first = await create(shards, (1,), "t")
     await create(shards, (0,), "jobs.dead", TAKES)
     await first.queue_admin.configure("s", NAMES_DEAD)
     joined = (await Worker(await node_of(shards[0], "n1")).join()).joined
     assert joined["error_code"] == Code.INVALID_REQUEST
     assert LACKS in joined["error_message"]
+    assert "a partition on each shard of the jobs" in caplog.text
     assert first.queue_admin.topics("s") == []
 
 

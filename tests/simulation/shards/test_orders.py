@@ -46,7 +46,7 @@ async def test_placement_begins_at_the_emptiest_shard(shards):
     assert await create(log, "c") == [0]
     with pytest.raises(InvalidRequest, match="there is no shard 3"):
         await create(log, "d", "1,3")
-    with pytest.raises(InvalidRequest, match="pass force"):
+    with pytest.raises(InvalidRequest, match="pass allow_split"):
         await log.admin.add_partitions("c", 3, "all")
     await log.admin.add_partitions("c", 3, "all", allow_split=True)
     assert sorted(shards_of(log, "c")) == [0, 1, 2]

@@ -26,7 +26,8 @@ def test_workers_outlive_a_shard(make_cluster):
 
     with SyncClient(victim.address) as log:
         log.create_topic("jobs", partition_count=3, configs={"distlog.shards": "all"})
-        log.create_topic("dead", configs={"errors.deadletterqueue.group.enable": "true"})
+        takes_letters = {"errors.deadletterqueue.group.enable": "true"}
+        log.create_topic("dead", partition_count=3, shards="all", configs=takes_letters)
         for partition in range(3):
             with log.producer("jobs") as producer:
                 for value in (*JOBS[partition::3], b"bad"):

@@ -35,7 +35,11 @@ from distlog.server.kafka.messages.share_group_heartbeat import (
     TopicPartitions,
 )
 from distlog.server.kafka.steps.permission import TOPIC_NAME, check_group
-from distlog.server.kafka.steps.share_groups import assigned_topics, share_refusal_of
+from distlog.server.kafka.steps.share_groups import (
+    assigned_topics,
+    is_dead_letter_gap,
+    share_refusal_of,
+)
 from distlog.server.kafka.wire.error_codes import Code, TopicRefused
 from distlog.state.groups.epochs import JOINING
 from distlog.state.groups.stored import NAME_SIZE_MAX, is_group_name
@@ -45,6 +49,10 @@ from distlog.state.queue_catalogue import shards_of
 # member gets the topic soon after its creation.
 LACKING_INTERVAL_MS = 1000
 NEEDS_UPGRADE = "share groups need distlog 0.4 on every member: upgrade or start all of them"
+NEEDS_PARTITION = (
+    "a share group's dead letters cannot change their shard: give its dead-letter topic a "
+    "partition on each shard of the jobs, with `distlog topic configure --partitions --shards`"
+)
 
 
 async def share_group_heartbeat(
@@ -67,6 +75,9 @@ async def share_group_heartbeat(
             found = await confirmed_refusal(context.log, found, context.limits.read_timeout_s)
         if isinstance(found, UpgradeNeeded):
             context.lacks(request.caller, request.client_id, NEEDS_UPGRADE)
+        if is_dead_letter_gap(found):
+            # librdkafka shows only the code of this refusal.
+            context.lacks(request.caller, request.client_id, NEEDS_PARTITION)
         code, problem = share_refusal_of(found)
     return ShareGroupHeartbeatResponse(
         error_code=request.note(code),

@@ -56,7 +56,12 @@ def share_refusal_of(error: DistlogError) -> KafkaRefusal:
         return KafkaRefusal(Code.INCONSISTENT_GROUP_PROTOCOL, problem)
     if isinstance(error, GroupNotFound):
         return KafkaRefusal(Code.GROUP_ID_NOT_FOUND, f"there is no share group {error.group!r}")
-    if isinstance(error, InvalidRequest) and error.field == "dead letters":
+    if is_dead_letter_gap(error):
         # The usual code would blame the name of the group.
         return KafkaRefusal(Code.INVALID_REQUEST, str(error))
     return KafkaRefusal(group_code_of(error), str(error))
+
+
+def is_dead_letter_gap(error: DistlogError) -> bool:
+    """Tell whether a queue was refused a topic because of its dead-letter topic."""
+    return isinstance(error, InvalidRequest) and error.field == "dead letters"
