@@ -14,6 +14,7 @@ A sender runs the bridge in a thread, so that its first task costs no start of P
     tasks       reads Celery's own fields: due times and revocations
     outages     requeues a task that could not send its retry or its next step
     starts      begins no task that another worker may have got
+    children    keeps the tasks of a prefork pool's children when the connection ends
     settings    the URL and the options
     ignored     warns of the settings of other brokers that have no effect
     link        the sockets of one connection

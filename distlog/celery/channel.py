@@ -325,9 +325,13 @@ class Channel(StdChannel):  # type: ignore[misc]
             if held and not held.acks_late and time.monotonic() > self._confirmed_until_s:
                 self.confirm_locks()
         except RecoverableConnectionError:
-            with contextlib.suppress(RecoverableConnectionError):
-                self._settle(tag, Action.GIVE_BACK)
+            self.give_back(tag)
             raise
+
+    def give_back(self, tag: int) -> None:
+        """Return a task that will not begin here, unless it has returned with its connection."""
+        with contextlib.suppress(RecoverableConnectionError):
+            self._settle(tag, Action.GIVE_BACK)
 
     def confirm_locks(self) -> None:
         """Wait until the tasks with early acknowledgement surely have their locks.

@@ -17,6 +17,7 @@ from typing import Any
 
 from amqp.exceptions import RecoverableConnectionError
 
+from distlog.celery import children
 from distlog.celery.channel import Channel
 
 
@@ -35,22 +36,25 @@ def guard_start(request: Any, sender: Any, **_: Any) -> None:
     request.on_accepted = partial(_on_accepted, reference, has_children)
 
 
-def _execute_in_child(reference: Callable[[], Any], *arguments: Any, **options: Any) -> Any:
+def _execute_in_child(reference: Callable[[], Any], pool: Any, **options: Any) -> Any:
     request = reference()
+    message = request.message
     try:
-        request.message.channel.check_start(request.message.delivery_tag)
+        message.channel.check_start(message.delivery_tag)
     except RecoverableConnectionError:
         # The caller may be handling another task's result.  The event loop gets the same error.
         return None
-    return type(request).execute_using_pool(request, *arguments, **options)
+    job = type(request).execute_using_pool(request, pool, **options)
+    if job is not None and pool.flush is not None:
+        children.track(pool, job, message)
+        _keep_lock(request)
+    return job
 
 
 def _on_accepted(reference: Callable[[], Any], has_begun: bool, *arguments: Any) -> None:
     request = reference()
     message = request.message
-    # Celery never settles a task that it has cancelled, so the queue must get that task back.
-    if not request.app.conf.worker_cancel_long_running_tasks_on_connection_loss:
-        message.channel.note_start(message.delivery_tag)
+    _keep_lock(request)
     if not has_begun:
         message.channel.check_start(message.delivery_tag)
     type(request).on_accepted(request, *arguments)
@@ -58,3 +62,11 @@ def _on_accepted(reference: Callable[[], Any], has_begun: bool, *arguments: Any)
         # Celery leaves this to its event loop, which a solo pool blocks and a thread does not wake.
         with contextlib.suppress(RecoverableConnectionError):
             message.channel.basic_ack(message.delivery_tag)
+
+
+def _keep_lock(request: Any) -> None:
+    """Let a task keep its lock if the connection ends, unless Celery cancels the task then."""
+    cancels = request.app.conf.worker_cancel_long_running_tasks_on_connection_loss
+    # Celery never settles a task that it has cancelled, so the queue must get that task back.
+    if not (cancels and request.task.acks_late):
+        request.message.channel.note_start(request.message.delivery_tag)

@@ -25,6 +25,11 @@ def note(value):
     return value
 
 
+@app.task(name="note_pid")
+def note_pid():
+    note(os.getpid())
+
+
 @app.task(name="add", bind=True)
 def add(task, first, second):
     """Succeed at the first retry, so that each run also sends a task."""

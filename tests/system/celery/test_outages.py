@@ -1,5 +1,7 @@
 """Workers while the cluster is down, and while they are cut off from it."""
 
+import os
+import signal
 import subprocess
 
 import pytest
@@ -75,6 +77,38 @@ def test_cut_off_worker_repeats_no_reserved_task(tmp_path, pool, acks_late):
         other.wait(TIMEOUT_S)
         project.send("note", "last")
         assert project.await_notes(len(first_notes) + 1) == [*first_notes, "last"]
+
+
+def test_pool_forgets_no_task_at_an_outage(tmp_path):
+    """A frozen child has a task whose start Celery has not read.  Another task waits for it."""
+    worker_log = tmp_path / "worker.log"
+
+    def await_lines(text, count):
+        wait(lambda: worker_log.read_text().count(text) >= count, f"{count} times {text!r}")
+
+    with (
+        node() as server,
+        SyncClient(server.address) as log,
+        Project(tmp_path, f"distlog://{server.address}", task_acks_late=False) as project,
+    ):
+        project.send("note_pid")
+        project.worker("--concurrency=1", f"--logfile={worker_log}", "--loglevel=INFO")
+        (child_pid,) = project.await_notes(1)
+        await_lines("succeeded", 1)
+        os.kill(child_pid, signal.SIGSTOP)
+        project.send("note", "in the child")
+        waiting = project.send("note", "waiting")
+        # After the first outage, the second task waits in the pool, and no longer before it.
+        for count in 1, 2:
+            await_lines(f"[{waiting.id}] received", count)
+            server.kill()
+            await_lines("Connection to broker lost", count)
+            server.restart()
+        await_lines(f"[{waiting.id}] received", 3)
+        os.kill(child_pid, signal.SIGCONT)
+        project.send("note", "last")
+        assert project.await_notes(4)[1:] == ["in the child", "waiting", "last"]
+        wait(lambda: log.describe_queue(project.queue).locked_count == 0, "the acknowledgements")
 
 
 def test_detached_worker_logs_the_bridges_warnings(tmp_path):
