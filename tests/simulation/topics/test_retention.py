@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from random import Random
 from typing import Any
 
@@ -288,7 +289,11 @@ def test_removing_records_frees_full_disks(action: str, node_count: int) -> None
         elif action == "delete":
             await log.admin.delete_topic("events")
         else:
-            await asyncio.sleep(100)
+            # The first checkpoints of a full cluster free its journals.  Records take that space.
+            for _ in range(10):
+                with suppress(NotLeader, NoLeader):
+                    await fill_with_events(cluster)
+                await asyncio.sleep(10)
         await goes_on(cluster, "other")
         if action != "delete":
             assert leader_of(cluster).reads.extent(partition_named("events")).start_offset > 0
