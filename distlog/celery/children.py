@@ -1,4 +1,4 @@
-"""Keeps track of the tasks in the children of a prefork pool when the connection ends.
+"""Keeps track of the tasks of a prefork pool when the connection ends.
 
 Celery then *flushes* its pool, and forgets each task whose start it has not read yet.  Celery 5.5
 even forgets the running ones.  A child runs such a task all the same, but nobody acknowledges it,
@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import Any
 from weakref import WeakKeyDictionary
 
+from billiard.pool import RUN
 from kombu.message import Message
 
 
@@ -17,27 +18,33 @@ class Flush:
     """Replaces the method `flush` of a pool."""
 
     def __init__(self, pool: Any) -> None:
-        self._flush = pool.flush
         self._pool = pool._pool
         # The message of each of the pool's jobs.
         self.messages: WeakKeyDictionary[Any, Message] = WeakKeyDictionary()
 
     def __call__(self) -> None:
-        """Keep the tasks that children have, and give back those that the pool drops."""
-        jobs = dict(self._pool._cache)
-        self._flush()
-        for number, job in jobs.items():
-            message = self.messages.get(job)
-            if message is None or job.ready():
+        """Give back the tasks that wait for a child, and keep all others."""
+        pool = self._pool
+        if pool._state != RUN:
+            return
+        for job in list(pool._cache.values()):
+            writer = job._writer() if hasattr(job, "_writer") else None
+            if writer in pool._active_writers:
+                # The event loop has dropped this write, so the child has only a part of its task.
+                pool._flush_writer(job._write_to, writer)
+        # If a child has ended without reading its task, that task now waits for a child again.
+        pool.maintain_pool()
+        # The pool keeps the closed descriptor of such a child, and watches it again after the
+        # reconnection.  Another file may have that number by then, and reading it blocks for ever.
+        for descriptor, child in list(pool._fileno_to_outq.items()):
+            if child not in pool._pool:
+                del pool._fileno_to_outq[descriptor]
+        while pool.outbound_buffer:
+            job = pool.outbound_buffer.popleft()
+            if job.accepted():
                 continue
-            child = job._write_to
-            is_in_child = child is not None and child._is_alive()
-            if is_in_child:
-                # Otherwise the next task would wait in this child's pipe, where nothing stops it.
-                self._pool._busy_workers.add(child.inqW_fd)
-            if is_in_child or job.accepted():
-                self._pool._cache[number] = job
-            else:
+            job.discard()
+            if (message := self.messages.get(job)) is not None:
                 message.channel.give_back(message.delivery_tag)
 
 
