@@ -251,7 +251,11 @@ class TaskQueue:
             try:
                 topics = await self._existing_topics()
             except DistlogError as error:
-                logger.debug("cannot find a queue's topics yet problem=%r", str(error))
+                if isinstance(error, NotAuthorized):
+                    text = "tasks wait in a topic that this worker may not read problem=%r"
+                    warn_once(text, str(error))
+                else:
+                    logger.debug("cannot find a queue's topics yet problem=%r", str(error))
                 await asyncio.sleep(FOLLOW_PAUSE_S)
                 continue
             for session in sessions:

@@ -385,3 +385,30 @@ def test_sender_that_cannot_adopt_a_topic_names_the_command(tmp_path, caplog):
         with connection.clone() as child:
             child.Producer().publish("a worker's retry", **task)
         assert inbox.next().payload == "a worker's retry"
+
+
+def test_worker_names_the_extra_topic_that_it_may_not_read(tmp_path, caplog):
+    policy = tmp_path / "policy.csv"
+    topics = ["queue.*", "dead.*", "bindings", "revoked"]
+    rules = [f"p, oidc:worker, celery.{each}, *" for each in topics]
+    rules += ["p, oidc:worker, group:celery.*, consume", "p, oidc:sender, *, *"]
+    policy.write_text("\n".join(rules))
+    settings = {"oidc_audience": AUDIENCE, "acl_policy": policy, "insecure_passwords": True}
+
+    def connect(name):
+        (tmp_path / name).write_text(issuer.token(name))
+        options = {"token_file": tmp_path / name, "insecure_passwords": True}
+        return Connection(f"distlog://{server.address}", transport_options=options)
+
+    with (
+        running_issuer() as issuer,
+        node(oidc_issuer=issuer.url, **settings) as server,
+        connect("sender") as sender,
+        connect("worker") as worker,
+    ):
+        JOBS(sender).declare()
+        inbox = Inbox(worker)
+        sender.Producer().publish("urgent", routing_key="jobs", priority=9)
+        wait(lambda: "celery.queue-p9.jobs" in caplog.text, "the warning")
+        send(sender, "plain")
+        assert inbox.next().payload == "plain"
