@@ -38,7 +38,10 @@ ADVICE = {
     "global_keyprefix": "apps share their queues unless the paths of their broker URLs differ",
     "visibility_timeout": "a worker keeps its task for as long as it reaches the cluster",
     "confirm_publish": "every send waits for the cluster's confirmation",
-    "queue_order_strategy": "a worker serves its queues in turns; use priorities instead",
+    "queue_order_strategy": (
+        "a worker serves its queues in turns; within a queue, high priorities come first, or "
+        "with `reverse_priorities` low ones, as on Redis"
+    ),
     "priority_steps": f"give at most {STEP_COUNT_MAX} whole numbers from 0 to 255",
     "cert_reqs": "the nodes are always verified; name their authority in `ca_certs`",
     "auto_delete": "the queue's topics stay until you delete them",
