@@ -18,3 +18,8 @@ def pin_verify_flags(context: ssl.SSLContext) -> None:
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     # Trust an intermediate authority without its root.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+
+
+def system_authorities() -> ssl.DefaultVerifyPaths:
+    """Return the file and the directory with the authorities that this machine trusts."""
+    return ssl.get_default_verify_paths()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ssl
 from collections.abc import Mapping
 from typing import Any
 
@@ -25,9 +24,11 @@ KOMBU_OPTIONS = frozenset(
         "retry_errors",
     ]
 )
+# The value of `ssl.CERT_REQUIRED`.
+CERT_REQUIRED = 2
 # TLS options that only ask for what distlog always does.
 TLS_FACTS = {
-    "cert_reqs": (ssl.CERT_REQUIRED, "required", "CERT_REQUIRED"),
+    "cert_reqs": (CERT_REQUIRED, "required", "CERT_REQUIRED"),
     "check_hostname": (True,),
 }
 # The default of `broker_heartbeat`, and the values of a connection without heartbeats.

@@ -6,7 +6,6 @@ import contextlib
 import operator
 import os
 import re
-import ssl
 from collections.abc import Mapping
 from typing import Annotated, Any
 
@@ -14,6 +13,7 @@ import msgspec
 from kombu import Connection
 from kombu.utils.url import parse_url
 
+from distlog.base.https import system_authorities
 from distlog.celery.protocol import (
     PRIORITY_MAX,
     PRIORITY_STEPS,
@@ -136,7 +136,7 @@ def _tls_files(given: object) -> TlsFiles | None:
     if not given:
         return None
     files = tls_options(given)
-    files["ca_certs"] = files.get("ca_certs") or _system_authorities()
+    files["ca_certs"] = files.get("ca_certs") or _authorities_file()
     return TlsFiles(*(_path(files.get(name)) for name in TLS_FILES))
 
 
@@ -146,9 +146,9 @@ def tls_options(given: object) -> dict[str, Any]:
     return {name.removeprefix("ssl_"): value for name, value in items}
 
 
-def _system_authorities() -> str:
+def _authorities_file() -> str:
     """Return the file with the authorities that this machine trusts."""
-    paths = ssl.get_default_verify_paths()
+    paths = system_authorities()
     # Debian's OpenSSL may name only the directory, which also has all authorities in one file.
     for path in paths.cafile, os.path.join(paths.capath or os.devnull, "ca-certificates.crt"):
         if path and os.path.isfile(path):
