@@ -7,13 +7,16 @@ response leaves out.  aiokafka asks any listed broker, and waits long for a sile
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 import pytest
 
 from distlog.cluster.peers import LOST_LISTED_S
+from distlog.cluster.raft.pysyncobj_adapter import RaftSettings
 from distlog.server.kafka.messages.find_coordinator import FIND_COORDINATOR
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.kafka.broker_lists import announce_kafka_addresses, listing, port_of
+from tests.support import simulated_machine
 from tests.support.kafka_protocol import request
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
@@ -116,6 +119,26 @@ async def test_election_closes_no_connection_of_the_other_nodes(cluster, *, faul
     for each in connections:
         assert (await listing(each, "default")).leaders == [cluster.leader().name]
     old.resume()
+
+
+@pytest.mark.parametrize("fault", ["kill", "pause"])
+def test_longer_election_timeouts_close_no_connection(monkeypatch, fault):
+    slow = partial(RaftSettings, election_timeout_min_s=8, election_timeout_max_s=10)
+    monkeypatch.setattr(simulated_machine, "RaftSettings", slow)
+
+    async def story(cluster):
+        await asyncio.sleep(FORGOTTEN_S)
+        connections = [await (await port_of(each)).connect() for each in followers(cluster)]
+        for each in connections:
+            await listing(each)
+        old = cluster.leader()
+        getattr(old, fault)()
+        await asyncio.sleep(2 * FORGOTTEN_S)
+        for each in connections:
+            assert (await listing(each, "default")).leaders == [cluster.leader().name]
+        old.resume()
+
+    simulated(story)
 
 
 @run_by(sharded, 3)

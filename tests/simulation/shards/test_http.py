@@ -282,6 +282,24 @@ async def test_tail_outlasts_a_leader_and_names_a_dead_shard(site):
     assert (failure["reason"], failure["metadata"]["shard"]) == ("SHARD_UNAVAILABLE", "1")
 
 
+@pytest.mark.parametrize("shard_count", [1, 2])
+def test_tail_leaves_a_cut_off_node(shard_count):
+    async def story(site):
+        topic = {"name": "t", "partition_count": shard_count, "shards": "all"}
+        await site.ok("POST", "topics", topic)
+        tail = asyncio.create_task(site.get("topics/t/tail"))
+        await asyncio.sleep(1)
+        await site.write(0, "before")
+        await asyncio.sleep(1)
+        others = set(site.shards.machines) - {site.name}
+        site.shards.network.partition({site.name}, others)
+        async with asyncio.timeout(8):
+            _, page, failure = events(await tail)
+        assert (values(page), failure["reason"]) == (["before"], "NO_LEADER")
+
+    on_site(story, shard_count, node_count=3)
+
+
 @run_by(on_site, 1)
 async def test_tail_outlasts_the_first_shard(site):
     await site.ok("POST", "topics", {"name": "t"})
