@@ -12,7 +12,7 @@ from dataclasses import replace
 from distlog.cluster.shards.usage import Usage
 from distlog.errors import InvalidRequest, ShardUnavailable
 from distlog.state.commands import AddPartitions, CreateTopic
-from distlog.state.configs import PLACEMENT
+from distlog.state.configs import PLACEMENT, TAKES_DEAD_LETTERS
 from distlog.state.dead_letter_gaps import refuse_new_shards
 from distlog.state.ids import shard_of
 from distlog.state.kinds.topics import PARTITION_COUNT_MAX, check_shards
@@ -84,7 +84,11 @@ class Placement:
         if topic is None or command.shards or command.partition_count <= topic.partition_count:
             return command
         text = text or topic.settings.configs.get(PLACEMENT) or ""
-        shards = self._with_space(self._available(self._named(text) if text else topic.shards))
+        named = self._available(self._named(text) if text else topic.shards)
+        shards = self._with_space(named)
+        if topic.settings.configs.get(TAKES_DEAD_LETTERS) == "true":
+            # A dead letter stays on the shard of its job, so no other shard can stand in.
+            shards = [each for each in named if each in shards or each not in topic.shards]
         chosen = self._in_turn(shards, command.partition_count - topic.partition_count, topic)
         refuse_new_shards(self._state(), topic, chosen or (0,))
         spreads = len(topic.shards) == 1 and set(chosen or (0,)) != set(topic.shards)

@@ -8,7 +8,7 @@ import pytest
 from distlog.api.log.v1 import log_pb2
 from distlog.cli.admin import topic
 from distlog.client.admin import routing_of
-from distlog.errors import InvalidRequest
+from distlog.errors import DistlogError, InvalidRequest
 from distlog.server.common import findings
 from distlog.server.kafka.wire.error_codes import Code
 from distlog.state.commands import ConfigureQueue
@@ -19,11 +19,14 @@ from tests.simulation.shards.queue_jobs import create, drain, put, state_of, sto
 from tests.support.commands import parsed
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
+from tests.support.simulated_machine import RESERVE_SIZE
 from tests.support.simulated_shards import sharded
 
 TAKES = ((TAKES_DEAD_LETTERS, "true"),)
 NAMES_DEAD = {DEAD_LETTER_TOPIC: "jobs.dead"}
 LACKS = "jobs.dead has no partition on shard 1"
+# By then shard 0 knows the free space of each shard.
+REPORT_S = 4
 two_shards = run_by(sharded, 2, node_count=1)
 
 
@@ -61,6 +64,37 @@ async def test_new_queue_is_refused_with_a_remedy_that_works(shards):
         await reject_all(client)
     assert await stored(shards[1], "jobs.dead") == [b"a"]
     assert dead_shards(shards) == [0, 1]
+
+
+@two_shards
+async def test_remedy_works_for_a_nearly_full_shard(shards):
+    await create(shards, (1,))
+    await create(shards, (0,), "jobs.dead", TAKES)
+    await put(shards[1], b"a")
+    shards[1].leader().fill_disk(10 << 20)
+    await asyncio.sleep(REPORT_S)
+    async with client_of(shards[0]) as client:
+        with pytest.raises(InvalidRequest, match=LACKS) as refused:
+            await reject_all(client)
+        await follow_remedy(client, refused.value.problem)
+        assert dead_shards(shards) == [0, 1]
+        await reject_all(client)
+    assert await stored(shards[1], "jobs.dead") == [b"a"]
+
+
+@two_shards
+async def test_remedy_adds_nothing_while_shard_0_is_full(shards):
+    await create(shards, (0,))
+    await create(shards, (1,), "jobs.dead", TAKES)
+    shards[0].leader().node.reserve.give_up(RESERVE_SIZE // 4)
+    shards[0].leader().fill_disk(0)
+    await asyncio.sleep(REPORT_S)
+    async with client_of(shards[0]) as client:
+        with pytest.raises(InvalidRequest, match="no partition on shard 0") as refused:
+            await reject_all(client)
+        with pytest.raises(DistlogError, match="no space left"):
+            await follow_remedy(client, refused.value.problem)
+    assert dead_shards(shards) == [1]
 
 
 @two_shards
