@@ -13,6 +13,7 @@ from distlog.client.transport.attempts import read_error
 from distlog.errors import DistlogError, InvalidRequest, NotAuthorized
 from distlog.security.policy import Permission
 from distlog.server.grpc.work_call import DEAD_LETTER_TOPIC, NAMED_COUNT_MAX
+from distlog.state.dead_letter_gaps import KEEPS_PARTITIONS
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.queues.jobs import TAKES_DEAD
 from tests.support.running import run, run_by
@@ -142,7 +143,7 @@ def test_worker_leaves_the_settings_of_other_topics(caplog) -> None:
         assert caplog.text.count("a queue keeps its settings") == 2
         # This is the default, so nothing differs.
         assert not (await join(["default"], **{limit: "5"})).confirmation.warning
-        assert admin.configs("mail") == CONFIGS
+        assert admin.configs("mail") == CONFIGS | {KEEPS_PARTITIONS: "true"}
 
         assert not (await join(["default", "secret"], **{limit: "1"})).confirmation.warning
         assert admin.configs("mail")[limit] == "1"
