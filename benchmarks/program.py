@@ -118,5 +118,6 @@ def parser_of(
 
 def method_of(runs: int, busy: float) -> str:
     """Describe a run.  busy: the percentage of the processors that was in use before it."""
-    method = f"Medians of {runs} runs on {machine()}, {time.strftime('%Y-%m-%d')}."
+    summary = "One run" if runs == 1 else f"Medians of {runs} runs"
+    method = f"{summary} on {machine()}, {time.strftime('%Y-%m-%d')}."
     return f"{method} Other programs used {busy:.0f} % of the processors."
