@@ -49,6 +49,11 @@ def test_cut_off_worker_repeats_no_reserved_task(tmp_path, pool, acks_late):
     (port,) = free_ports(HOST, 1)
     address = f"{HOST}:{port}"
     reserved = ["a", "b", "c"]
+    # With late acknowledgements, the ended connection stays in the queue for its running task.
+    running_count = 1 if acks_late else 0
+
+    def has_returned():
+        return log.describe_queue(project.queue).worker_count == 2 + running_count
 
     def locked_count():
         return log.describe_queue(project.queue).locked_count
@@ -65,13 +70,13 @@ def test_cut_off_worker_repeats_no_reserved_task(tmp_path, pool, acks_late):
             project.send("note", value)
         worker = project.worker(f"--pool={pool}", "--concurrency=1")
         project.await_notes(1)
-        wait(lambda: locked_count() == len(reserved) + acks_late, "the reservations")
+        wait(lambda: locked_count() == len(reserved) + running_count, "the reservations")
         with relays.cutting(bridges_below(worker.pid)):
             other = project.worker()
-            first_notes = project.await_notes(1 + len(reserved) + acks_late)
+            first_notes = project.await_notes(1 + len(reserved) + running_count)
             if not acks_late:
                 (tmp_path / "go").touch()
-        wait(lambda: log.describe_queue(project.queue).worker_count == 2, "the worker's return")
+        wait(has_returned, "the worker's return")
         (tmp_path / "go").touch()
         other.terminate()
         other.wait(TIMEOUT_S)
