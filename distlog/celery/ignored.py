@@ -82,5 +82,7 @@ def warn_of_arguments(arguments: Mapping[str, Any] | None, *, auto_delete: objec
 
 
 def _warn(place: str, name: object) -> None:
-    text = "a setting has no effect with distlog name=%r of=%r advice=%r"
-    warn_once(text, str(name), place, ADVICE.get(str(name), "remove it"))
+    advice = ADVICE.get(str(name), "remove it")
+    warn_once(
+        "a setting has no effect with distlog name=%r of=%r advice=%r", str(name), place, advice
+    )

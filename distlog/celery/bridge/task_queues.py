@@ -165,8 +165,10 @@ class TaskQueue:
                     await self._add_topic(suffix)
                     self._prepared.add(suffix)
             except NotAuthorized as error:
-                text = "a task loses its priority, or keeps finished tasks on disk problem=%r"
-                warn_once(text, str(error))
+                warn_once(
+                    "a task loses its priority, or keeps finished tasks on disk problem=%r",
+                    str(error),
+                )
         if suffix not in self._prepared:
             return False
         # Another program may have deleted the queue and its rows.
@@ -252,8 +254,9 @@ class TaskQueue:
                 topics = await self._existing_topics()
             except DistlogError as error:
                 if isinstance(error, NotAuthorized):
-                    text = "tasks wait in a topic that this worker may not read problem=%r"
-                    warn_once(text, str(error))
+                    warn_once(
+                        "tasks wait in a topic that this worker may not read problem=%r", str(error)
+                    )
                 else:
                     logger.debug("cannot find a queue's topics yet problem=%r", str(error))
                 await asyncio.sleep(FOLLOW_PAUSE_S)

@@ -204,7 +204,12 @@ def logged() -> list[tuple[str, str, ast.Call]]:
     """Return each logging call with its location and level."""
     found = []
     for path in sorted(ROOT.glob("distlog/**/*.py")):
+        if path == ROOT / "distlog" / "celery" / "once.py":
+            # The callers of `warn_once` have the texts.
+            continue
         for node in ast.walk(ast.parse(path.read_text("utf-8"))):
+            if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "warn_once":
+                found.append((f"{path.relative_to(ROOT)}:{node.lineno}", "warning", node))
             if not isinstance(node, ast.Call) or not isinstance(node.func, ast.Attribute):
                 continue
             on = node.func.value
