@@ -249,6 +249,8 @@ def test_every_logging_package_has_a_counter() -> None:
 def logger_of(place: str) -> str:
     """Return a module's logger name: the module's own, unless programs know an older one."""
     module = importlib.import_module(module_of(place))
+    if hasattr(module, "warn_once") and not hasattr(module, "logger"):
+        module = importlib.import_module(module.warn_once.__module__)
     return str(module.logger.name if hasattr(module, "logger") else module.__name__)
 
 
