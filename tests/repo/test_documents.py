@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import runpy
 import tomllib
+from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
@@ -173,11 +174,21 @@ def test_references_from_other_files_resolve() -> None:
     ]
     found = {each for path in files for each in REFERENCE.findall(path.read_text("utf-8"))}
     assert ("docs/operate/security.md", "if-you-have-locked-yourself-out") in found
-    assert [
+    assert broken_references(found) == []
+
+
+def test_links_of_released_versions_resolve() -> None:
+    released = REFERENCE.findall(Path(__file__).with_name("released_links.txt").read_text("utf-8"))
+    assert ("docs/alerts.md", "distlognodedown") in released
+    assert broken_references(released) == []
+
+
+def broken_references(references: Iterable[tuple[str, str]]) -> list[tuple[str, str]]:
+    return [
         (page, heading)
-        for page, heading in found
+        for page, heading in references
         if not (ROOT / page).exists() or (heading and heading not in headings_of(ROOT / page))
-    ] == []
+    ]
 
 
 def test_the_raft_library_is_pinned_to_one_version() -> None:
