@@ -57,10 +57,7 @@ def free_port() -> int:
 
 
 def first_steps(readme: str) -> tuple[list[str], str]:
-    """Return the README's client commands, and its first program.
-
-    Later programs need other libraries.
-    """
+    """Return the README's client commands, and its program."""
     blocks = re.findall(r"^```(\w*)\n(.*?)^```", readme, re.M | re.S)
     shell = "".join(code for language, code in blocks if not language)
     program = next(code for language, code in blocks if language == "python")

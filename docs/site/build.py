@@ -18,16 +18,10 @@ from pathlib import Path
 from sphinx.cmd.build import build_main
 
 from docs.site.command_pages import command_pages
+from docs.site.navigation import INDEX, Entry, all_entries, navigation
 from docs.site.python_pages import python_pages
 
 ROOT = Path(__file__).resolve().parents[2]
-# The parts of the navigation, with their files.  README's tables give the order in each part.
-PARTS = {
-    "Use": ("docs/use/*.md",),
-    "Reference": ("docs/reference/README.md",),
-    "Operate": ("docs/operate/*.md", "CHANGELOG.md", "SECURITY.md"),
-    "Change": ("ARCHITECTURE.md", "docs/decisions/README.md", "docs/change/*.md"),
-}
 # The target of a link without a scheme.
 LINK = re.compile(r"\]\(([^)#:\s]+)[)#]")
 # The front matter of a page outside the navigation, such as a decision.
@@ -63,25 +57,22 @@ def run_sphinx(source: Path, builder: str) -> int:
 
 def manual_pages(root: Path) -> dict[str, bytes]:
     """Return the pages with their navigation, and the files that they link to, by path."""
-    parts = {caption: ordered(root, patterns) for caption, patterns in PARTS.items()}
-    listed = ["README.md", *(name for names in parts.values() for name in names)]
+    parts = navigation(root)
+    next(iter(parts.values())).append(Entry(INDEX))
+    entries = all_entries(parts)
+    listed = ["README.md", *(entry.path for entry in entries)]
     files = linked_files(root, listed)
     for name in files:
         if name.endswith(".md") and name not in listed:
             files[name] = UNLISTED.encode() + files[name]
-    for caption, names in parts.items():
-        files["README.md"] += toctree(names, ":hidden:", f":caption: {caption}")
-    generated = ["docs/reference/python/index", "docs/reference/commands/index"]
+    for caption, part in parts.items():
+        files["README.md"] += toctree(part, ":hidden:", f":caption: {caption}")
+    generated = [Entry("docs/reference/python/index"), Entry("docs/reference/commands/index")]
     files["docs/reference/README.md"] += toctree(generated, ":titlesonly:")
+    for entry in entries:
+        if entry.children:
+            files[entry.path] += toctree(entry.children, ":hidden:")
     return files
-
-
-def ordered(root: Path, patterns: Iterable[str]) -> list[str]:
-    """Return the matching files in the order of README's tables, and then the others by name."""
-    tables = (root / "README.md").read_text("utf-8").partition("\n## Documentation")[2]
-    found = sorted(str(path.relative_to(root)) for each in patterns for path in root.glob(each))
-    linked = [name for name in LINK.findall(tables) if name in found]
-    return list(dict.fromkeys(linked + found))
 
 
 def linked_files(root: Path, names: Iterable[str]) -> dict[str, bytes]:
@@ -101,9 +92,9 @@ def linked_files(root: Path, names: Iterable[str]) -> dict[str, bytes]:
     return files
 
 
-def toctree(names: Iterable[str], *options: str) -> bytes:
-    lines = ["", "```{toctree}", *options, "", *(f"/{name}" for name in names), "```", ""]
-    return "\n".join(lines).encode()
+def toctree(entries: Iterable[Entry], *options: str) -> bytes:
+    pages = [f"{each.label} </{each.path}>" if each.label else f"/{each.path}" for each in entries]
+    return "\n".join(["", "```{toctree}", *options, "", *pages, "```", ""]).encode()
 
 
 def main() -> int:

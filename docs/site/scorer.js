@@ -2,7 +2,7 @@
 // would put the numbered decisions before the pages for users.
 var Scorer = {
   score: ([page, , , , score]) => {
-    if (/^docs\/(use|operate)\//.test(page)) return score + 0.5;
+    if (/^docs\/(use\/|operate\/|concepts\/|tutorial|guarantees)/.test(page)) return score + 0.5;
     return /^(docs\/reference\/|README$)/.test(page) ? score : score / 4;
   },
 

@@ -7,8 +7,8 @@ import sys
 from pathlib import Path
 
 from distlog.cli.main import COMMANDS, parser_of
-from docs.site.build import ordered
 from docs.site.command_pages import command_pages
+from docs.site.navigation import Entry, navigation
 from tests.support.paths import ROOT
 
 BUILD = """
@@ -18,11 +18,19 @@ sys.exit(run_sphinx(pathlib.Path(sys.argv[1]), "dummy"))
 """
 
 
-def test_navigation_follows_the_readme_and_misses_no_page(tmp_path: Path) -> None:
-    (tmp_path / "README.md").write_text("[b](b.md)\n## Documentation\n[c](c.md#part) [b](b.md)")
+def test_navigation_follows_the_index_and_misses_no_page(tmp_path: Path) -> None:
+    (tmp_path / "docs/concepts").mkdir(parents=True)
+    (tmp_path / "docs/README.md").write_text(
+        "# Pages\n## Concepts\n- [C](concepts/c.md): see [a](concepts/a.md)\n"
+        "  - [B](concepts/b.md)\n## More\n- [D](../d.md)\n"
+    )
     for name in "abc":
-        (tmp_path / f"{name}.md").touch()
-    assert ordered(tmp_path, ["?.md"]) == ["c.md", "b.md", "a.md"]
+        (tmp_path / f"docs/concepts/{name}.md").touch()
+    folded = Entry("docs/concepts/c.md", "C", [Entry("docs/concepts/b.md", "B")])
+    assert navigation(tmp_path) == {
+        "Concepts": [folded, Entry("docs/concepts/a.md")],
+        "More": [Entry("d.md", "D")],
+    }
 
 
 def test_reference_has_every_flag() -> None:

@@ -31,29 +31,29 @@ pytestmark = [
 ]
 
 README = (ROOT / "README.md").read_text("utf-8")
+BLOCKS = re.findall(r"^```(\w*)\n(.*?)^```", README, re.M | re.S)
 # The build must tell the package from the other directories, so the repository has them too.
 SOURCES = ("pyproject.toml", "README.md", "LICENSE", "distlog", "benchmarks", "deploy", "proto")
 # Names the test's directory for the process in the namespace.
 DIRECTORY_VARIABLE = "README_TEST_DIRECTORY"
-# What each step after `distlog serve` prints on standard output.
+# What each step after `distlog serve` prints on standard output.  The README shows the last one.
 OUTPUTS = (
     r".*words.*",
     r"",
     r"two\nthree\n",
     r"one\ntwo\nthree\n",
-    r"b'one'\nb'two'\nb'three'\nb'hello'\n",
-    r"\[\('tea', 7\)\]\n",
+    re.escape(BLOCKS[-1][1]),
 )
 
 
 def steps() -> list[str]:
-    """Return all of the README's code blocks as shell commands."""
+    """Return the README's code blocks as shell commands.  `test_up.py` and CI cover `make`."""
     commands = []
-    for language, code in re.findall(r"^```(\w*)\n(.*?)^```", README, re.M | re.S):
+    for language, code in BLOCKS:
         if language == "python":
             commands.append(shlex.join(["python", "-c", code]))
-        else:
-            commands.extend(code.splitlines())
+        elif not language:
+            commands.extend(line for line in code.splitlines() if not line.startswith("make "))
     return commands
 
 
@@ -144,13 +144,13 @@ def wait_until_ready(node: subprocess.Popen[str]) -> None:
 def test_examples_work_as_typed(
     source: str, url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    first, *further = (each for each in steps() if each.startswith("pip "))
-    from_clone, from_url = first.split("# or: ")
+    (command,) = (each for each in steps() if each.startswith("pip "))
+    from_clone, from_url = command.split("# or: ")
     if source == "clone":
         git(tmp_path, "clone", url, "reader")
-        install([from_clone, *further], tmp_path)
+        install([from_clone], tmp_path)
     else:
         (tmp_path / "reader").mkdir()
-        install([from_url.replace("URL", url), *further], tmp_path)
+        install([from_url.replace("URL", url)], tmp_path)
     monkeypatch.setenv(DIRECTORY_VARIABLE, str(tmp_path))
     run_in_own_network(follow_the_readme, tmp_path, TIMEOUT_S)

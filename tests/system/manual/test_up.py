@@ -190,8 +190,8 @@ def test_killed_node_restarts_and_never_splits(
 def kill_as_the_page_says(up: Up) -> None:
     """Kill n1 of this directory, and no other node on the machine."""
     n1 = up.pid("n1")
-    page = (ROOT / "docs" / "use" / "start.md").read_text("utf-8")
-    (command,) = re.findall(r"^p?kill .+$", page, re.MULTILINE)
+    page = (ROOT / "docs" / "tutorial.md").read_text("utf-8")
+    (command,) = re.findall(r'\bp?kill -.+"', page)
     # Anything but the pid file could match another process's id or command line.
     (file,) = re.fullmatch(r'kill -9 "\$\(cat (\S+)\)"', command).groups()
     assert (up.directory / file).read_text("utf-8") == f"{n1}\n"
