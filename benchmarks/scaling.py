@@ -276,15 +276,15 @@ def costs(bench: Bench) -> list[Figure]:
         return found
 
     group = Figure("a group's heartbeat and commit", "µs", costs_us(loads.attend, 1, 2))
-    narrow = Figure("a transaction on one further shard", "µs", costs_us(loads.transact, 1))
-    wide = Figure("a transaction on two further shards", "µs", costs_us(loads.transact, 1, 2))
+    narrow = Figure("a transaction on one data shard", "µs", costs_us(loads.transact, 1))
+    wide = Figure("a transaction on two data shards", "µs", costs_us(loads.transact, 1, 2))
     further_count = SHARD_COUNT_MAX - 1
     used = alone + further_count * max(0.0, statistics.median(per_shard))
     left_us = 1e6 * (1 - used)
     widest_us = narrow.median + (further_count - 1) * max(0.0, wide.median - narrow.median)
     limit = f"calculated for {SHARD_COUNT_MAX} shards,"
     return [
-        Figure("each further shard", "% of a core", [100 * each for each in per_shard]),
+        Figure("each data shard", "% of a core", [100 * each for each in per_shard]),
         group,
         narrow,
         wide,

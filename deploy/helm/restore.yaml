@@ -1,7 +1,7 @@
 # Restores a backup into the volume of the chart's first pod (docs/operate/backup.md#restore-on-kubernetes).
 #
 # Set the image, the size and class of the volume, and the backup's URL.  The names are those of the release `distlog`.
-# With shards, add --shard=0 to the arguments, and apply a copy for each further shard.  For shard 1, it has --shard=1, and distlog-s1 for
+# With shards, add --shard=0 to the arguments, and apply a copy for each data shard.  For shard 1, it has --shard=1, and distlog-s1 for
 # distlog in the node's id, in the names of the job and the claim (also in claimName), and in the label app.kubernetes.io/name.
 # Give all copies the same --backup=NAME, and first delete the old claims of every shard.
 apiVersion: v1

@@ -803,7 +803,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: distlog, shard: "1"}
             exp_annotations:
-              summary: "shard 1 applies no orders of shard 0"
+              summary: "shard 1 applies no metadata of shard 0"
               runbook: docs/operate/alerts.md#distlogshardnotobeying
   - name: ShardNotAccepted
     interval: 1m
@@ -833,7 +833,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: distlog, shard: "1"}
             exp_annotations:
-              summary: "the list of orders for shard 1 is full"
+              summary: "the metadata log of shard 1 is full"
               runbook: docs/operate/alerts.md#distlogshardlistfull
   - name: shard 0 was recovered
     interval: 1m

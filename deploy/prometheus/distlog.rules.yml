@@ -1,7 +1,7 @@
 # The alerts for distlog.  docs/operate/alerts.md says what to do about each.
 # Targets with job="distlog" and the same labels `namespace` and `release` are the nodes of one cluster.  The Helm chart sets all three.
 # Without the chart, give each cluster that one Prometheus scrapes its own `release`: docs/operate/monitoring.md.
-# The nodes of further shards add the label `shard` to their metrics.  Shard 0 has no such label, and neither has `up`.
+# The nodes of data shards add the label `shard` to their metrics.  Shard 0 has no such label, and neither has `up`.
 groups:
   - name: distlog
     rules:
@@ -320,7 +320,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "shard {{ $labels.shard }} applies no orders of shard 0"
+          summary: "shard {{ $labels.shard }} applies no metadata of shard 0"
           runbook: docs/operate/alerts.md#distlogshardnotobeying
       - alert: DistlogShardNotAccepted
         expr: >-
@@ -338,5 +338,5 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the list of orders for shard {{ $labels.shard }} is full"
+          summary: "the metadata log of shard {{ $labels.shard }} is full"
           runbook: docs/operate/alerts.md#distlogshardlistfull

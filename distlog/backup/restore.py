@@ -19,7 +19,7 @@ from itertools import groupby
 from random import Random
 
 from distlog.backup.download import copy_object, download, keep_downloads, put_checked
-from distlog.backup.isolation import isolate, orders_for
+from distlog.backup.isolation import isolate, metadata_log_for
 from distlog.backup.manifest import Manifest, is_complete
 from distlog.backup.repository import Contents, Meter, Progress, Repository
 from distlog.backup.salvage import Salvage
@@ -123,7 +123,7 @@ def _remedy_for_absent(repository: Repository, cluster_id: str, shard: int) -> s
 
 def replace_command(manifest: Manifest, absent: int) -> str:
     """Return the command that joins a shard from another backup to the shards of this one."""
-    # Without a further shard from its own backup, shard 0 itself is not accepted yet.
+    # Without a data shard from its own backup, shard 0 itself is not accepted yet.
     return f"distlog shard replace {absent if any(manifest.saved) else 0}"
 
 
@@ -141,7 +141,7 @@ def restore(
     disk = target.disk
     if not target.skips_damage:
         repository.require_listed(contents)
-    orders = orders_for(repository, contents, skips_damage=target.skips_damage)
+    metadata_log = metadata_log_for(repository, contents, skips_damage=target.skips_damage)
     directory = DataDirectory.begin(
         disk, target.path, target.node_id, random, may_repeat=True, shard=contents.shard
     )
@@ -154,14 +154,14 @@ def restore(
         with contextlib.closing(
             StateMachine.open(disk, directory.topics_path, image, journal_first_index=0)
         ) as machine:
-            isolate(machine, contents.manifest, orders)
+            isolate(machine, contents.manifest, metadata_log)
             topics = [each for each in machine.topics() if each.own_partitions]
             local, archived = _divide(contents, target)
             restored = Restored(
                 configuration.cluster_id,
                 local_size=sum(each.size for each in local),
                 archived_size=sum(each.size for each in archived),
-                # Only shard 0 aborts; its orders do the rest.
+                # Only shard 0 aborts; its metadata records do the rest.
                 aborted_count=0 if contents.shard else machine.transactions.open_count,
                 tiered_topics=tuple(each.name for each in topics if each.settings.tiering),
                 expiring_topics=tuple(

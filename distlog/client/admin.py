@@ -1371,7 +1371,7 @@ class AdminMethods:
         )
 
     async def list_shards(self) -> Sequence[ShardSummary]:
-        """Return the shards by number.  A cluster without further shards has only shard 0.
+        """Return the shards by number.  A cluster without data shards has only shard 0.
 
         Raises:
             NoLeader: Shard 0 has no leader.

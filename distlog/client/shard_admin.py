@@ -20,7 +20,7 @@ class ShardSummary:
     Attributes:
         number: The value of `--shard` on its nodes.
         cluster_id: The id of the group of nodes that is this shard.
-        state: "ok"; "silent" if shard 0 does not hear from it; "stuck" if it follows no orders of
+        state: "ok"; "silent" if shard 0 does not hear from it; "stuck" if it applies no metadata of
             shard 0; "unaccepted" if a group waits for `distlog shard replace`.
         problem: Explains any state but "ok".
         leader_id: The node that leads the shard; "" if none is known.

@@ -68,7 +68,7 @@ class Forwarded(msgspec.Struct, frozen=True):
 
     # An entry with the command.
     entry: bytes
-    # The version of the catalogue by which the asking node has checked its caller.
+    # The version of the cluster metadata by which the asking node has checked its caller.
     version: int
 
 

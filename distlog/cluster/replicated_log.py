@@ -12,7 +12,7 @@
     whole_queues           describes queues across their shards
     schemas                judges new schemas
     decoder                decodes records by their schemas
-    shards                 the other shards, and their orders
+    shards                 the other shards, and the cluster metadata
     backups, write_pause   read the state of one instant, which all shards share
 """
 
@@ -67,7 +67,7 @@ from distlog.cluster.replica.staleness import Staleness
 from distlog.cluster.schemas.decoder import SchemaDecoder
 from distlog.cluster.schemas.job_queue import JobQueue
 from distlog.cluster.schemas.registry import SchemaRegistry
-from distlog.cluster.shards.first_shard import FirstShard
+from distlog.cluster.shards.controller_facts import ControllerFacts
 from distlog.cluster.shards.links import Links
 from distlog.cluster.shards.shards import Shards
 from distlog.cluster.shards.transactions import ShardTransactions
@@ -165,7 +165,7 @@ class ReplicatedLog:
         self.shard_transactions = ShardTransactions(
             attachment, writes, self.shards, self.transactions
         )
-        self.first_shard = FirstShard(
+        self.controller_facts = ControllerFacts(
             attachment, self.shards, self.groups, lambda: self.status(with_topics=False)
         )
         self.queues: QueueCoordinator = QueueCoordinator(
@@ -211,7 +211,7 @@ class ReplicatedLog:
     def _make_coordinators(self) -> tuple[GroupCoordinator, TransactionCoordinator]:
         attachment = self._attachment
         writes = self.writes
-        leading_term = self._first_term if self.shards.number else attachment.leading_term
+        leading_term = self._controller_term if self.shards.number else attachment.leading_term
         groups = GroupCoordinator(
             clock=self.clock,
             propose=writes.propose,
@@ -233,9 +233,9 @@ class ReplicatedLog:
         )
         return groups, transactions
 
-    def _first_term(self) -> int:
+    def _controller_term(self) -> int:
         """As `Attachment.leading_term`, for the work that only shard 0 does."""
-        self.shards.require_first()
+        self.shards.require_controller()
         return self._attachment.leading_term()
 
     def _not_ready(self) -> str:

@@ -69,7 +69,7 @@ class ShardRules(Protocol):
         """Raise unless this shard may propose a command now."""
 
     async def settle(self, key: str, version: int) -> None:
-        """Wait for the orders of a command, which found the catalogue at `version`."""
+        """Wait for the metadata records of a command, which found the metadata at `version`."""
 
 
 class Writes:
@@ -265,18 +265,18 @@ class Writes:
         return opened
 
     async def execute(self, command: Callable[[], Command], key: str = "") -> Any:
-        """Propose a command, and return its result once further shards have applied its orders.
+        """Propose a command, and return its result once data shards have applied its metadata.
 
         An immediate refusal goes through `confirmed_refusal` before it is raised.
 
         Args:
-            key: The key of the orders to wait for if `command` itself raises.
+            key: The key of the metadata records to wait for if `command` itself raises.
         """
         if self.shards is None:
             return await self._execute(command)
-        return await self._execute_with_orders(self.shards, command, key)
+        return await self._execute_and_wait(self.shards, command, key)
 
-    async def _execute_with_orders(
+    async def _execute_and_wait(
         self, shards: ShardRules, command: Callable[[], Command], key: str
     ) -> Any:
         version = self._attachment.state.shards.version
@@ -284,8 +284,8 @@ class Writes:
         def keyed() -> Command:
             nonlocal key
             made = command()
-            if order_key := kind_of(made).order_key:
-                key = order_key(self._attachment.state, made)
+            if metadata_key := kind_of(made).metadata_key:
+                key = metadata_key(self._attachment.state, made)
             return made
 
         try:

@@ -37,7 +37,7 @@ from distlog.server.http.routes.transactions import TransactionRoutes
 from distlog.server.http.routes.writing import WriteRoutes
 from distlog.server.http.scan import Scanner
 from distlog.server.http.sessions import Sessions
-from distlog.server.http.shard_reads import ReadsForFirstShard
+from distlog.server.http.shard_reads import ReadsForController
 
 logger = logging.getLogger("distlog.server.console")
 
@@ -77,7 +77,7 @@ class ConsolePort:
         )
         scanner = Scanner(log, interfaces.worker, services.limits.read_timeout_s)
         if log.shards.number:
-            ReadsForFirstShard(log).serve()
+            ReadsForController(log).serve()
         admits_anonymous = config.tls_cert is None or config.client_certificates != REQUIRED
         sessions = Sessions(node_id, gate, clock, limits, admits_anonymous=admits_anonymous)
         routes = [

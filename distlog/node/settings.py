@@ -81,7 +81,7 @@ class NodeSettings:
     join: tuple[tuple[str, int], ...] = ()
     # The number of nodes that form a new cluster if there is none to join; 0: form none.
     expect: int = 0
-    # On a further shard: peer addresses of nodes of shard 0.
+    # On a data shard: peer addresses of nodes of shard 0.
     first_shard: tuple[tuple[str, int], ...] = ()
     # How long a voter must have failed before a learner replaces it.
     dead_after_s: float = DEAD_AFTER_S

@@ -17,7 +17,7 @@ from distlog.base.disk import Disk
 from distlog.base.display import count_text, size_text, time_text
 from distlog.cluster.replica.checkpoints import misfit
 from distlog.errors import CorruptJournal, DiskFailed, EntryCorrupt, EntryUnknown
-from distlog.offline.shard_state import OrderReplay
+from distlog.offline.shard_state import MetadataReplay
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
 from distlog.state.checkpoint import CheckpointImage
@@ -39,10 +39,10 @@ from distlog.state.configuration import (
     decode_configuration_entry,
 )
 from distlog.state.ids import PARTITION_ID_SHIFT, placed
-from distlog.state.kinds.shards import Obey
+from distlog.state.kinds.shards import ApplyMetadata
 from distlog.state.kinds.topics import PARTITION_COUNT_MAX
 from distlog.state.settings import TopicSettings
-from distlog.state.shards.orders import PutTopic
+from distlog.state.shards.records import PutTopic
 from distlog.storage.invariants import Fault, Invariant, unreadable
 from distlog.storage.journal.format import Operation, OperationKind, decode_vote, file_path
 from distlog.storage.journal.journal import JournalEntry
@@ -72,7 +72,8 @@ class JournalSurvey:
     durable_sequence: int = 0
     # Base names and sizes of the files, oldest first.
     files: list[tuple[str, int]] = field(default_factory=list)
-    # The commands that take ids for new logs, and the orders, by raft index; only if `deep`.
+    # The commands that take ids for new logs, and the metadata records, by raft index; only if
+    # `deep`.
     created: dict[int, list[Command]] = field(default_factory=dict)
     faults: list[Fault] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
@@ -92,22 +93,22 @@ class JournalSurvey:
 
     def add_created(self, topics: KnownTopics, image: CheckpointImage | None) -> None:
         """Add the partitions that the entries after a checkpoint create."""
-        orders = OrderReplay(image)
+        replay = MetadataReplay(image)
         for raft_index, commands in self.created.items():
             if image is not None and raft_index <= image.raft_index:
                 continue
-            # The ids in the order in which shard 0 assigns them.  Other shards get them in orders.
+            # The ids, as shard 0 assigns them.  Other shards get them as metadata.
             ids = itertools.count(raft_index, 1 << PARTITION_ID_SHIFT)
             for command in commands:
                 if isinstance(command, CreateTopic | AddPartitions):
                     _add_assigned(topics, command, ids)
                 elif kind_of(command).takes_ids:
                     next(ids)
-                for order in orders.effects_of(command):
-                    if isinstance(order, PutTopic):
-                        topics[order.topic_id] = [
-                            (partition_id, TopicPartition(order.name, number))
-                            for number, partition_id in enumerate(order.partition_ids)
+                for record in replay.effects_of(command):
+                    if isinstance(record, PutTopic):
+                        topics[record.topic_id] = [
+                            (partition_id, TopicPartition(record.name, number))
+                            for number, partition_id in enumerate(record.partition_ids)
                         ]
 
     def provenance(self, last_applied: int, *, has_entry_terms: bool = True) -> Provenance:
@@ -233,7 +234,7 @@ def _check_entry(journal: JournalSurvey, operation: Operation) -> None:
     created = [
         each
         for each in entry.commands
-        if kind_of(each).takes_ids or isinstance(each, Obey | ReplaceShards)
+        if kind_of(each).takes_ids or isinstance(each, ApplyMetadata | ReplaceShards)
     ]
     if created:
         journal.created[operation.raft_index] = created
@@ -336,7 +337,7 @@ def command_json(command: Command) -> dict[str, Any]:
 
 def words_of(command: Command) -> str:
     """Return the name of a command in words: `create topic`."""
-    name = type(command).__name__
+    name = kind_of(command).shown_as or type(command).__name__
     return "".join(f" {each.lower()}" if each.isupper() else each for each in name).strip()
 
 

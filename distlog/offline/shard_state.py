@@ -1,6 +1,6 @@
-"""Reads the table of shards in a stopped node's checkpoint, and the orders in its journal.
+"""Reads the table of shards in a stopped node's checkpoint, and the metadata in its journal.
 
-No function returns the bytes of an order for display: they may hold the keys of users.
+No function returns the bytes of a metadata record for display: they may hold the keys of users.
 """
 
 from __future__ import annotations
@@ -11,51 +11,51 @@ from typing import Any
 from distlog.base.display import count_text, printable
 from distlog.state.checkpoint import CheckpointImage
 from distlog.state.commands import Command, ReplaceShards
-from distlog.state.kinds.shards import Obey
-from distlog.state.shards.orders import Image, Order, Part, decode_order
+from distlog.state.kinds.shards import ApplyMetadata
+from distlog.state.shards.records import Image, MetadataRecord, Part, decode_metadata
 from distlog.state.shards.table import ShardTable
-from distlog.state.tables import ORDER_LISTS, SHARD_TABLE
+from distlog.state.tables import METADATA_LOGS, SHARD_TABLE
 
 
 def shard_table(image: CheckpointImage | None) -> ShardTable:
     """Return the table in a checkpoint, which is empty without shards.  Raises ValueError."""
     sections = image.sections if image else {}
     table = ShardTable()
-    table.restore(sections.get(SHARD_TABLE, ()), sections.get(ORDER_LISTS, ()))
+    table.restore(sections.get(SHARD_TABLE, ()), sections.get(METADATA_LOGS, ()))
     return table
 
 
-class OrderReplay:
-    """Follows the commands after a checkpoint, and finds the orders that take effect."""
+class MetadataReplay:
+    """Follows the commands after a checkpoint, and finds the metadata records that take effect."""
 
     def __init__(self, image: CheckpointImage | None) -> None:
         # Reading the checkpoint has already checked this section.
         self._table = ShardTable()
         self._table.restore(image.sections.get(SHARD_TABLE, ()) if image else (), ())
 
-    def effects_of(self, command: Command) -> Sequence[Order]:
-        """Return the order of the next command, or the changes in its image.
+    def effects_of(self, command: Command) -> Sequence[MetadataRecord]:
+        """Return the metadata record of the next command, or the changes in its image.
 
-        Returns nothing for a repeated order, and for a part before the last.
+        Returns nothing for a repeated metadata record, and for a part before the last.
         """
         if isinstance(command, ReplaceShards) and (adoption := command.replacement.adoption):
             return adoption.changes
         table = self._table
-        if not isinstance(command, Obey) or command.number != table.obeyed + 1:
+        if not isinstance(command, ApplyMetadata) or command.number != table.applied + 1:
             return ()
-        table.obeyed = command.number
-        _, order = decode_order(command.order)
-        if isinstance(order, Part):
-            table.parts.append(order.data)
-            if not order.is_last:
+        table.applied = command.number
+        _, record = decode_metadata(command.record)
+        if isinstance(record, Part):
+            table.parts.append(record.data)
+            if not record.is_last:
                 return ()
             data = b"".join(table.parts)
             table.parts = []
             try:
-                _, order = decode_order(data)
+                _, record = decode_metadata(data)
             except ValueError:
                 return ()
-        return order.changes if isinstance(order, Image) else (order,)
+        return record.changes if isinstance(record, Image) else (record,)
 
 
 def shard_lines(table: ShardTable) -> list[str]:
@@ -64,13 +64,13 @@ def shard_lines(table: ShardTable) -> list[str]:
     for number, info in sorted(table.by_number.items()):
         nodes = ", ".join(f"{node_id} at {address}" for node_id, address in info.nodes)
         line = f"shard {number}: cluster {info.cluster_id}, nodes {nodes or '-'}"
-        if orders := table.lists.get(number):
-            line += f"; {count_text(len(orders.pending), 'order')} pending"
+        if log := table.metadata_logs.get(number):
+            line += f"; {count_text(len(log.pending), 'metadata record')} pending"
         lines.append(printable(line))
-    if table.obeyed:
-        lines.append(f"this shard has applied {count_text(table.obeyed, 'order')}")
+    if table.applied:
+        lines.append(f"this shard has applied {count_text(table.applied, 'metadata record')}")
     if table.by_number:
-        lines.append(f"version {table.version} of the catalogue")
+        lines.append(f"version {table.version} of the cluster metadata")
     return lines
 
 
@@ -78,7 +78,7 @@ def shards_json(table: ShardTable) -> dict[str, Any]:
     """Return the table as fields for JSON; none without shards."""
     if not table.by_number:
         return {}
-    pending = {number: len(orders.pending) for number, orders in table.lists.items()}
+    pending = {number: len(log.pending) for number, log in table.metadata_logs.items()}
     shards = [
         {
             "shard": number,
@@ -88,4 +88,4 @@ def shards_json(table: ShardTable) -> dict[str, Any]:
         }
         for number, info in sorted(table.by_number.items())
     ]
-    return {"shards": shards, "applied_order": table.obeyed, "catalogue_version": table.version}
+    return {"shards": shards, "applied_order": table.applied, "catalogue_version": table.version}

@@ -117,7 +117,7 @@ class DirectorySurvey:
 
     @property
     def is_sharded(self) -> bool:
-        return bool(self.shard or self.shards.lists or any(self.placement.values()))
+        return bool(self.shard or self.shards.metadata_logs or any(self.placement.values()))
 
     def all_faults(self) -> list[Fault]:
         journal = self.journal.faults if self.journal else []

@@ -1,7 +1,7 @@
 """Finds out whether the Kafka batches of a stopped node were committed or aborted.
 
 Logs have no transaction markers.  The checkpoint has the transactions that ended before it, and the
-journal has the commands that end later transactions.  On a further shard, orders end them.
+journal has the commands that end later transactions.  On a data shard, metadata records end them.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import NamedTuple
 from distlog.base.disk import Disk
 from distlog.errors import CorruptBatch, DistlogError, EntryCorrupt, EntryUnknown
 from distlog.offline.journal_survey import entry_of, operations_of
-from distlog.offline.shard_state import OrderReplay
+from distlog.offline.shard_state import MetadataReplay
 from distlog.offline.stopped_node import DirectorySurvey, PartitionSurvey
 from distlog.offline.stored_records import (
     UNKNOWN_OUTCOME,
@@ -28,8 +28,8 @@ from distlog.offline.stored_records import (
 from distlog.records.block import crc32c
 from distlog.state.commands import Append, Command, ProducerStamp
 from distlog.state.groups.stored import GroupTable
-from distlog.state.kinds.shards import Obey
-from distlog.state.shards.orders import CloseCopy, Order
+from distlog.state.kinds.shards import ApplyMetadata
+from distlog.state.shards.records import CloseCopy, MetadataRecord
 from distlog.state.tables import TRANSACTION_SECTIONS
 from distlog.state.transaction_commands import BeginTransaction, ProducerCommand, StageOffsets
 from distlog.state.transactions.aborted import Aborted, spilled_ranges
@@ -143,7 +143,7 @@ class TransactionOutcomes:
 
         Return the entry and the outcome of each end, by producer id.
         """
-        entries: list[tuple[int, list[ProducerCommand | Joining | Obey]]] = []
+        entries: list[tuple[int, list[ProducerCommand | Joining | ApplyMetadata]]] = []
         for operation in operations_of(self._disk, journal_path):
             if operation.kind == OperationKind.TRUNCATE_FROM:
                 entries = [each for each in entries if each[0] < operation.raft_index]
@@ -155,11 +155,11 @@ class TransactionOutcomes:
                     commands = entry_of(operation.payload).commands
                     entries.append((operation.raft_index, list(_steps_of(commands))))
         ends: dict[int, list[tuple[int, str]]] = defaultdict(list)
-        orders = OrderReplay(self._survey.checkpoint)
+        replay = MetadataReplay(self._survey.checkpoint)
         for raft_index, wanted in entries:
             for command in wanted:
-                if isinstance(command, Obey):
-                    for producer_id, outcome in _closed_by(orders.effects_of(command)):
+                if isinstance(command, ApplyMetadata):
+                    for producer_id, outcome in _closed_by(replay.effects_of(command)):
                         ends[producer_id].append((raft_index, outcome))
                     continue
                 if isinstance(command, Joining):
@@ -182,14 +182,14 @@ class TransactionOutcomes:
         return ends
 
 
-def _closed_by(orders: Iterable[Order]) -> Iterator[tuple[int, str]]:
-    """Yield the producer id and the outcome of each transaction that these orders end."""
-    for order in orders:
-        if isinstance(order, CloseCopy):
-            yield order.producer_id, "committed" if order.is_commit else "aborted"
+def _closed_by(records: Iterable[MetadataRecord]) -> Iterator[tuple[int, str]]:
+    """Yield the producer id and the outcome of each transaction that these metadata records end."""
+    for record in records:
+        if isinstance(record, CloseCopy):
+            yield record.producer_id, "committed" if record.is_commit else "aborted"
 
 
-def _steps_of(commands: Iterable[Command]) -> Iterator[ProducerCommand | Joining | Obey]:
+def _steps_of(commands: Iterable[Command]) -> Iterator[ProducerCommand | Joining | ApplyMetadata]:
     """Yield the steps that begin or end a transaction.
 
     Writes cannot be applied without their topics and groups.
@@ -200,5 +200,5 @@ def _steps_of(commands: Iterable[Command]) -> Iterator[ProducerCommand | Joining
                 yield Joining(stamp.producer_id, stamp.epoch)
             case StageOffsets(may_join=True):
                 yield Joining(each.producer.producer_id, each.producer.epoch)
-            case _ if isinstance(each, ProducerCommand | Obey):
+            case _ if isinstance(each, ProducerCommand | ApplyMetadata):
                 yield each

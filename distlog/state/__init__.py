@@ -19,11 +19,11 @@
       transactions          Kafka's transactions: their ids, ranges and staged offsets
       archive               the segments of a partition that are in the object store
       tombstones            the age of the tombstones that compaction has kept
+      shards                the shards, and their metadata logs
       schemas               the schemas and subjects of the schema registry
       quotas                the rate limits of clients
       access                encodes policy rules and users, and holds the user table
-    dead_letter_gaps        the shards on which a queue has no place for its dead letters
-    queue_catalogue         the orders that give further shards the queues and their topics
+    metadata                what the controller publishes to the data shards
     finished                finds the records that all readers of a topic have finished
     configuration           the members of the cluster
 

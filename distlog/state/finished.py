@@ -5,7 +5,7 @@ committed offset, a staged offset or a subscribed member.  A reader needs all re
 for which it has stored no usable progress.  A topic without readers keeps everything.
 A topic may name one queue that is always its reader, even while that queue does not exist.
 
-Only shard 0 knows the groups.  So a further shard asks for `needed_by_groups` before it trims.
+Only shard 0 knows the groups.  So a data shard asks for `needed_by_groups` before it trims.
 
 Applying `TrimFinished` depends on these rules, so they are part of the replicated format.
 """

@@ -1,11 +1,11 @@
 """The ids of logs.  A topic shares its id with its partition 0.
 
     bits 48 to 62   the number of the id among those that one entry has assigned
-    bit 47          set if a further shard has assigned the id, to a hidden log
+    bit 47          set if a data shard has assigned the id, to a hidden log
     bits 43 to 46   the shard that stores the partition
     bits 0 to 42    the raft index of that entry
 
-Shard 0 assigns the ids of all partitions.  So on a further shard, the index in an id says nothing
+Shard 0 assigns the ids of all partitions.  So on a data shard, the index in an id says nothing
 about that shard's own journal.  Partitions never move, so an id can name its shard for good.
 """
 

@@ -38,7 +38,7 @@ class PartitionImage(NamedTuple):
     def has_files(self) -> bool:
         """Tell whether the log has a directory.
 
-        A partition above 0, or on a further shard, gets its directory with its first append.
+        A partition above 0, or on a data shard, gets its directory with its first append.
         """
         if self.mark != EMPTY_MARK:
             return True

@@ -248,7 +248,7 @@ QUEUE_POSITIONS = 18
 QUOTAS = 19
 GROUP_TIMINGS = 23
 SHARD_TABLE = 24
-ORDER_LISTS = 25
+METADATA_LOGS = 25
 SCHEMA_SECTIONS = range(20, 23)
 TRANSACTION_SECTIONS = range(11, 16)
 TRANSACTIONS, OPEN_RANGES, ABORTED_RANGES = TRANSACTION_SECTIONS[:3]
@@ -323,7 +323,7 @@ SECTIONS = (
         restorer=lambda state: state.group_timings.restore,
     ),
     Section(
-        [SHARD_TABLE, ORDER_LISTS],
+        [SHARD_TABLE, METADATA_LOGS],
         "shards",
         capture=lambda state: state.shards.capture(),
         restorer=lambda state: state.shards.restore,

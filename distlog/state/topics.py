@@ -6,7 +6,7 @@ hides its name or offsets.  The files are removed once a checkpoint that does no
 durable.  Until then a crash would restore an older state, which needs the files.
 
 A partition above 0 gets its directory with its first append, so that one entry can create thousands
-of partitions.  So does every partition of a further shard, which cannot refuse a new topic.
+of partitions.  So does every partition of a data shard, which cannot refuse a new topic.
 
 A partition may also own *hidden logs*, which clients cannot name.  Each has an id and a directory
 like a partition's own log, so checkpoints, copying and scrubbing treat all logs alike.

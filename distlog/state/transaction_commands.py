@@ -67,7 +67,7 @@ class BeginTransaction(Command):
 
 @dataclass(frozen=True, slots=True)
 class JoinTransaction(Command):
-    """Give a further shard a copy of the transaction to which its waiting batches belong.
+    """Give a data shard a copy of the transaction to which its waiting batches belong.
 
     The command is refused, or opens the transaction, as these batches would on shard 0.
     """

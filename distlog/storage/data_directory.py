@@ -4,7 +4,7 @@
                  Any other format is refused
     LOCK         held by the process that uses the directory
     node.json    node id, random directory id, and, once the cluster is formed, its id and voters;
-                 on a further shard also the shard's number
+                 on a data shard also the shard's number
     groups/0/    one Raft group: journal/, checkpoint, topics/PARTITION_ID/
     journal.json with format 2: names the journal directory (journal_directory.py)
 
@@ -373,7 +373,7 @@ class DataDirectory:
     def form(self, cluster_id: str, voters: Mapping[str, str], shard: int = 0) -> None:
         """Write the id and the voters of the cluster that this node belongs to, once and durably.
 
-        Blocks.  A directory that has a further shard's number keeps it.
+        Blocks.  A directory that has a data shard's number keeps it.
         """
         identity = replace(
             self._identity,

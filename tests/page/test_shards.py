@@ -43,7 +43,7 @@ def fill(node):
     return producer
 
 
-async def test_further_shard_links_to_the_console_of_all_shards(make_cluster):
+async def test_data_shard_links_to_the_console_of_all_shards(make_cluster):
     cluster = make_cluster(["n1"])
     cluster.add_shard()
     cluster.serve_console()

@@ -37,7 +37,6 @@ from distlog.state.commands import (
     ExpireGroups,
     FinishCleaning,
     FoldRecords,
-    ForgetOrders,
     OpenProducer,
     ProducerStamp,
     RaiseLevel,
@@ -59,6 +58,7 @@ from distlog.state.commands import (
     TrimFinishedUpTo,
     TrimLocal,
     TrimTopic,
+    TruncateMetadata,
     WriteDeadLetter,
     encode_entry,
 )
@@ -67,9 +67,9 @@ from distlog.state.groups.stored import CommittedOffset, StoredGroup, StoredMemb
 from distlog.state.groups.timing import GroupTiming
 from distlog.state.ids import placed
 from distlog.state.kinds.replacing import Adoption, Replacement
+from distlog.state.metadata.replacement import Registrant
 from distlog.state.queues.rows import Row
 from distlog.state.quotas import QuotaEntity
-from distlog.state.replacement import Applicant
 from distlog.state.schemas import LEVELS, MODES, Reference
 from distlog.state.settings import (
     ALL_EXPLICIT,
@@ -80,10 +80,10 @@ from distlog.state.settings import (
     TopicSettings,
     encode_settings_row,
 )
-from distlog.state.shards.orders import (
+from distlog.state.shards.records import (
+    ClusterIdentity,
     DropShard,
     DropTopic,
-    Lineage,
     PutQuota,
     PutShard,
     PutTopic,
@@ -258,11 +258,13 @@ CHANGES = (
     DropTopic(PLACED_ID),
     PutUser("jane", b""),
     PutQuota("jane", "", (1.0, 0.0, 0.0)),
-    Lineage("a", ("old",)),
+    ClusterIdentity("a", ("old",)),
     DropShard(2),
 )
-APPLICANT = Applicant(CHANGES[0].info, True, 3, 4, {PLACED_ID: 2}, (("app", 7, 1, 5),))
-REPLACEMENT = Replacement((APPLICANT,), (9,), Lineage(), Lineage("a"), 6, Adoption(CHANGES, 2, 0))
+REGISTRANT = Registrant(CHANGES[0].info, True, 3, 4, {PLACED_ID: 2}, (("app", 7, 1, 5),))
+REPLACEMENT = Replacement(
+    (REGISTRANT,), (9,), ClusterIdentity(), ClusterIdentity("a"), 6, Adoption(CHANGES, 2, 0)
+)
 
 
 def shard_commands() -> st.SearchStrategy[Command]:
@@ -273,10 +275,14 @@ def shard_commands() -> st.SearchStrategy[Command]:
     limits = st.just(SegmentLimits(4096, 16))
     return st.one_of(
         st.builds(RegisterShards, st.tuples(info, info), st.booleans(), st.booleans()),
-        st.just(ReplaceShards(Replacement((APPLICANT,), (9,), Lineage("a"), Lineage("b"), 6))),
+        st.just(
+            ReplaceShards(
+                Replacement((REGISTRANT,), (9,), ClusterIdentity("a"), ClusterIdentity("b"), 6)
+            )
+        ),
         st.builds(RemoveShard, small),
         st.builds(Retire, st.sampled_from("ab")),
-        st.builds(ForgetOrders, small, small, U32),
+        st.builds(TruncateMetadata, small, small, U32),
         st.builds(CreateTopic, st.sampled_from("ab"), limits, partition_count=small, shards=shards),
         st.builds(AddPartitions, small, st.integers(0, 4), shards),
     )

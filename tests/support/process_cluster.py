@@ -333,7 +333,7 @@ class ProcessCluster:
             ]
         # The test's credentials for connecting; None means no TLS.
         self.credentials: grpc.ChannelCredentials | None = None
-        # Each shard as a cluster of its own; empty without further shards.
+        # Each shard as a cluster of its own; empty without data shards.
         self.shards: list[ProcessCluster] = []
         for _ in range(1, shards):
             self.add_shard()

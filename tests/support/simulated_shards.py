@@ -160,26 +160,26 @@ class SimulatedShards:
         log.peers.console_url = f"http://{machine.name}:{CONSOLE_PORT}"
         run = log.links.run
 
-        def run_later(delay_max_s: float, origin: Any, ask: Any) -> asyncio.Task[bytes]:
+        def run_later(delay_max_s: float, origin: Any, request: Any) -> asyncio.Task[bytes]:
             async def late() -> bytes:
                 await asyncio.sleep(self.random.uniform(0, delay_max_s))
-                return await run(origin, ask)
+                return await run(origin, request)
 
             task = machine.process.create_task(late())
             self._late_calls.add(task)
             task.add_done_callback(self._late_call_ended)
             return task
 
-        async def disturbed(origin: Any, ask: Any) -> bytes:
-            if origin.shard == machine.cluster.shard or not self.is_disturbed(ask.method):
-                return await run(origin, ask)
+        async def disturbed(origin: Any, request: Any) -> bytes:
+            if origin.shard == machine.cluster.shard or not self.is_disturbed(request.method):
+                return await run(origin, request)
             if self.repeat_share and self.random.random() < self.repeat_share:
                 machine.cluster.counts["repeated calls"] += 1
-                run_later(self.repeat_delay_s, origin, ask)
+                run_later(self.repeat_delay_s, origin, request)
             if not self.call_delay_s:
-                return await run(origin, ask)
+                return await run(origin, request)
             machine.cluster.counts["late calls"] += 1
-            response = await asyncio.shield(run_later(self.call_delay_s, origin, ask))
+            response = await asyncio.shield(run_later(self.call_delay_s, origin, request))
             await asyncio.sleep(self.random.uniform(0, self.call_delay_s))
             return response
 

@@ -26,7 +26,7 @@ logger = logging.getLogger("distlog.client.celery")
 
 UNUSUAL = re.compile(r"[^A-Za-z0-9._-]")
 NAME_LENGTH_MAX = 150
-# How long a step of a declaration or a join waits for further shards.
+# How long a step of a declaration or a join waits for data shards.
 SHARD_TIMEOUT_S = 2.0
 TRIMS_FINISHED = "distlog.trim.finished.enable"
 SIZE_CONFIG = "max.message.bytes"
@@ -57,7 +57,7 @@ class QueueTopics:
 
     @contextlib.asynccontextmanager
     async def unless_a_shard_is_down(self) -> AsyncIterator[None]:
-        """Leave the body with a warning if a further shard of the queue does not answer."""
+        """Leave the body with a warning if a data shard of the queue does not answer."""
         has_shards = any(await shards_of_topic(self._client, self.first))
         try:
             async with asyncio.timeout(SHARD_TIMEOUT_S if has_shards else None):

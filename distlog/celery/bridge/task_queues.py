@@ -279,7 +279,7 @@ class TaskQueue:
         return Counts(sum(each.record_count for each in topics), 0)
 
     async def counts_or_zeros(self) -> Counts:
-        """Return zeros if a further shard of the queue does not answer."""
+        """Return zeros if a data shard of the queue does not answer."""
         async with self._topics.unless_a_shard_is_down():
             return await self.counts()
         return Counts(0, 0)

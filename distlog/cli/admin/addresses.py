@@ -94,7 +94,7 @@ async def _ask_hosts(routing: Routing, address: str) -> list[tuple[str, str]]:
             return place, ""
         finally:
             await node.close()
-        # A further shard names the old shard 0 until `distlog shard replace 0`.
+        # A data shard names the old shard 0 until `distlog shard replace 0`.
         return place, "" if answer.shard else answer.cluster_id
 
     return await asyncio.gather(*map(ask, places))

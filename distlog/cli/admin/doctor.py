@@ -153,12 +153,12 @@ async def examine_nodes(routing: Routing, first: list[str]) -> list[Finding]:
         return [*keyless, *examine_shard(routing.shard, survey, problems)]
     leader_address = addresses.get(survey.status.leader_id)
     groups, queues = await groups_and_queues(routing, leader_address)
-    of_shards = await examine_orders(routing, leader_address)
+    of_shards = await examine_metadata(routing, leader_address)
     return [*keyless, *of_shards, *examine(survey, problems, groups.groups, queues.queues)]
 
 
-async def examine_orders(routing: Routing, leader_address: str | None) -> list[Finding]:
-    """Ask the leader of shard 0 whether the shards follow its orders."""
+async def examine_metadata(routing: Routing, leader_address: str | None) -> list[Finding]:
+    """Ask the leader of shard 0 whether the shards apply its metadata."""
     from grpc.aio import AioRpcError
 
     from distlog.api.log.v1 import log_pb2

@@ -29,7 +29,7 @@ COLUMNS = (
     "MEMBERS",
     "PARTITIONS",
     "SIZE",
-    "ORDERS BEHIND",
+    "METADATA LAG",
     "FREE",
     "WRITES",
     "RECORDS",

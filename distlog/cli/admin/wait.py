@@ -72,7 +72,7 @@ async def wait_for_leader(
     """Wait until enough nodes agree on a leader; return the leader's id and their number.
 
     `expected` is the number of nodes to wait for; None means all voters and future voters.
-    The nodes of a further shard count only once they take clients.
+    The nodes of a data shard count only once they take clients.
     """
     # Imported here, so that a mistake in the flags is reported without loading gRPC.
     from distlog.cli.admin.addresses import addresses_in

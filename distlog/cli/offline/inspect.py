@@ -241,7 +241,7 @@ def chosen(
         shards = shards_of(directory_survey.placement, topic, number)
         check_shard(directory_survey.path, directory_survey.shard, shards)
         if shards and not found:
-            # On a further shard, even partition 0 has no files before its first record.
+            # On a data shard, even partition 0 has no files before its first record.
             return []
     if not found:
         raise TopicNotFound(topic or DEFAULT_TOPIC)

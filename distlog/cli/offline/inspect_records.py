@@ -64,7 +64,7 @@ def print_records(
         shard = max((shard_of(each.log_id) for each in logs), default=0)
     check_shard(path, shard, shards_of(placement, topic, partition))
     logs = [each for each in logs if topic in (None, _topic_of(each))]
-    # A topic on further shards may have no files here yet.
+    # A topic on data shards may have no files here yet.
     if topic is not None and not logs and not any(shards_of(placement, topic, None)):
         raise TopicNotFound(topic)
     status = 0

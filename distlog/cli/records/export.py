@@ -228,7 +228,7 @@ async def same_topic(client: Client, topic: TopicRange) -> TopicRange:
 
 
 async def note_shards(settings: Settings, routing: Routing, topic: TopicRange, url: str) -> bool:
-    """Add the topic's further shards to the settings, and return whether one is new.
+    """Add the topic's data shards to the settings, and return whether one is new.
 
     Raises InvalidRequest if a shard was replaced since the export began.
     """

@@ -55,7 +55,7 @@ class Settings(msgspec.Struct):
     moved: dict[str, str] = {}
     # The columns that fields have left.
     retired: list[str] = []
-    # The cluster id of each further shard of the topic.  The file lacks it for other topics.
+    # The cluster id of each data shard of the topic.  The file lacks it for other topics.
     shard_ids: dict[int, str] | msgspec.UnsetType = msgspec.UNSET
 
 

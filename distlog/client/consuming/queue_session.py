@@ -93,7 +93,7 @@ RARE_RENEW_INTERVAL_S = 15.0
 SILENCE_MAX_S = 4.0
 # The same limit for a join, which may have to create the queue.
 JOIN_TIMEOUT_S = 12.0
-# How long the creation of a dead-letter topic waits for further shards.
+# How long the creation of a dead-letter topic waits for data shards.
 SPREAD_TIMEOUT_S = 3.0
 # How long a connected worker waits to leave if it has only jobs to give back.
 LEAVE_TIMEOUT_S = 2.0
@@ -191,8 +191,8 @@ class QueueSession:
         self._lock_s = settings.lock_s
         self._loop: asyncio.AbstractEventLoop | None = None
         self._task: asyncio.Task[None] | None = None
-        # Runs the streams to further shards.
-        self._further_tasks = asyncio.TaskGroup()
+        # Runs the streams to data shards.
+        self._data_shard_tasks = asyncio.TaskGroup()
         # Whether `wake` has already scheduled a wake-up of the senders.
         self._is_woken = False
         # Wakes the callers of `_until`.
@@ -509,7 +509,7 @@ class QueueSession:
         ticking = asyncio.create_task(self._tick_for_ever())
         releasing = asyncio.create_task(self._release_for_ever())
         try:
-            async with self._further_tasks:
+            async with self._data_shard_tasks:
                 await self._run_stream(self._streams[0])
         except ExceptionGroup as errors:
             self.failure = errors.exceptions[0]
@@ -548,7 +548,7 @@ class QueueSession:
             if shard not in self._streams:
                 stream = QueueStream(shard, self._routing.of_shard(shard))
                 self._streams[shard] = stream
-                self._further_tasks.create_task(self._run_stream(stream))
+                self._data_shard_tasks.create_task(self._run_stream(stream))
 
     async def _run_stream(self, stream: QueueStream) -> None:
         """Keep a stream connected until the worker has left, or the time for leaving is up."""

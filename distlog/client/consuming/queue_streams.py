@@ -1,6 +1,6 @@
 """The streams of one worker, and how they share the worker's demand for jobs.
 
-A worker has a stream to shard 0, and one to each further shard that has partitions of its topics.
+A worker has a stream to shard 0, and one to each data shard that has partitions of its topics.
 The shards that are known to have jobs take turns, because otherwise the fastest would always win.
 Each other shard is asked for one job.  If several deliver at once, the surplus goes back.
 """

@@ -213,7 +213,7 @@ class Pipeline:
                 async with asyncio.timeout(None) as self._delivery:
                     ended, error = await deliver_all(senders, self._patience_s)
             except TimeoutError:
-                # A lookup has found a further shard.
+                # A lookup has found a data shard.
                 self.note_interruption()
                 continue
             finally:

@@ -1722,7 +1722,7 @@ class SyncClient(SyncBase):
         return self._thread.run(self._client.remove_member(node_id, force=force))
 
     def list_shards(self) -> Sequence[ShardSummary]:
-        """Return the shards by number.  A cluster without further shards has only shard 0.
+        """Return the shards by number.  A cluster without data shards has only shard 0.
 
         Raises:
             NoLeader: Shard 0 has no leader.

@@ -141,7 +141,7 @@ class Routing:
         self.shards = KnownShards()
         # The routing of shard 0; None in that routing itself.
         self._first: Routing | None = None
-        # In the routing of shard 0: those of the further shards that were used.
+        # In the routing of shard 0: those of the data shards that were used.
         self._further: dict[int, Routing] = {}
 
     def copy(self, on_retry: OnRetry) -> Routing:
@@ -191,7 +191,7 @@ class Routing:
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """Every known address, the given ones first.  A further shard has only its own."""
+        """Every known address, the given ones first.  A data shard has only its own."""
         if self.shard:
             return tuple(dict.fromkeys((*self._announced, *self.shards.addresses(self.shard))))
         return tuple(dict.fromkeys((*self._given, *self._announced)))
@@ -601,7 +601,7 @@ class Routing:
     def _own_view(
         self, address: str, response: log_pb2.GetServersResponse
     ) -> log_pb2.GetServersResponse:
-        """Return the part of a response that is about this further shard.
+        """Return the part of a response that is about this data shard.
 
         Raises Unreachable if the node belongs to another cluster.
         """

@@ -39,7 +39,7 @@ class KnownShards:
     """Shared by the routings of one client and event loop."""
 
     def __init__(self) -> None:
-        # By number, including shard 0.  Empty in a cluster that has no further shard.
+        # By number, including shard 0.  Empty in a cluster that has no data shard.
         self.by_number: dict[int, KnownShard] = {}
         # The shard of the node at each address.
         self.at: dict[str, int] = {}
@@ -87,7 +87,7 @@ def is_authoritative(response: log_pb2.GetServersResponse) -> bool:
 
 
 def is_unaccepted(response: log_pb2.GetServersResponse) -> bool:
-    """Return whether the node is in a further shard's group that is new, refused or retired."""
+    """Return whether the node is in a data shard's group that is new, refused or retired."""
     return response.shard != 0 and not response.cluster_id
 
 

@@ -11,7 +11,7 @@ leader refuses a request on a connection that is older than the last connection 
 id, or older than the leader's term.  A transaction that has its own epoch (transaction.version=2)
 does not depend on this rule.
 
-Only shard 0 coordinates.  The leader of a further shard merely spills its own aborted ranges.
+Only shard 0 coordinates.  The leader of a data shard merely spills its own aborted ranges.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from distlog.state.commands import Command, CommitOffsets
 from distlog.state.kafka_producers import new_producer_id
 from distlog.state.levels import PARTICIPANTS_LEVEL
 from distlog.state.machine import StateMachine
+from distlog.state.metadata.transaction_copies import transaction_key
 from distlog.state.results import ProducerOpened, TransactionBegun
 from distlog.state.transaction_commands import (
     NONE,
@@ -42,7 +43,6 @@ from distlog.state.transaction_commands import (
     StageOffsets,
     TransactionalProducer,
 )
-from distlog.state.transaction_copies import transaction_key
 from distlog.state.transactions.table import Transaction, TransactionState, TransactionTable
 
 logger = logging.getLogger("distlog.consensus.transaction_coordinator")
@@ -366,7 +366,7 @@ class TransactionCoordinator:
             self._propose_own(ExpireTransactionalIds())
 
     def spill(self) -> None:
-        """On a further shard, call this instead of `tick`."""
+        """On a data shard, call this instead of `tick`."""
         now_s = self._clock.monotonic()
         if now_s >= self._check_at_s and not self._proposed:
             self._check_at_s = now_s + CHECK_INTERVAL_S

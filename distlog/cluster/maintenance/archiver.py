@@ -117,7 +117,7 @@ class Horizon(NamedTuple):
 
     raft_index: int
     start_offsets: dict[int, int]
-    # On a further shard: the newest partition that shard 0 had announced.
+    # On a data shard: the newest partition that shard 0 had announced.
     newest_id: int = 0
 
     @classmethod

@@ -46,7 +46,7 @@ class FinishedTrimmer:
 
         Args:
             propose: Returns a future, or raises.
-            find_limits: On a further shard, returns the limits for `TrimFinishedUpTo`, or raises.
+            find_limits: On a data shard, returns the limits for `TrimFinishedUpTo`, or raises.
         """
         self._find_limits = find_limits
         self._propose = propose

@@ -28,7 +28,7 @@ The exception is an embedded log, which dies with its workers.  For each lock, i
 the row that the record would have after a crash.
 
 With shards, each leader runs the engine for its own partitions.  Only shard 0 creates queues and
-adds topics to them (state/queue_catalogue.py), and every worker is a member there, too.
+adds topics to them (state/metadata/queue_metadata.py), and every worker is a member there, too.
 
 Invariants
 - The replicated state alone says whether a record is unfinished, and when the record is due.  The

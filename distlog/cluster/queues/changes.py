@@ -25,9 +25,9 @@ from distlog.state.commands import (
     StartQueue,
     TrimFinished,
 )
-from distlog.state.dead_letter_gaps import refuse_gap
 from distlog.state.kinds.queues import check_on_shards, check_start
-from distlog.state.queue_catalogue import shards_of, topics_of
+from distlog.state.metadata.dead_letter_gaps import refuse_gap
+from distlog.state.metadata.queue_metadata import shards_of, topics_of
 from distlog.state.queues.settings import DEAD_LETTER_TOPIC
 from distlog.state.tables import State
 from distlog.state.topics import Topic
@@ -90,7 +90,7 @@ async def start_queue(
 async def start_on_shards(
     attachment: Attachment, writes: Writes, command: StartOnShards, check: CheckNewTopic
 ) -> None:
-    """As `start_queue`, for topics on further shards.  These shards need not be in reach."""
+    """As `start_queue`, for topics on data shards.  These shards need not be in reach."""
     await await_changes(writes, command.queue)
     attachment.require_leadership()
     state = attachment.state

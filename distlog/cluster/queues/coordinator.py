@@ -201,7 +201,7 @@ class QueueCoordinator:
         """Add a member, or change the topics of an existing member.
 
         A missing queue is created.  On return, the queue has stored its cursors in the topics.
-        A further shard instead raises GroupMemberUnknown unless the queue reads these topics.
+        A data shard instead raises GroupMemberUnknown unless the queue reads these topics.
 
         Args:
             session_s: The member is removed after this long without a call; None: the queue's
@@ -252,7 +252,7 @@ class QueueCoordinator:
         return member
 
     def admits(self, name: str, topic: str) -> bool:
-        """On a further shard: tell whether shard 0 has added a topic to a queue."""
+        """On a data shard: tell whether shard 0 has added a topic to a queue."""
         queue = self._attachment.state.queues.by_name.get(name)
         found = self._attachment.state.topic_by_name(topic)
         return queue is not None and found is not None and found.topic_id in queue.starts
@@ -1032,7 +1032,8 @@ class QueueCoordinator:
     async def _sweep(self) -> None:
         """Finish and report the unfinished records that were trimmed.
 
-        Also drop the locks of deleted topics, and store the cursors that orders have left open.
+        Also drop the locks of deleted topics, and store the cursors that the metadata has left
+        open.
         """
         self.settling.clear_problems()
         self.capacity.sweep()

@@ -2,7 +2,7 @@
 
 One command finishes a job and writes its dead letter, so both must be on the same shard.
 If the dead-letter topic has no partition there, shard 0 adds one, unless that would change a
-user's topic (state/dead_letter_gaps.py).
+user's topic (state/metadata/dead_letter_gaps.py).
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from distlog.cluster.writes import Writes
 from distlog.errors import InvalidRequest
 from distlog.state.commands import AddPartitions
 from distlog.state.configs import TAKES_DEAD_LETTERS
-from distlog.state.dead_letter_gaps import Gap, gap_of, may_grow
+from distlog.state.metadata.dead_letter_gaps import Gap, gap_of, may_grow
 from distlog.state.queues.settings import DEAD_LETTER_TOPIC
 from distlog.state.topics import Partition, Topic
 

@@ -27,8 +27,8 @@ from distlog.cluster.writes import Writes
 from distlog.errors import GroupNotEmpty, InvalidRequest, NoLeader
 from distlog.records.partitions import TopicPartition
 from distlog.state.commands import ConfigureQueue, DeleteQueue, StartOnShards, StartQueue
-from distlog.state.dead_letter_gaps import KEEPS_PARTITIONS, Gap, gap_of, refuse_gap
-from distlog.state.queue_catalogue import FROM_BEGINNING, progress_key, shards_of, topics_of
+from distlog.state.metadata.dead_letter_gaps import KEEPS_PARTITIONS, Gap, gap_of, refuse_gap
+from distlog.state.metadata.queue_metadata import FROM_BEGINNING, progress_key, shards_of, topics_of
 from distlog.state.queues.rows import job_counts
 from distlog.state.queues.settings import CONFIGS, DEAD_LETTER_TOPIC, QueueSettings, parse_settings
 from distlog.state.queues.table import Position
@@ -131,7 +131,7 @@ class QueueAdmin:
         stored = state.queues.by_name.get(name)
         return topics_of(state, stored) if stored else []
 
-    def further_shards(self, name: str) -> list[int]:
+    def data_shards(self, name: str) -> list[int]:
         """Return the shards beside shard 0 that have partitions of a queue."""
         if not self._shards.is_sharded:
             return []
@@ -192,7 +192,7 @@ class QueueAdmin:
         """Make all records from these offsets on unfinished, and all earlier records finished.
 
         Returns the offsets in their order, each raised to the start of its partition.  With topics
-        on further shards, the caller checks the offsets, and gets them back unchanged.
+        on data shards, the caller checks the offsets, and gets them back unchanged.
         Raises GroupNotEmpty, InvalidRequest, and the errors of `check_new_topic`.
         """
         await self.require_empty(name)
@@ -211,7 +211,7 @@ class QueueAdmin:
         starts = tuple((topic_id, FROM_BEGINNING) for topic_id in topics)
         command = StartOnShards(name, starts, tuple(cursors), is_reset=True)
         await start_on_shards(self._attachment, self._writes, command, check_new_topic)
-        await self._shards.obeyed(progress_key(name))
+        await self._shards.confirm_applied(progress_key(name))
         return list(offsets.values())
 
     async def delete(self, name: str, topic: str | None = None) -> None:
@@ -221,7 +221,7 @@ class QueueAdmin:
         """
         if self._shards.is_sharded:
             # A client that repeats a deletion takes "not found" for success.
-            await self._shards.obeyed(progress_key(name))
+            await self._shards.confirm_applied(progress_key(name))
         await self.require_empty(name)
         partitions = () if topic is None else self._attachment.topic(topic).partitions
         await self._writes.execute(
@@ -236,7 +236,7 @@ class QueueAdmin:
         Members are not replicated, so a new leader cannot tell at first whether there are any.
         Until it can, this method raises NoLeader, which clients retry.
         """
-        await self._require_idle(name, self.further_shards(name))
+        await self._require_idle(name, self.data_shards(name))
 
     async def _require_idle(self, name: str, shards: Sequence[int]) -> None:
         # Every worker is a member at shard 0.  Only the takes of the HTTP API are not.

@@ -31,7 +31,7 @@ from distlog.records.block import Block
 from distlog.records.kafka import KafkaRecord
 from distlog.records.kafka.encoding import encode_batch, encode_fields, encode_placed
 from distlog.state.commands import RedriveDeadLetters
-from distlog.state.queue_catalogue import shards_of, topics_of
+from distlog.state.metadata.queue_metadata import shards_of, topics_of
 from distlog.state.queues.settings import COPIES_RECORDS
 from distlog.state.topics import Partition
 
@@ -63,7 +63,7 @@ class Rights:
 
 @dataclass(frozen=True, slots=True)
 class StepRequest:
-    """Asks a further shard for a step in one partition, which the caller may read."""
+    """Asks a data shard for a step in one partition, which the caller may read."""
 
     queue: str
     ends: dict[int, int]

@@ -1,11 +1,11 @@
 """Decides where a queue begins in the partitions of a topic.
 
 Only shard 0 adds a topic to a queue.  Unless the queue needs all records, it first asks the other
-shards for offsets, and orders these as cursors.  Every shard also gets a time, from which it
-finds the cursors that it still lacks.
+shards for offsets, and metadata records these as cursors.  Every shard also gets a time, from which
+it finds the cursors that it still lacks.
 
 Invariant: a queue skips no record that is acknowledged after its start.  So no shard ever begins at
-its own present end: an order may arrive late.
+its own present end: a metadata record may arrive late.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ from distlog.cluster.shards.owners import Owners
 from distlog.cluster.writes import Writes
 from distlog.errors import DistlogError
 from distlog.state.commands import StartOnShards, StartQueue
-from distlog.state.queue_catalogue import FROM_BEGINNING
+from distlog.state.metadata.queue_metadata import FROM_BEGINNING
 from distlog.state.queues.settings import EARLIEST, LATEST, QueueSettings
 from distlog.state.queues.table import StoredQueue
-from distlog.state.shards.orders import TopicStart
+from distlog.state.shards.records import TopicStart
 from distlog.state.topics import Partition, Topic
 
 
@@ -70,7 +70,7 @@ class Starts:
             await self._add(name, settings, topic, check)
 
     async def complete(self, name: str) -> None:
-        """Store the cursors that the orders of a queue have left to this shard."""
+        """Store the cursors that the metadata records of a queue have left to this shard."""
         state = self._attachment.state
         if queue := state.queues.by_name.get(name):
             for topic in filter(None, map(state.topic_by_id, list(queue.starts))):

@@ -69,7 +69,7 @@ class WholeQueues:
         for batch in self._batches(names):
             requests: dict[int, list[str]] = {}
             for name in batch:
-                for shard in self._admin.further_shards(name):
+                for shard in self._admin.data_shards(name):
                     requests.setdefault(shard, []).append(name)
             responses = await visit_all(self._shards.links, DESCRIBE, requests)
             parts: dict[str, dict[int, QueueView]] = {}
@@ -146,7 +146,7 @@ class WholeQueues:
 
 
 def _joined(whole: QueueView, part: QueueView, shard: int) -> QueueView:
-    """Add a further shard's part of a queue."""
+    """Add a data shard's part of a queue."""
     members = {each.member_id: each for each in whole.members}
     # A member without locks counts only if shard 0 knows it: its share session may outlive it.
     for each in part.members:

@@ -87,8 +87,8 @@ class ClusterLevel:
     def lacking(self, level: int) -> str:
         """Return the members that block `level`, each with the reason in parentheses, or ""."""
         table = self._state_machine.shards
-        # Shard 0 gives orders of its own level, which all further shards must understand.
-        old = [each for each in table.lists if table.by_number[each].level < level]
+        # Shard 0 publishes metadata of its own level, which all data shards must understand.
+        old = [each for each in table.metadata_logs if table.by_number[each].level < level]
         shards = [f"shard {each} (older version)" for each in old]
         return ", ".join((*self._lacking(level), *shards))
 

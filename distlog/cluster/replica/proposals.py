@@ -78,11 +78,11 @@ from distlog.state.commands import (
 )
 from distlog.state.kafka_producers import BATCH_COUNT
 from distlog.state.kinds.cleaning import AppendCleaned
-from distlog.state.kinds.shards import Obey
+from distlog.state.kinds.shards import ApplyMetadata
 from distlog.state.machine import StateMachine
 from distlog.state.producers import WINDOW_SEQUENCE_COUNT
 from distlog.state.results import AppendResult, AtomicResult, Result
-from distlog.state.shards.orders import Image, Part, PutTopic, decode_order
+from distlog.state.shards.records import Image, Part, PutTopic, decode_metadata
 from distlog.storage.journal.format import operation_size
 
 # A step packs the waiting commands into entries of about this size.
@@ -264,7 +264,7 @@ class Proposals:
         """Tell whether a command that may add partitions to a topic is waiting or in flight."""
         return any(
             (isinstance(each.command, AddPartitions) and each.command.topic_id == topic_id)
-            or (isinstance(each.command, Obey) and _may_put_topic(each.command, topic_id))
+            or (isinstance(each.command, ApplyMetadata) and _may_put_topic(each.command, topic_id))
             for each in self.pending()
         )
 
@@ -388,7 +388,9 @@ class Proposals:
         if not stores_records(command):
             return self._space.allowance_refusal(pending_size)
         refusal = self._space.refusal()
-        may_move = isinstance(command, CreateTopic) and bool(self._state_machine.shards.lists)
+        may_move = isinstance(command, CreateTopic) and bool(
+            self._state_machine.shards.metadata_logs
+        )
         if may_move and isinstance(refusal, StorageFull):
             advice = ", or ".join(filter(None, (CHOOSE_SHARD, refusal.advice)))
             return StorageFull(refusal.path, refusal.cause, advice)
@@ -816,8 +818,8 @@ def _copy(error: DistlogError) -> DistlogError:
     return type(error)(**error.fields())
 
 
-def _may_put_topic(command: Obey, topic_id: int) -> bool:
-    _, order = decode_order(command.order)
-    if isinstance(order, PutTopic):
-        return order.topic_id == topic_id
-    return isinstance(order, Image | Part)
+def _may_put_topic(command: ApplyMetadata, topic_id: int) -> bool:
+    _, record = decode_metadata(command.record)
+    if isinstance(record, PutTopic):
+        return record.topic_id == topic_id
+    return isinstance(record, Image | Part)

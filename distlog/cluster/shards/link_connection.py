@@ -1,7 +1,7 @@
 """The two ends of one link: a connection on which one node calls a node of another shard.
 
-A link checks the far end's certificate against the node id in its Presence, as a connection between
-members does.  `Links` decides which calls that node may make.  A link never repeats a call.
+A link checks the remote end's certificate against the node id in its Heartbeat, as a connection
+between members does.  `Links` decides which calls that node may make.  A link never repeats a call.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from distlog.base.runtime import Network
 from distlog.cluster.relay import COUNT_MAX, Reply, error_of
 from distlog.cluster.shards.link_messages import (
     OPENING,
-    Ask,
+    Heartbeat,
     LinkMessage,
     Origin,
-    Presence,
+    Request,
     decode_link_message,
 )
 from distlog.cluster.transport.connection import (
@@ -45,11 +45,11 @@ from distlog.errors import DistlogError, InternalError, OutcomeUnknown, Overload
 logger = logging.getLogger("distlog.peer.links")
 
 # A link closes after this many beats in a row without a received byte.  Counting beats instead of
-# time keeps a process that was suspended from blaming the far end.
+# time keeps a process that was suspended from blaming the remote end.
 SILENT_BEAT_COUNT_MAX = 3
-# The largest frame before the far end has identified itself.
+# The largest frame before the remote end has identified itself.
 FIRST_FRAME_SIZE_MAX = 64 * KIB
-# The bytes that may wait for the far end.
+# The bytes that may wait for the remote end.
 UNSENT_SIZE_MAX = 2 * CALL_SIZE_MAX
 TOO_OLD = "it runs a version of distlog without shards: upgrade all nodes of that shard"
 NO_PEER_PORT = "it does not answer like a peer port: name the node's --peer-listen"
@@ -60,10 +60,10 @@ CLOSED_AT_ONCE = (
 
 
 class Link(asyncio.Protocol, ABC):
-    """Frames, the far end's identity, and silence: the part that is equal at both ends."""
+    """Frames, the remote end's identity, and silence: the part that is equal at both ends."""
 
     def __init__(self, network: Network, changed: Callable[[], None]) -> None:
-        """Prepare a link.  It calls `changed` after a new Presence, and when it has closed."""
+        """Prepare a link.  It calls `changed` after a new Heartbeat, and when it has closed."""
         self._network = network
         self._changed = changed
         self._transport: asyncio.Transport | None = None
@@ -72,13 +72,13 @@ class Link(asyncio.Protocol, ABC):
         # The beats since the link has opened, and since its last received byte.
         self.beat_count = 0
         self._silent_beat_count = 0
-        # The Presence that this end has sent since the last beat.
-        self._announced: Presence | None = None
-        # The last Presence of the far end; None until it has identified itself.
-        self.far: Presence | None = None
+        # The Heartbeat that this end has sent since the last beat.
+        self._announced: Heartbeat | None = None
+        # The last Heartbeat of the remote end; None until it has identified itself.
+        self.remote: Heartbeat | None = None
         # "" while the link is open.
         self.closed_because = ""
-        # Whether the far end's certificate belongs to another node than it claims to be.
+        # Whether the remote end's certificate belongs to another node than it claims to be.
         self.is_impostor = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -94,13 +94,13 @@ class Link(asyncio.Protocol, ABC):
             while not self.closed_because and (frame := self._decoder.next_frame()):
                 self._frame_received(frame)
         except (MalformedFrame, MalformedMessage, UnsupportedVersion) as error:
-            self.close(f"it broke the protocol: {error}" if self.far else NO_PEER_PORT)
-        if self.far is not None:
+            self.close(f"it broke the protocol: {error}" if self.remote else NO_PEER_PORT)
+        if self.remote is not None:
             # A stranger cannot keep its link open by sending single bytes.
             self._silent_beat_count = 0
 
     def connection_lost(self, error: Exception | None) -> None:
-        self.close("it closed the connection" if self.far else CLOSED_AT_ONCE)
+        self.close("it closed the connection" if self.remote else CLOSED_AT_ONCE)
 
     def _frame_received(self, frame: Frame) -> None:
         if frame.channel == CONTROL:
@@ -111,39 +111,39 @@ class Link(asyncio.Protocol, ABC):
             self.close(TOO_OLD if is_old else f"it refuses this node: {refusal.problem}")
             return
         message = decode_link_message(frame.payload)
-        if isinstance(message, Presence):
-            self._presence_received(message)
-        elif self.far is None:
+        if isinstance(message, Heartbeat):
+            self._heartbeat_received(message)
+        elif self.remote is None:
             raise MalformedMessage("a call before the sender's identity")
         else:
-            self._message_received(self.far.origin, message)
+            self._message_received(self.remote.origin, message)
 
-    def _presence_received(self, presence: Presence) -> None:
+    def _heartbeat_received(self, heartbeat: Heartbeat) -> None:
         assert self._transport is not None
-        if presence == self.far:
+        if heartbeat == self.remote:
             return
-        node_id = presence.origin.node_id
-        if self.far is None or node_id != self.far.origin.node_id:
+        node_id = heartbeat.origin.node_id
+        if self.remote is None or node_id != self.remote.origin.node_id:
             problem = self._network.identity_problem(self._transport, node_id)
             if problem is not None:
                 self.is_impostor = True
                 self.refuse(problem)
                 return
         self._decoder.payload_size_limit = CALL_SIZE_MAX
-        self.far = presence
+        self.remote = heartbeat
         self._changed()
 
     @abstractmethod
-    def _message_received(self, origin: Origin, message: Ask | Reply) -> None:
+    def _message_received(self, origin: Origin, message: Request | Reply) -> None:
         """Handle a message of an identified node.  Raises MalformedMessage."""
 
-    def announce(self, presence: Presence) -> None:
-        """Send this node's Presence, unless the far end has just received the same."""
-        if presence != self._announced and self._send(presence):
-            self._announced = presence
+    def announce(self, heartbeat: Heartbeat) -> None:
+        """Send this node's Heartbeat, unless the remote end has just received the same."""
+        if heartbeat != self._announced and self._send(heartbeat):
+            self._announced = heartbeat
 
     def beat(self) -> None:
-        """Close the link if the far end is silent.  The next `announce` sends in any case."""
+        """Close the link if the remote end is silent.  The next `announce` sends in any case."""
         self._announced = None
         self.beat_count += 1
         self._silent_beat_count += 1
@@ -163,7 +163,7 @@ class Link(asyncio.Protocol, ABC):
         return True
 
     def refuse(self, problem: str) -> None:
-        """Tell the far end why it is not welcome, and close."""
+        """Tell the remote end why it is not welcome, and close."""
         assert self._transport is not None
         self._transport.write(encode_message(Refused(printable(problem))))
         self.close(problem)
@@ -175,7 +175,7 @@ class Link(asyncio.Protocol, ABC):
         self.closed_because = problem
         if self._transport is not None:
             if self._transport.get_write_buffer_size():
-                # The far end may never read these bytes.
+                # The remote end may never read these bytes.
                 self._transport.abort()
             else:
                 self._transport.close()
@@ -202,18 +202,18 @@ class OutgoingLink(Link):
         if not self.closed_because:
             self._transport.write(OPENING)
 
-    async def ask(self, method: str, request: bytes, timeout_s: float) -> bytes:
-        """Return the response of the far end, or raise its error.
+    async def request(self, method: str, request: bytes, timeout_s: float) -> bytes:
+        """Return the response of the remote end, or raise its error.
 
         Raises OutcomeUnknown if no reply comes, and Overloaded if nothing was sent.
         """
-        assert self.far is not None, "only an identified node is called"
-        name = f"{self.far.origin.node_id} of shard {self.far.origin.shard}"
+        assert self.remote is not None, "only an identified node is called"
+        name = f"{self.remote.origin.node_id} of shard {self.remote.origin.shard}"
         if len(self._asked) >= COUNT_MAX:
             raise Overloaded(f"calls to {name}", COUNT_MAX)
         self._number += 1
         number = self._number
-        if not self._send(Ask(number, method, request, timeout_s)):
+        if not self._send(Request(number, method, request, timeout_s)):
             raise Overloaded(f"the connection to {name}", CALL_SIZE_MAX)
         future: asyncio.Future[Reply | None] = asyncio.get_running_loop().create_future()
         self._asked[number] = future
@@ -228,7 +228,7 @@ class OutgoingLink(Link):
             raise error_of(name, reply)
         return reply.response
 
-    def _message_received(self, origin: Origin, message: Ask | Reply) -> None:
+    def _message_received(self, origin: Origin, message: Request | Reply) -> None:
         if not isinstance(message, Reply):
             raise MalformedMessage("a call from the called end")
         future = self._asked.get(message.number)
@@ -248,7 +248,7 @@ class IncomingLink(Link):
         self,
         network: Network,
         changed: Callable[[], None],
-        run: Callable[[Origin, Ask], Awaitable[bytes]],
+        run: Callable[[Origin, Request], Awaitable[bytes]],
     ) -> None:
         """Prepare a link whose calls `run` checks and executes."""
         super().__init__(network, changed)
@@ -256,8 +256,8 @@ class IncomingLink(Link):
         # The running calls.  A dict, because the order of a set differs between runs.
         self._tasks: dict[asyncio.Task[None], None] = {}
 
-    def _message_received(self, origin: Origin, message: Ask | Reply) -> None:
-        if not isinstance(message, Ask):
+    def _message_received(self, origin: Origin, message: Request | Reply) -> None:
+        if not isinstance(message, Request):
             raise MalformedMessage("a reply from the calling end")
         if len(self._tasks) >= COUNT_MAX:
             self._send_error(message, Overloaded(f"calls of shard {origin.shard}", COUNT_MAX))
@@ -266,23 +266,25 @@ class IncomingLink(Link):
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
 
-    async def _answer(self, origin: Origin, ask: Ask) -> None:
+    async def _answer(self, origin: Origin, request: Request) -> None:
         try:
-            response = await self._run(origin, ask)
+            response = await self._run(origin, request)
         except DistlogError as error:
-            self._send_error(ask, error)
+            self._send_error(request, error)
         except Exception:
-            incident_id = f"{origin.shard}-{origin.node_id}-{ask.number}"
+            incident_id = f"{origin.shard}-{origin.node_id}-{request.number}"
             logger.exception(
                 "internal error: please report it, with the lines below incident_id=%s", incident_id
             )
-            self._send_error(ask, InternalError(incident_id))
+            self._send_error(request, InternalError(incident_id))
         else:
-            if not self._send(Reply(ask.number, response)):
-                self._send_error(ask, OutcomeUnknown("the response does not fit the connection"))
+            if not self._send(Reply(request.number, response)):
+                self._send_error(
+                    request, OutcomeUnknown("the response does not fit the connection")
+                )
 
-    def _send_error(self, ask: Ask, error: DistlogError) -> None:
-        self._send(Reply(ask.number, b"", error.reason, error.metadata()))
+    def _send_error(self, request: Request, error: DistlogError) -> None:
+        self._send(Reply(request.number, b"", error.reason, error.metadata()))
 
     def end_calls(self) -> None:
         for task in self._tasks:

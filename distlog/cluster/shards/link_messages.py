@@ -2,12 +2,12 @@
 
     the calling node                     the called node, at its peer port
     OPENING                           ->
-                                      <- Presence with a view; or Refused, and close
-    Presence                          ->
-    Ask(number, method, request)      ->
+                                      <- Heartbeat with a view; or Refused, and close
+    Heartbeat                          ->
+    Request(number, method, body)      ->
                                       <- Reply(number, response or error)
 
-Both ends repeat their Presence when it changes, and once a second.  Messages are msgpack arrays on
+Both ends repeat their Heartbeat when it changes, and once a second.  Messages are msgpack arrays on
 the channel CALLS.  A decoder ignores further fields, so later versions may append some.
 """
 
@@ -51,8 +51,8 @@ class Origin(msgspec.Struct, array_like=True, frozen=True):
     # The id of the node's own group.
     cluster_id: Name
     node_id: Name
-    # The id of shard 0 in the node's catalogue; "" while the node has no catalogue.
-    first_cluster_id: NameOrNone
+    # The id of shard 0 in the node's cluster metadata; "" while the node has no cluster metadata.
+    controller_id: NameOrNone
 
 
 class ShardNode(msgspec.Struct, array_like=True, frozen=True):
@@ -92,7 +92,7 @@ class ShardView(msgspec.Struct, array_like=True, frozen=True):
         return next((each for each in self.nodes if each.node_id == node_id), None)
 
 
-class Presence(msgspec.Struct, array_like=True, frozen=True, tag=3):
+class Heartbeat(msgspec.Struct, array_like=True, frozen=True, tag=3):
     """Identifies the sender, and shows that it is alive.  The called end adds its view."""
 
     origin: Origin
@@ -104,17 +104,17 @@ class Presence(msgspec.Struct, array_like=True, frozen=True, tag=3):
         return self.view.leader_id == self.origin.node_id
 
 
-class Ask(msgspec.Struct, array_like=True, frozen=True, tag=1):
+class Request(msgspec.Struct, array_like=True, frozen=True, tag=1):
     """One call."""
 
     number: Unsigned
     method: Name
-    request: bytes
+    body: bytes
     # The caller stops waiting after this time.
     timeout_s: Annotated[float, msgspec.Meta(ge=0, le=CALL_TIMEOUT_MAX_S)]
 
 
-LinkMessage = Presence | Ask | Reply
+LinkMessage = Heartbeat | Request | Reply
 
 _decoder: msgspec.msgpack.Decoder[LinkMessage] = msgspec.msgpack.Decoder(LinkMessage)
 

@@ -2,9 +2,10 @@
 
     Links.call -> RemoteShard.leader -> OutgoingLink == peer port ==> IncomingLink -> Links.run
 
-A group is *bound* if the catalogue lists its cluster id under its number, and its own catalogue
-names the same shard 0.  Both ends check that for every call.  Only *open* methods reach an unbound
-group or come from one, so that the group can register, or learn that it was replaced.
+A group is *registered* if the cluster metadata lists its cluster id under its number, and its own
+cluster metadata names the same shard 0.  Both ends check that for every call.  Only *open* methods
+reach an unregistered group or come from one, so that the group can register, or learn that it was
+replaced.
 
 A node of a cluster without shards has no link and no timer here.
 """
@@ -31,9 +32,9 @@ from distlog.cluster.shards.link_connection import IncomingLink, Link
 from distlog.cluster.shards.link_messages import (
     CALL_TIMEOUT_MAX_S,
     DECODING_ERRORS,
-    Ask,
+    Heartbeat,
     Origin,
-    Presence,
+    Request,
     ShardNode,
     ShardView,
 )
@@ -47,7 +48,7 @@ from distlog.errors import (
     ShuttingDown,
     UpgradeNeeded,
 )
-from distlog.state.shards.orders import ShardInfo
+from distlog.state.shards.records import ShardInfo
 from distlog.state.tables import TERM_JUMP
 
 __all__ = ["Links", "Method", "Origin", "ShardNode", "ShardView"]
@@ -69,17 +70,17 @@ FIRST_SHARD_REMEDY = (
     "needs --bootstrap"
 )
 
-Request = TypeVar("Request")
-Response = TypeVar("Response")
+RequestBody = TypeVar("RequestBody")
+ResponseBody = TypeVar("ResponseBody")
 
 
 @dataclass(frozen=True, slots=True)
-class Method(Generic[Request, Response]):
+class Method(Generic[RequestBody, ResponseBody]):
     """A call between shards.  msgspec encodes its request and its response."""
 
     name: str
-    request_type: type[Request]
-    response_type: type[Response]
+    request_type: type[RequestBody]
+    response_type: type[ResponseBody]
 
 
 class ServedMethod(NamedTuple):
@@ -141,14 +142,14 @@ class Links:
     # --- Life -------------------------------------------------------------------------------------
 
     def attach(self, replica: Replica) -> None:
-        """Follow the catalogue of this replica from now on."""
+        """Follow the cluster metadata of this replica from now on."""
         self._replica = replica
         replica.state_machine.shards.changed.append(self.refresh)
         self.refresh()
 
     def refresh(self) -> None:
-        """Handle a change of the catalogue, a link or the own view, in the loop's next step."""
-        is_used = self._shard or self._incoming or self._remotes or self._catalogue
+        """Handle a change of the metadata, a link or the own view, in the loop's next step."""
+        is_used = self._shard or self._incoming or self._remotes or self._metadata
         if is_used and not self._is_update_due:
             self._is_update_due = True
             self._loop.call_soon(self._update)
@@ -185,19 +186,19 @@ class Links:
             self.changed.notify()
 
     def _update_remotes(self) -> None:
-        catalogue = self._catalogue
+        metadata = self._metadata
         now_s = self._loop.time()
-        numbers = {0, *catalogue}
+        numbers = {0, *metadata}
         for number in sorted(self._remotes.keys() - numbers - {self._shard}):
             self._remotes.pop(number).close()
         for number in sorted(numbers - {self._shard}):
-            info = catalogue.get(number)
+            info = metadata.get(number)
             self._remote(number).update(
                 now_s,
                 cluster_id=info.cluster_id if info else None,
                 members=info.nodes if info else (),
                 seeds=self._first_shard if number == 0 else (),
-                term_min=info.era * TERM_JUMP if info else 0,
+                term_min=info.epoch * TERM_JUMP if info else 0,
             )
         if own := self._remotes.get(self._shard):
             members = [(node.node_id, node.peer_address) for node in self._own_view().nodes]
@@ -214,12 +215,12 @@ class Links:
 
     def _announce(self) -> None:
         origin = self._origin()
-        presence = Presence(origin, self._own_view())
+        heartbeat = Heartbeat(origin, self._own_view())
         for incoming in self._incoming:
-            incoming.announce(presence)
+            incoming.announce(heartbeat)
         for outgoing in self._outgoing():
-            if outgoing.far is not None:
-                outgoing.announce(Presence(origin))
+            if outgoing.remote is not None:
+                outgoing.announce(Heartbeat(origin))
 
     def _beat(self) -> None:
         self._beat_timer = None
@@ -243,26 +244,26 @@ class Links:
     # --- Identities -------------------------------------------------------------------------------
 
     @property
-    def _catalogue(self) -> Mapping[int, ShardInfo]:
+    def _metadata(self) -> Mapping[int, ShardInfo]:
         return {} if self._replica is None else self._replica.state_machine.shards.by_number
 
     def _origin(self) -> Origin:
         assert self._replica is not None, "only a member of a group has links"
         cluster_id = self._replica.configuration.cluster_id
-        if first := self._catalogue.get(0):
-            first_cluster_id = first.cluster_id
+        if first := self._metadata.get(0):
+            controller_id = first.cluster_id
         else:
-            first_cluster_id = "" if self._shard else cluster_id
-        return Origin(self._shard, cluster_id, self._node_id, first_cluster_id)
+            controller_id = "" if self._shard else cluster_id
+        return Origin(self._shard, cluster_id, self._node_id, controller_id)
 
-    def _unbound_because(self, origin: Origin) -> str:
-        """Return why this node's catalogue does not bind a node's group, or ""."""
+    def _unregistered_because(self, origin: Origin) -> str:
+        """Return why this node's cluster metadata does not list a node's group, or ""."""
         name = f"{origin.node_id} of shard {origin.shard}"
-        info = self._catalogue.get(origin.shard)
-        own_first_id = self._origin().first_cluster_id
-        if origin.first_cluster_id not in ("", own_first_id):
+        info = self._metadata.get(origin.shard)
+        own_controller_id = self._origin().controller_id
+        if origin.controller_id not in ("", own_controller_id):
             return (
-                f"{name} belongs to cluster {origin.first_cluster_id}, not to {own_first_id}: "
+                f"{name} belongs to cluster {origin.controller_id}, not to {own_controller_id}: "
                 "check --first-shard"
             )
         if info is not None and info.cluster_id != origin.cluster_id:
@@ -271,25 +272,29 @@ class Links:
                 f"{info.cluster_id}: stop the wrong group, or accept the new one with `distlog "
                 f"shard replace {origin.shard}`"
             )
-        if not origin.first_cluster_id:
-            return f"{name} has not received the catalogue from shard 0 yet"
+        if not origin.controller_id:
+            return f"{name} has not received the cluster metadata from shard 0 yet"
         if info is None:
             return f"the cluster has no shard {origin.shard}: see `distlog shard list`"
         return ""
 
-    def _distrust(self, far: Origin) -> str:
+    def _distrust(self, remote: Origin) -> str:
         """Return why only open methods may pass between this node and another one, or ""."""
         own = self._origin()
-        is_own_group = far.shard == own.shard and far.cluster_id == own.cluster_id
-        problem = self._unbound_because(own) or self._unbound_because(far)
+        is_own_group = remote.shard == own.shard and remote.cluster_id == own.cluster_id
+        problem = self._unregistered_because(own) or self._unregistered_because(remote)
         if problem and not is_own_group:
             return problem
-        view = self.view(far.shard)
+        view = self.view(remote.shard)
         members = [node.node_id for node in view.nodes]
         if not view.leader_id and not is_own_group:
             # Without a leader, the view may come from a node that has missed its own removal.
-            members = [node_id for node_id, _ in self._catalogue[far.shard].nodes]
-        return "" if far.node_id in members else f"{far.node_id} is no member of shard {far.shard}"
+            members = [node_id for node_id, _ in self._metadata[remote.shard].nodes]
+        return (
+            ""
+            if remote.node_id in members
+            else f"{remote.node_id} is no member of shard {remote.shard}"
+        )
 
     # --- Views ------------------------------------------------------------------------------------
 
@@ -313,7 +318,7 @@ class Links:
     @property
     def has_met(self) -> bool:
         """Whether each other shard has described itself, or this node has tried all its nodes."""
-        remotes = (self._remotes.get(each) for each in self._catalogue if each != self._shard)
+        remotes = (self._remotes.get(each) for each in self._metadata if each != self._shard)
         return all(remote is not None and remote.is_met for remote in remotes)
 
     async def meet(self) -> None:
@@ -328,20 +333,24 @@ class Links:
         if self._replica is None:
             return "this node has not joined its own shard yet"
         if remote is None:
-            if shard in self._catalogue:
+            if shard in self._metadata:
                 return "it has not answered yet"
             return f"the cluster has no shard {shard}: see `distlog shard list`"
         if remote.leader() is not None:
             return ""
-        if self._shard and not self._catalogue and not remote.view.nodes:
+        if self._shard and not self._metadata and not remote.view.nodes:
             return f"{remote.problem()} ({FIRST_SHARD_REMEDY})"
         return remote.problem()
 
     # --- Calling ----------------------------------------------------------------------------------
 
     async def call(
-        self, shard: int, method: Method[Request, Response], request: Request, timeout_s: float
-    ) -> Response:
+        self,
+        shard: int,
+        method: Method[RequestBody, ResponseBody],
+        request: RequestBody,
+        timeout_s: float,
+    ) -> ResponseBody:
         """Run a method at the leader of a shard, which may be this node's own shard.
 
         Waits up to LEADER_WAIT_S for a leader.  Raises the handler's error; ShardUnavailable or
@@ -383,29 +392,29 @@ class Links:
         if self._is_closed:
             raise no_leader("this node stops")
         if shard == self._shard and self._own_view().leader_id == self._node_id:
-            return await self.run(self._origin(), Ask(0, method, request, timeout_s))
+            return await self.run(self._origin(), Request(0, method, request, timeout_s))
         remote = self._remote(shard) if shard == self._shard else self._remotes.get(shard)
         link = remote.leader() if remote else None
-        if link is None or link.far is None:
+        if link is None or link.remote is None:
             raise no_leader(self.problem(shard))
-        self._check_trust(link.far.origin, method)
-        # The far end judges the call by the last Presence before it.
-        link.announce(Presence(self._origin()))
-        return await link.ask(method, request, timeout_s)
+        self._check_trust(link.remote.origin, method)
+        # The remote end judges the call by the last Heartbeat before it.
+        link.announce(Heartbeat(self._origin()))
+        return await link.request(method, request, timeout_s)
 
-    def _check_trust(self, far: Origin, method: str) -> None:
-        """Raise NoLeader unless a call may pass.  The caller retries, since a catalogue may lag."""
+    def _check_trust(self, remote: Origin, method: str) -> None:
+        """Raise NoLeader unless a call may pass.  The caller retries, since metadata may lag."""
         served = self._served.get(method)
         is_open = served is not None and served.is_open
-        if not is_open and (problem := self._distrust(far)):
+        if not is_open and (problem := self._distrust(remote)):
             raise no_leader(problem)
 
     # --- Answering --------------------------------------------------------------------------------
 
     def serve(
         self,
-        method: Method[Request, Response],
-        handler: Callable[[Origin, Request], Awaitable[Response]],
+        method: Method[RequestBody, ResponseBody],
+        handler: Callable[[Origin, RequestBody], Awaitable[ResponseBody]],
         is_open: bool = False,
     ) -> None:
         """Answer a method while this node leads.
@@ -414,7 +423,8 @@ class Links:
         NotLeader, NoLeader or ShuttingDown, the caller repeats the call.
 
         Args:
-            is_open: Unbound groups may call and answer the method.  Its callers must serve it too.
+            is_open: Unregistered groups may call and answer the method.  Its callers must serve it
+                too.
         """
         self._served[method.name] = ServedMethod(method.request_type, handler, is_open)
 
@@ -433,24 +443,24 @@ class Links:
             self._incoming.append(link)
             self.refresh()
 
-    async def run(self, origin: Origin, ask: Ask) -> bytes:
+    async def run(self, origin: Origin, request: Request) -> bytes:
         """Check a call that has arrived, run its handler, and return the encoded response."""
         name = f"{self._node_id} of shard {self._shard}"
-        self._check_trust(origin, ask.method)
+        self._check_trust(origin, request.method)
         if self._own_view().leader_id != self._node_id:
             raise no_leader("its leader changes")
-        served = self._served.get(ask.method)
+        served = self._served.get(request.method)
         if served is None:
-            raise UpgradeNeeded(f"Calls of {ask.method}", name)
+            raise UpgradeNeeded(f"Calls of {request.method}", name)
         try:
-            request = msgspec.msgpack.decode(ask.request, type=served.request_type)
+            body = msgspec.msgpack.decode(request.body, type=served.request_type)
         except DECODING_ERRORS as error:
-            raise InvalidRequest(ask.method, f"{name} cannot read it ({error})") from None
+            raise InvalidRequest(request.method, f"{name} cannot read it ({error})") from None
         try:
-            async with asyncio.timeout(ask.timeout_s):
-                response = await served.handler(origin, request)
+            async with asyncio.timeout(request.timeout_s):
+                response = await served.handler(origin, body)
         except TimeoutError:
-            raise OutcomeUnknown(f"{name} did not finish {ask.method} in time") from None
+            raise OutcomeUnknown(f"{name} did not finish {request.method} in time") from None
         return msgspec.msgpack.encode(response)
 
     async def _run_relayed(self, origin: Origin, call: RelayedCall) -> bytes:

@@ -13,9 +13,9 @@ from distlog.cluster.shards.usage import Usage
 from distlog.errors import InvalidRequest, ShardUnavailable
 from distlog.state.commands import AddPartitions, CreateTopic
 from distlog.state.configs import PLACEMENT, TAKES_DEAD_LETTERS
-from distlog.state.dead_letter_gaps import refuse_new_shards
 from distlog.state.ids import shard_of
 from distlog.state.kinds.topics import PARTITION_COUNT_MAX, check_shards
+from distlog.state.metadata.dead_letter_gaps import refuse_new_shards
 from distlog.state.shards.placement_text import parse_placement
 from distlog.state.tables import State
 from distlog.state.topics import Topic
@@ -118,7 +118,7 @@ class Placement:
         if refused := check_shards(self._state(), tuple(shards)):
             raise refused
         for shard in filter(self._is_silent, shards):
-            problem = "it takes no orders, so it can get no new partition"
+            problem = "it applies no metadata, so it can get no new partition"
             raise ShardUnavailable(problem, RETRY_DELAY_S, shard=shard)
         return shards
 

@@ -10,20 +10,26 @@ import msgspec
 from msgspec.structs import replace
 
 from distlog.base.display import count_text
-from distlog.cluster.shards.merging import Catalogue, WaitingGroup, conflicts, merge, newest_copy
+from distlog.cluster.shards.merging import (
+    ClusterMetadata,
+    WaitingGroup,
+    conflicts,
+    merge,
+    newest_copy,
+)
 from distlog.errors import InvalidRequest, ShardUnavailable
 from distlog.state.access import decode_change
-from distlog.state.catalogue import image_for
 from distlog.state.ids import index_of
 from distlog.state.kinds.replacing import Adoption, Replacement, partitions_checksum
-from distlog.state.replacement import (
-    Applicant,
+from distlog.state.metadata.changes import image_for
+from distlog.state.metadata.replacement import (
+    Registrant,
     lowered_offsets,
     readers_of,
     torn_transactions,
     transactions_to_abort,
 )
-from distlog.state.shards.orders import ChangeRules, Lineage, PutShard, PutUser, ShardInfo
+from distlog.state.shards.records import ChangeRules, ClusterIdentity, PutShard, PutUser, ShardInfo
 from distlog.state.tables import State
 
 RETRY_DELAY_S = 0.5
@@ -46,7 +52,7 @@ class Plan(NamedTuple):
         each = self.replacement
         groups = [group.info.cluster_id for group in each.groups]
         version = each.adoption.version if each.adoption else 0
-        decided = msgspec.msgpack.encode((groups, each.dropped_ids, each.lineage, version))
+        decided = msgspec.msgpack.encode((groups, each.dropped_ids, each.identity, version))
         return hashlib.sha256(decided).hexdigest()[:16]
 
 
@@ -58,22 +64,22 @@ def no_group_waits(number: int) -> ShardUnavailable:
     return ShardUnavailable(problem, RETRY_DELAY_S, shard=number)
 
 
-def plan_further(state: State, group: WaitingGroup) -> Plan:
-    """Plan to accept a group as a further shard.  Raises InvalidRequest."""
-    own = _own_catalogue(state)
-    if group.copy.version > own.version or group.has_lost_orders(state):
+def plan_data_shard(state: State, group: WaitingGroup) -> Plan:
+    """Plan to accept a group as a data shard.  Raises InvalidRequest."""
+    own = _own_metadata(state)
+    if group.copy.version > own.version or group.has_lost_metadata(state):
         problem = f"shard 0 has lost changes that the new group of shard {group.number} knows: "
         raise InvalidRequest("shard", problem + RECOVER_FIRST.format(number=0))
     old_id = own.shards[group.number].cluster_id
-    return _plan(state, own, own, [group], state.shards.lineage.retiring([old_id]))
+    return _plan(state, own, own, [group], state.shards.identity.retiring([old_id]))
 
 
-def plan_first(state: State, info: ShardInfo, waiting: Sequence[WaitingGroup]) -> Plan:
-    """Plan to accept the group `info` as shard 0, and with it a group for every further shard.
+def plan_controller(state: State, info: ShardInfo, waiting: Sequence[WaitingGroup]) -> Plan:
+    """Plan to accept the group `info` as shard 0, and with it a group for every data shard.
 
     Raises InvalidRequest, and ShardUnavailable if a shard is missing: it may have the newest copy.
     """
-    own = _own_catalogue(state)
+    own = _own_metadata(state)
     newest = newest_copy(state, own, waiting)
     copies = [own, *(each.copy for each in waiting)]
     # Registering a shard does not change the version.
@@ -86,97 +92,105 @@ def plan_first(state: State, info: ShardInfo, waiting: Sequence[WaitingGroup]) -
         raise no_group_waits(number)
     _require_new_history(state, info, groups)
     merged = merge(state, own, newest, groups)
-    plan = _plan(state, own, merged, groups, _merged_lineage(state, info, groups, copies))
+    plan = _plan(state, own, merged, groups, _merged_identity(state, info, groups, copies))
     shards = map(PutShard, (info, *(each.info for each in plan.replacement.groups)))
     adoption = Adoption((*shards, *merged.changes), merged.version, partitions_checksum(state))
     effects = [f"Shard 0 becomes {group_text(info)}.", *_differences(own, newest, merged)]
     return Plan(replace(plan.replacement, adoption=adoption), effects + plan.effects)
 
 
-def _own_catalogue(state: State) -> Catalogue:
-    return Catalogue(image_for(state, 0).changes, state.shards.version)
+def _own_metadata(state: State) -> ClusterMetadata:
+    return ClusterMetadata(image_for(state, 0).changes, state.shards.version)
 
 
 def _require_new_history(state: State, info: ShardInfo, groups: Sequence[WaitingGroup]) -> None:
     """Raise InvalidRequest unless shard 0's ids and terms are above all that the shards know."""
     for group in groups:
         first = group.copy.shards.get(0)
-        is_above = state.last_applied_index > index_of(group.petition.newest_id)
-        if first is not None and not (is_above and info.era > first.era):
+        is_above = state.last_applied_index > index_of(group.request.newest_id)
+        if first is not None and not (is_above and info.epoch > first.epoch):
             problem = "shard 0 would use ids or leader epochs again, which each recovery raises: "
             raise InvalidRequest("shard", problem + RECOVER_FIRST.format(number=0))
 
 
-def _merged_lineage(
-    state: State, info: ShardInfo, groups: Sequence[WaitingGroup], copies: Sequence[Catalogue]
-) -> Lineage:
-    """Return a lineage that retires every known group but the accepted ones."""
-    lineages = [state.shards.lineage, *(each.petition.lineage for each in groups)]
-    founder_ids = {each.founder_id for each in lineages} - {""}
+def _merged_identity(
+    state: State, info: ShardInfo, groups: Sequence[WaitingGroup], copies: Sequence[ClusterMetadata]
+) -> ClusterIdentity:
+    """Return a cluster identity that retires every known group but the accepted ones."""
+    identities = [state.shards.identity, *(each.request.identity for each in groups)]
+    founder_ids = {each.founder_id for each in identities} - {""}
     if len(founder_ids) != 1:
         problem = "shards of several clusters call this one: check --first-shard on their nodes"
         raise InvalidRequest("shard", problem)
-    known = [cluster_id for each in lineages for cluster_id in each.retired_ids]
+    known = [cluster_id for each in identities for cluster_id in each.retired_ids]
     known += [shard.cluster_id for each in copies for shard in each.shards.values()]
-    accepted = {info.cluster_id, *(each.applicant.info.cluster_id for each in groups)}
+    accepted = {info.cluster_id, *(each.registrant.info.cluster_id for each in groups)}
     retired = [each for each in known if each not in accepted]
-    return Lineage(founder_ids.pop()).retiring(retired, max(each.first_era for each in lineages))
+    return ClusterIdentity(founder_ids.pop()).retiring(
+        retired, max(each.first_epoch for each in identities)
+    )
 
 
 def _plan(
     state: State,
-    own: Catalogue,
-    result: Catalogue,
+    own: ClusterMetadata,
+    result: ClusterMetadata,
     groups: Sequence[WaitingGroup],
-    lineage: Lineage,
+    identity: ClusterIdentity,
 ) -> Plan:
     if names := conflicts(own, result, groups):
         problem = (
-            f"shard 0 and a further shard have given the same ids to different partitions, in "
+            f"shard 0 and a data shard have given the same ids to different partitions, in "
             f"{_listed(names)}: recover or restore shard 0 from a state before it made them"
         )
         raise InvalidRequest("shard", problem)
     stored = [*own.topics.values(), *(topic for each in groups for topic in each.stored_topics())]
     dropped = {each.topic_id: each.name for each in stored if each.topic_id not in result.topics}
     copies = [own, *(each.copy for each in groups)]
-    applicants = tuple(in_new_era(_applicant(state, each, own, result), copies) for each in groups)
+    registrants = tuple(
+        in_new_epoch(_registrant(state, each, own, result), copies) for each in groups
+    )
     replacement = Replacement(
-        groups=applicants,
+        groups=registrants,
         dropped_ids=tuple(sorted(dropped)),
-        expected=state.shards.lineage,
-        lineage=lineage,
-        level=max((each.petition.level for each in groups), default=0),
+        expected=state.shards.identity,
+        identity=identity,
+        level=max((each.request.level for each in groups), default=0),
     )
     effects = [_group_effect(each, result) for each in groups]
     if dropped:
         listed = ", ".join(sorted(dropped.values()))
         effects.append(f"DELETES the rest of the topics that another shard has deleted: {listed}.")
     namesakes = {each.name for each in result.topics.values()}.intersection(dropped.values())
-    effects += _sentences(("Of two topics with one name, keeps the newest catalogue's", namesakes))
-    return Plan(replacement, [*effects, *_effects_on_clients(state, applicants)])
+    effects += _sentences(
+        ("Of two topics with one name, keeps that of the newest metadata", namesakes)
+    )
+    return Plan(replacement, [*effects, *_effects_on_clients(state, registrants)])
 
 
-def _applicant(state: State, group: WaitingGroup, own: Catalogue, result: Catalogue) -> Applicant:
-    """Complete a group's description of itself by a comparison of the catalogues."""
-    applicant = group.applicant
+def _registrant(
+    state: State, group: WaitingGroup, own: ClusterMetadata, result: ClusterMetadata
+) -> Registrant:
+    """Complete a group's description of itself by comparing the copies of the metadata."""
+    registrant = group.registrant
     if group.has_other_history(state):
         # Any committed offset may count other records than the group has.
-        applicant = replace(applicant, ends=group.petition.starts)
-    if applicant.is_new:
+        registrant = replace(registrant, ends=group.request.starts)
+    if registrant.is_new:
         deleted = group.copy.queue_topics() - own.queue_topics() - result.queue_topics()
-        return replace(applicant, dropped_queues=tuple(sorted(deleted)))
+        return replace(registrant, dropped_queues=tuple(sorted(deleted)))
     # A topic that an earlier group of the shard has deleted comes back empty.
-    empty = {each: 0 for each in group.ids_in(result) if each not in group.petition.starts}
-    return replace(applicant, ends=applicant.ends | empty)
+    empty = {each: 0 for each in group.ids_in(result) if each not in group.request.starts}
+    return replace(registrant, ends=registrant.ends | empty)
 
 
-def in_new_era(group: Applicant, copies: Sequence[Catalogue]) -> Applicant:
-    """Give a new group an era above those of all earlier groups of its shard."""
+def in_new_epoch(group: Registrant, copies: Sequence[ClusterMetadata]) -> Registrant:
+    """Give a new group a shard epoch above those of all earlier groups of its shard."""
     if not group.is_new:
         return group
     number = group.info.number
-    next_eras = [each.shards[number].era + 1 for each in copies if number in each.shards]
-    return replace(group, info=replace(group.info, era=max([group.info.era, *next_eras])))
+    next_epochs = [each.shards[number].epoch + 1 for each in copies if number in each.shards]
+    return replace(group, info=replace(group.info, epoch=max([group.info.epoch, *next_epochs])))
 
 
 # --- Words ---------------------------------------------------------------------------------------
@@ -196,19 +210,19 @@ def _sentences(*rows: tuple[str, Collection[str]]) -> list[str]:
     return [f"{words}: {_listed(names)}." for words, names in rows if names]
 
 
-def _group_effect(group: WaitingGroup, result: Catalogue) -> str:
-    name = group_text(group.applicant.info)
-    if not group.applicant.is_new:
+def _group_effect(group: WaitingGroup, result: ClusterMetadata) -> str:
+    name = group_text(group.registrant.info)
+    if not group.registrant.is_new:
         return f"Shard {group.number} stays {name}."
     ids = group.ids_in(result)
-    kept_count = len([each for each in ids if group.applicant.ends.get(each)])
+    kept_count = len([each for each in ids if group.registrant.ends.get(each)])
     return (
         f"Shard {group.number} becomes {name}, which has records in {kept_count:,} of its "
         f"{count_text(len(ids), 'partition')}. All other records of the old group are LOST."
     )
 
 
-def _effects_on_clients(state: State, groups: Sequence[Applicant]) -> list[str]:
+def _effects_on_clients(state: State, groups: Sequence[Registrant]) -> list[str]:
     aborted = {
         row.transactional_id for each in groups for row in transactions_to_abort(state, each)
     }
@@ -228,11 +242,13 @@ def _effects_on_clients(state: State, groups: Sequence[Applicant]) -> list[str]:
     )
 
 
-def _differences(own: Catalogue, newest: Catalogue, merged: Catalogue) -> Iterator[str]:
+def _differences(
+    own: ClusterMetadata, newest: ClusterMetadata, merged: ClusterMetadata
+) -> Iterator[str]:
     if newest is own:
-        yield "No shard has a newer catalogue than shard 0."
+        yield "No shard has newer cluster metadata than shard 0."
         return
-    yield "Shard 0 takes the topics, users, rules, quotas and queues of a newer catalogue."
+    yield "Shard 0 takes the topics, users, rules, quotas and queues of newer cluster metadata."
     topics = merged.topics.items()
     added = [each.name for key, each in topics if key not in own.topics]
     changed = [each.name for key, each in topics if own.topics.get(key, each) != each]
@@ -242,7 +258,7 @@ def _differences(own: Catalogue, newest: Catalogue, merged: Catalogue) -> Iterat
     yield from _sentences(
         ("Adds the topics", added),
         ("Changes the settings or the partitions of", changed),
-        ("Keeps the topics that the newer catalogue lacks; delete them if unwanted", kept),
+        ("Keeps the topics that the newer cluster metadata lacks; delete them if unwanted", kept),
         ("Adds or changes the users", [name for name, _ in users.items() - old_users.items()]),
         ("Removes the users", old_users.keys() - users.keys()),
         ("Adds the rules", _rules(merged) - _rules(own)),
@@ -250,10 +266,10 @@ def _differences(own: Catalogue, newest: Catalogue, merged: Catalogue) -> Iterat
     )
 
 
-def _users(catalogue: Catalogue) -> dict[str, bytes]:
-    return {each.name: each.row for each in catalogue.changes if isinstance(each, PutUser)}
+def _users(metadata: ClusterMetadata) -> dict[str, bytes]:
+    return {each.name: each.row for each in metadata.changes if isinstance(each, PutUser)}
 
 
-def _rules(catalogue: Catalogue) -> set[str]:
-    bodies = [each.change for each in catalogue.changes if isinstance(each, ChangeRules)]
+def _rules(metadata: ClusterMetadata) -> set[str]:
+    bodies = [each.change for each in metadata.changes if isinstance(each, ChangeRules)]
     return {f"({', '.join(rule.row)})" for body in bodies for rule in decode_change(body)[0]}

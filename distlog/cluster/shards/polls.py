@@ -1,4 +1,4 @@
-"""The one call by which a further shard registers, reports, acknowledges and fetches orders."""
+"""The one call by which a data shard registers, reports, acknowledges and fetches metadata."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from distlog.cluster.replica.replica import Replica
 from distlog.cluster.shards.links import Links, Method
 from distlog.cluster.shards.usage import Usage
 from distlog.state.levels import HIGHEST_LEVEL
-from distlog.state.shards.orders import Count, ShardInfo
+from distlog.state.shards.records import Count, ShardInfo
 from distlog.state.tables import TERM_JUMP
 
-# Shard 0 holds a poll for this long if it has no order.
+# Shard 0 holds a poll for this long if it has no metadata record.
 POLL_WAIT_S = 2.0
 # The flags of `Poll.settings`.  A shard 0 of 0.5.0 takes any other flag there for a difference.
 FIRST_FLAGS = (
@@ -35,15 +35,15 @@ class Poll(msgspec.Struct, frozen=True):
     info: ShardInfo
     # The caller's term, by which shard 0 recognizes the reports of deposed leaders.
     term: Count
-    # The last applied order, and the checksum up to it.
-    obeyed: Count
+    # The last applied metadata record, and the checksum up to it.
+    applied: Count = msgspec.field(name="obeyed")
     checksum: Count
     # The bytes of the shard's partitions.
     size: Count
     has_data: bool
     # Flag -> digest, of the settings that must be the same on all shards.
     settings: dict[str, str]
-    # Why the shard applies no orders, or "".
+    # Why the shard applies no metadata records, or "".
     problem: str
     # Shards of 0.5.0 do not send it.
     usage: Usage = Usage()
@@ -51,19 +51,20 @@ class Poll(msgspec.Struct, frozen=True):
     later_settings: dict[str, str] = {}
 
 
-class Orders(msgspec.Struct, frozen=True):
+class PollReply(msgspec.Struct, frozen=True):
     # Of the group that answers.
     cluster_id: str
     level: Count
-    # The orders after `Poll.obeyed`; None if the list does not continue the shard's orders.
-    orders: list[bytes] | None
+    # The metadata records after `Poll.applied`; None if the log does not continue the shard's
+    # metadata records.
+    records: list[bytes] | None = msgspec.field(name="orders")
     # By this id a shard recognizes the successor of its shard 0.
     founder_id: str = ""
-    # The shard gets no orders until it has reached this term.
+    # The shard gets no metadata records until it has reached this term.
     term_min: Count = 0
 
 
-ORDERS = Method("Orders", Poll, Orders)
+POLL = Method("Orders", Poll, PollReply)
 
 
 def own_info(number: int, replica: Replica, links: Links) -> ShardInfo:
@@ -78,12 +79,12 @@ def own_info(number: int, replica: Replica, links: Links) -> ShardInfo:
         (each.node_id, each.peer_address or known.get(each.node_id, ""))
         for each in links.view(number).nodes
     )
-    era = replica.raft.term // TERM_JUMP
-    return ShardInfo(number, replica.configuration.cluster_id, nodes, level, era)
+    epoch = replica.raft.term // TERM_JUMP
+    return ShardInfo(number, replica.configuration.cluster_id, nodes, level, epoch)
 
 
 class Progress:
-    """Lets calls wait until orders are added, acknowledged or applied."""
+    """Lets calls wait until metadata records are added, acknowledged or applied."""
 
     def __init__(self) -> None:
         self._event = asyncio.Event()

@@ -15,7 +15,7 @@ from distlog.base.addresses import host_and_port
 from distlog.base.runtime import Network
 from distlog.cluster.peers import LOST_LISTED_S
 from distlog.cluster.shards.link_connection import OutgoingLink
-from distlog.cluster.shards.link_messages import Presence, ShardNode, ShardView
+from distlog.cluster.shards.link_messages import Heartbeat, ShardNode, ShardView
 from distlog.cluster.transport.dialling import Backoff, Dialler
 from distlog.cluster.transport.limits import PeerLimits
 
@@ -40,9 +40,9 @@ class RemoteShard:
         self._changed = changed
         # By peer address.
         self._endpoints: dict[str, Endpoint] = {}
-        # The group that the catalogue binds to the number; None without a catalogue.
+        # The group that is registered under the number; None without cluster metadata.
         self._cluster_id: str | None = None
-        # Describes only the bound group.  Its term falls only after a replacement or rollback.
+        # Describes only the registered group.  Its term falls only after a replacement or rollback.
         self.view = ShardView()
         # Whether all links to that group have closed since the view last had a leader.
         self._was_silent = False
@@ -62,24 +62,24 @@ class RemoteShard:
         """Compute the view from the newest reports, and dial all known addresses.
 
         Args:
-            cluster_id: The bound group; None if this node has no catalogue.
-            members: The node ids and the peer addresses in the catalogue.
+            cluster_id: The registered group; None if this node has no cluster metadata.
+            members: The node ids and the peer addresses in the cluster metadata.
             seeds: Further peer addresses, whose nodes may name the other members.
-            term_min: The bound group counts as leaderless below this term.
+            term_min: The registered group counts as leaderless below this term.
         """
         if cluster_id != self._cluster_id or cluster_id is None:
             self._cluster_id = cluster_id
             self.view = ShardView(term_min)
             self.last_led_view = None
-        if reports := [far for _, far in self._reports() if self._is_bound(far)]:
+        if reports := [remote for _, remote in self._reports() if self._is_registered(remote)]:
             self._silent_since_s = None
             self.view = self._merged_view(reports, term_min)
         else:
             self.view = self._silent_view(members, now_s)
         if self.view.leader_id:
             self.last_led_view = self.view
-        for link, far in self._reports():
-            if self._is_deposed(far):
+        for link, remote in self._reports():
+            if self._is_deposed(remote):
                 # A frozen leader would keep its callers waiting.
                 link.end_calls()
         addresses = [*seeds, *(address for _, address in members)]
@@ -91,19 +91,21 @@ class RemoteShard:
                 addresses += [node.peer_address for node in report.view.nodes]
         self._dial_only(list(dict.fromkeys(addresses))[:ADDRESS_COUNT_MAX])
 
-    def _reports(self) -> list[tuple[OutgoingLink, Presence]]:
+    def _reports(self) -> list[tuple[OutgoingLink, Heartbeat]]:
         """Return the open links to nodes with the shard's number, each with its last report."""
         return [
-            (link, link.far)
+            (link, link.remote)
             for link in self.links()
-            if link.far is not None and link.far.origin.shard == self._number
+            if link.remote is not None and link.remote.origin.shard == self._number
         ]
 
-    def _is_bound(self, far: Presence) -> bool:
-        return self._cluster_id in (None, far.origin.cluster_id)
+    def _is_registered(self, remote: Heartbeat) -> bool:
+        return self._cluster_id in (None, remote.origin.cluster_id)
 
-    def _is_deposed(self, far: Presence) -> bool:
-        return far.is_leader and self._is_bound(far) and far.view.term < self.view.term
+    def _is_deposed(self, remote: Heartbeat) -> bool:
+        return (
+            remote.is_leader and self._is_registered(remote) and remote.view.term < self.view.term
+        )
 
     def _silent_view(self, members: Sequence[tuple[str, str]], now_s: float) -> ShardView:
         self._was_silent = True
@@ -116,14 +118,18 @@ class RemoteShard:
         listed = [ShardNode(node_id, peer_address=address) for node_id, address in members]
         return ShardView(self.view.term, "", tuple(nodes or listed))
 
-    def _merged_view(self, reports: Sequence[Presence], term_min: int) -> ShardView:
+    def _merged_view(self, reports: Sequence[Heartbeat], term_min: int) -> ShardView:
         last = self.view
-        if self._was_silent and _is_set_back(reports, last.term):
+        if self._was_silent and _is_rolled_back(reports, last.term):
             last = ShardView(term_min)
-        led = [far for far in reports if far.view.leader_id and far.view.term >= last.term]
-        best = max(led or reports, key=lambda far: (far.view.term, far.is_leader)).view
+        led = [
+            remote for remote in reports if remote.view.leader_id and remote.view.term >= last.term
+        ]
+        best = max(led or reports, key=lambda remote: (remote.view.term, remote.is_leader)).view
         # Each node knows its own addresses best.
-        selves = {far.origin.node_id: far.view.node(far.origin.node_id) for far in reports}
+        selves = {
+            remote.origin.node_id: remote.view.node(remote.origin.node_id) for remote in reports
+        }
         nodes = [_with_own_addresses(node, selves.get(node.node_id)) for node in best.nodes]
         if not led:
             return ShardView(last.term, "", tuple(nodes))
@@ -140,7 +146,7 @@ class RemoteShard:
 
     @property
     def is_silent(self) -> bool:
-        """Whether no node of the bound group has a link to this node."""
+        """Whether no node of the registered group has a link to this node."""
         return self._silent_since_s is not None
 
     @property
@@ -154,11 +160,11 @@ class RemoteShard:
         return [each.link for each in self._endpoints.values() if each.link is not None]
 
     def leader(self) -> OutgoingLink | None:
-        """Return the link to the leader.  Only if the bound group has none, take another group."""
+        """Return the link to the leader.  Take another group only if the registered has none."""
         leading = {
-            link: (self._is_bound(far), far.view.term)
-            for link, far in self._reports()
-            if far.is_leader and not self._is_deposed(far)
+            link: (self._is_registered(remote), remote.view.term)
+            for link, remote in self._reports()
+            if remote.is_leader and not self._is_deposed(remote)
         }
         return max(leading, key=leading.__getitem__, default=None)
 
@@ -179,12 +185,12 @@ class RemoteShard:
         self._dial_only(())
 
 
-def _is_set_back(reports: Sequence[Presence], term: int) -> bool:
+def _is_rolled_back(reports: Sequence[Heartbeat], term: int) -> bool:
     """Tell whether a majority has forgotten a term, as after a start from old copies of disks."""
-    if any(far.view.term >= term for far in reports):
+    if any(remote.view.term >= term for remote in reports):
         return False
-    voters = {node.node_id for far in reports for node in far.view.nodes if node.is_voter}
-    reporting = {far.origin.node_id for far in reports}
+    voters = {node.node_id for remote in reports for node in remote.view.nodes if node.is_voter}
+    reporting = {remote.origin.node_id for remote in reports}
     return 2 * len(voters & reporting) > len(voters)
 
 
@@ -219,9 +225,9 @@ class Endpoint:
         self._dialler.dial_now()
 
     @property
-    def report(self) -> Presence | None:
-        """The last Presence on the open link."""
-        return None if self.link is None else self.link.far
+    def report(self) -> Heartbeat | None:
+        """The last Heartbeat on the open link."""
+        return None if self.link is None else self.link.remote
 
     def _new_link(self) -> OutgoingLink:
         self.link = OutgoingLink(self._network, self._link_changed)
@@ -236,7 +242,7 @@ class Endpoint:
         if link is not None and link.closed_because:
             self.link = None
             self.problem = link.closed_because
-            if link.far is not None and link.beat_count > 1:
+            if link.remote is not None and link.beat_count > 1:
                 self._backoff.succeeded()
             else:
                 self._backoff.failed()

@@ -11,22 +11,22 @@ from distlog.cluster.reads.topic_reads import TopicReads
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.replica.cluster_level import time_left_s
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
-from distlog.cluster.shards.issuer import Issuer
+from distlog.cluster.shards.fetcher import MetadataFetcher
 from distlog.cluster.shards.links import Links, Method, Origin
-from distlog.cluster.shards.obedience import Obedience
 from distlog.cluster.shards.owners import Owners
-from distlog.cluster.shards.petitions import Petitioner
 from distlog.cluster.shards.placement import Placement
-from distlog.cluster.shards.polls import ORDERS, Orders, Poll, Progress
+from distlog.cluster.shards.polls import POLL, Poll, PollReply, Progress
+from distlog.cluster.shards.publisher import MetadataPublisher
 from distlog.cluster.shards.recovery import ShardRecovery
+from distlog.cluster.shards.registration import RegistrationClient
 from distlog.cluster.shards.usage import Usage, UsageMeter
 from distlog.cluster.writes import Writes
 from distlog.errors import InvalidRequest, NotLeader, OutcomeUnknown, ShardUnavailable
 from distlog.state.commands import (
+    ApplyMetadata,
     Command,
     CreateTopic,
     JoinTransaction,
-    Obey,
     RemoveShard,
     Retire,
     StartOnShards,
@@ -34,24 +34,25 @@ from distlog.state.commands import (
     TrimFinishedUpTo,
     kind_of,
 )
-from distlog.state.shards.orders import is_backup_name
+from distlog.state.metadata.transaction_copies import by_data_shard
+from distlog.state.shards.records import is_backup_name
 from distlog.state.shards.table import NEXT_IMAGE, topic_key
 from distlog.state.tables import TERM_JUMP
 from distlog.state.topics import Topic
 from distlog.state.transaction_commands import BeginTransaction, ProducerCommand
-from distlog.state.transaction_copies import by_further_shard
 
-# How long a request waits for shards to apply its orders.  The ports' timeouts are longer.
-ORDER_WAIT_S = 5.0
+# How long a request waits for shards to apply its metadata records.  The ports' timeouts are
+# longer.
+APPLY_WAIT_S = 5.0
 CATCH_UP_S = 3.0
 # The time for a call to shard 0, beside the time that it waits there.
 ROUND_TRIP_S = 1.0
 RETRY_DELAY_S = 0.2
 
-# Returns the number of the last order for the caller's shard.
-LAST_ORDER = Method("LastOrder", type(None), int)
-# Takes a key, and the seconds to wait for its orders.
-AWAIT_ORDERS = Method("AwaitOrders", tuple[str, float], type(None))
+# Returns the number of the last metadata record for the caller's shard.
+LAST_RECORD = Method("LastOrder", type(None), int)
+# Takes a key, and the seconds to wait for its metadata records.
+AWAIT_RECORDS = Method("AwaitOrders", tuple[str, float], type(None))
 
 
 class Shards:
@@ -75,32 +76,34 @@ class Shards:
         self.number = settings.shard
         self.is_sharded = self.number != 0
         # Why this node must take no clients, or "".
-        self.closed_because = _lacks_catalogue(self.number) if self.number else ""
-        # False while the catalogue may be outdated, so that the group must not delete by it.
+        self.closed_because = _lacks_metadata(self.number) if self.number else ""
+        # False while the cluster metadata may be outdated, so that the group must not delete by it.
         self.is_accepted = self.number == 0
         # Notified when one of the last three attributes may have changed.
         self.changed: Listeners[[]] = Listeners()
         self.progress = Progress()
-        self.issuer = Issuer(attachment, writes, links, clock, self.progress, shared_settings)
-        self.is_silent = self.issuer.is_silent
-        self.reports = self.issuer.reports
-        self.awaited = self.issuer.awaited
-        petitioner = Petitioner(attachment, writes, links)
+        self.publisher = MetadataPublisher(
+            attachment, writes, links, clock, self.progress, shared_settings
+        )
+        self.is_silent = self.publisher.is_silent
+        self.reports = self.publisher.reports
+        self.awaited = self.publisher.awaited
+        registration = RegistrationClient(attachment, writes, links)
         self.meter = UsageMeter(attachment, clock)
         usage = self.meter.usage
         self.recovery = ShardRecovery(
-            attachment, writes, links, clock, self.issuer, petitioner, usage
+            attachment, writes, links, clock, self.publisher, registration, usage
         )
-        self._obedience = Obedience(
-            self.number, attachment, writes, links, clock, shared_settings, petitioner, usage
+        self._fetcher = MetadataFetcher(
+            self.number, attachment, writes, links, clock, shared_settings, registration, usage
         )
         self.owners = Owners(attachment, reads, links)
         self.placement = Placement(
             lambda: attachment.state, self.is_silent, self._usage_of, settings.default_shards
         )
-        links.serve(ORDERS, self._answer_poll, is_open=True)
-        links.serve(LAST_ORDER, self._answer_last_order)
-        links.serve(AWAIT_ORDERS, self._answer_await)
+        links.serve(POLL, self._answer_poll, is_open=True)
+        links.serve(LAST_RECORD, self._answer_last_record)
+        links.serve(AWAIT_RECORDS, self._answer_await)
 
     # --- Life ------------------------------------------------------------------------------------
 
@@ -121,9 +124,11 @@ class Shards:
         self.is_sharded = bool(self.number or self._attachment.state.shards.by_number)
         self._writes.shards = self if self.is_sharded else None
         own_id = self._attachment.replica.configuration.cluster_id
-        is_bound = not self.is_sharded or self._attachment.state.shards.binds(self.number, own_id)
-        self.closed_because = self._why_closed(is_bound=is_bound)
-        self.is_accepted = is_bound and not self.closed_because
+        is_registered = not self.is_sharded or self._attachment.state.shards.is_registered(
+            self.number, own_id
+        )
+        self.closed_because = self._why_closed(is_registered=is_registered)
+        self.is_accepted = is_registered and not self.closed_because
         if self.is_sharded or was_sharded:
             self.progress.notify()
             self.changed.notify()
@@ -131,18 +136,18 @@ class Shards:
     @property
     def _is_retired(self) -> bool:
         own_id = self._attachment.replica.configuration.cluster_id
-        return own_id in self._attachment.state.shards.lineage.retired_ids
+        return own_id in self._attachment.state.shards.identity.retired_ids
 
-    def _why_closed(self, *, is_bound: bool) -> str:
+    def _why_closed(self, *, is_registered: bool) -> str:
         if self._is_retired:
             return (
                 f"these nodes were shard {self.number} until it was replaced or removed: stop them"
             )
-        if self.number == 0 or is_bound:
+        if self.number == 0 or is_registered:
             return ""
         info = self._attachment.state.shards.by_number.get(self.number)
         if info is None:
-            return _lacks_catalogue(self.number)
+            return _lacks_metadata(self.number)
         if is_backup_name(info.cluster_id):
             return (
                 f"shard {self.number} was restored from the backup {info.cluster_id}: let "
@@ -160,15 +165,15 @@ class Shards:
             self.stop()
             return
         if self.number:
-            self._obedience.tick()
+            self._fetcher.tick()
         else:
-            self.issuer.tick()
+            self.publisher.tick()
         self.recovery.tick()
 
     def stop(self) -> None:
         """End the work of a leader."""
-        self._obedience.stop()
-        self.issuer.stop()
+        self._fetcher.stop()
+        self.publisher.stop()
         self.recovery.stop()
         self.meter.stop()
         self.progress.notify()
@@ -183,7 +188,7 @@ class Shards:
             return replica.configuration.cluster_id
         first = replica.state_machine.shards.by_number.get(0)
         if first is None:
-            raise no_leader(_lacks_catalogue(self.number))
+            raise no_leader(_lacks_metadata(self.number))
         return first.cluster_id
 
     def cluster_ids(self) -> dict[int, str]:
@@ -193,26 +198,26 @@ class Shards:
         return {number: info.cluster_id for number, info in known.items()}
 
     @property
-    def further(self) -> list[int]:
+    def data_shards(self) -> list[int]:
         """The numbers of all shards but shard 0; none while this node has no state."""
         return sorted(self.cluster_ids().keys() - {0})
 
     @property
     def problem(self) -> str:
-        """Why this node, as the leader of a further shard, applies no orders; otherwise ""."""
-        return self._obedience.problem
+        """Why this node, as the leader of a data shard, applies no metadata; otherwise ""."""
+        return self._fetcher.problem
 
     def _usage_of(self, shard: int) -> Usage:
-        return self.meter.usage() if shard == self.number else self.issuer.usage(shard)
+        return self.meter.usage() if shard == self.number else self.publisher.usage(shard)
 
-    def require_first(self) -> None:
-        """On a further shard, raise NotLeader with the leader of shard 0, or ShardUnavailable."""
+    def require_controller(self) -> None:
+        """On a data shard, raise NotLeader with the leader of shard 0, or ShardUnavailable."""
         if self.number == 0:
             return
         leader = self.links.view(0).leader
         if leader is not None and leader.client_address:
             raise NotLeader(leader_id=leader.node_id, leader_address=leader.client_address)
-        raise _first_unavailable(self.links.problem(0) or "it has no leader")
+        raise _controller_unavailable(self.links.problem(0) or "it has no leader")
 
     async def catch_up(self) -> None:
         """Wait until this node has each change that shard 0 had acknowledged before the call.
@@ -223,36 +228,36 @@ class Shards:
             await self._reads.confirm()
             return
         try:
-            number = await self.links.call(0, LAST_ORDER, None, CATCH_UP_S)
+            number = await self.links.call(0, LAST_RECORD, None, CATCH_UP_S)
         except OutcomeUnknown as error:
-            raise _first_unavailable(error.cause) from None
+            raise _controller_unavailable(error.cause) from None
         await self.until_applied(number)
 
     async def until_applied(self, number: int) -> None:
-        """On a further shard, wait until this node has applied an order.  Raises NoLeader."""
+        """On a data shard, wait until this node has applied a metadata record.  Raises NoLeader."""
 
         def is_applied() -> bool:
-            return self._attachment.state.shards.obeyed >= number
+            return self._attachment.state.shards.applied >= number
 
         await self.progress.until(is_applied, CATCH_UP_S)
         if not is_applied():
-            problem = self.problem or "it lacks orders of shard 0"
+            problem = self.problem or "it lacks metadata records of shard 0"
             raise ShardUnavailable(problem, RETRY_DELAY_S, shard=self.number)
 
-    async def obeyed(self, key: str) -> None:
-        """On any node, wait until the shards have applied the binding orders with this key.
+    async def confirm_applied(self, key: str) -> None:
+        """On any node, wait until the shards have applied the awaited metadata with this key.
 
         Raises OutcomeUnknown, which names the shards.
         """
         if not self.is_sharded:
             return
         left_s = time_left_s()
-        wait_s = ORDER_WAIT_S if left_s is None else min(max(left_s, RETRY_DELAY_S), ORDER_WAIT_S)
+        wait_s = APPLY_WAIT_S if left_s is None else min(max(left_s, RETRY_DELAY_S), APPLY_WAIT_S)
         if self.number == 0 and self._attachment.is_leader:
-            await self.issuer.obeyed(key, wait_s)
+            await self.publisher.confirm_applied(key, wait_s)
             return
         try:
-            await self.links.call(0, AWAIT_ORDERS, (key, wait_s), wait_s + ROUND_TRIP_S)
+            await self.links.call(0, AWAIT_RECORDS, (key, wait_s), wait_s + ROUND_TRIP_S)
         except ShardUnavailable as error:
             raise OutcomeUnknown(f"shard 0 has not confirmed it: {error.problem}") from None
 
@@ -261,23 +266,23 @@ class Shards:
     def admit(self, command: Command) -> None:
         """Raise unless this shard may propose a command now."""
         kind = kind_of(command)
-        if self.closed_because and not isinstance(command, Obey | Retire):
+        if self.closed_because and not isinstance(command, ApplyMetadata | Retire):
             raise ShardUnavailable(self.closed_because, RETRY_DELAY_S, shard=self.number)
         if isinstance(command, TrimFinishedUpTo) and self.problem:
-            # A shard 0 that was set back has forgotten some readers.
+            # A shard 0 that was rolled back has forgotten some readers.
             raise ShardUnavailable(self.problem, RETRY_DELAY_S, shard=self.number)
-        changes_catalogue = self.number == 0 and _changes_catalogue(command)
-        if changes_catalogue and (problem := self.recovery.frozen_because):
+        changes_metadata = self.number == 0 and _changes_metadata(command)
+        if changes_metadata and (problem := self.recovery.frozen_because):
             raise InvalidRequest("shard", problem)
-        if kind.is_central or kind.order_key is not None:
-            self.require_first()
+        if kind.is_central or kind.metadata_key is not None:
+            self.require_controller()
         if isinstance(command, CreateTopic):
             self._require_free(command.name)
         if isinstance(command, BeginTransaction):
             # The transaction could not even abort before the shard is back.
-            added = by_further_shard(self._attachment.state, command.added or ())
+            added = by_data_shard(self._attachment.state, command.added or ())
             for shard in filter(self.is_silent, added):
-                raise ShardUnavailable("it takes no orders", RETRY_DELAY_S, shard=shard)
+                raise ShardUnavailable("it applies no metadata", RETRY_DELAY_S, shard=shard)
 
     def _require_free(self, name: str) -> None:
         """Keep the name of a deleted topic while a shard could acknowledge writes to that topic."""
@@ -288,55 +293,55 @@ class Shards:
             raise ShardUnavailable(problem, RETRY_DELAY_S, shard=shard)
 
     async def settle(self, key: str, version: int) -> None:
-        """Wait for the orders of a command, which found the catalogue at `version`."""
-        await self.obeyed(key)
+        """Wait for the metadata records of a command, which found the metadata at `version`."""
+        await self.confirm_applied(key)
         if self._attachment.is_leader and self._attachment.state.shards.version != version:
-            await self.issuer.spread()
+            await self.publisher.spread()
 
     # --- Calls from other nodes ------------------------------------------------------------------
 
-    async def _answer_poll(self, origin: Origin, poll: Poll) -> Orders:
+    async def _answer_poll(self, origin: Origin, poll: Poll) -> PollReply:
         if self.number:
             problem = f"this is shard {self.number}: --first-shard must name the nodes of shard 0"
             raise InvalidRequest("shard", problem)
         if self._may_have_had(origin):
             # Even a state from before the first shard must now pass `admit`.
             self._writes.shards = self
-        is_new = origin.shard not in self._attachment.state.shards.lists
+        is_new = origin.shard not in self._attachment.state.shards.metadata_logs
         if is_new and not poll.has_data and (problem := self.recovery.frozen_because):
             raise InvalidRequest("shard", problem)
-        return await self.issuer.answer(origin, poll)
+        return await self.publisher.answer(origin, poll)
 
     def _may_have_had(self, origin: Origin) -> bool:
         """Tell whether the caller may have joined in a history that this group has lost."""
         replica = self._attachment.replica
         is_recovered = replica.raft.term >= TERM_JUMP
-        return is_recovered or origin.first_cluster_id == replica.configuration.cluster_id
+        return is_recovered or origin.controller_id == replica.configuration.cluster_id
 
-    async def _answer_last_order(self, origin: Origin, _request: None) -> int:
+    async def _answer_last_record(self, origin: Origin, _request: None) -> int:
         await self._reads.confirm()
-        orders = self._attachment.state.shards.lists.get(origin.shard)
-        return NEXT_IMAGE if orders is None or orders.needs_image else orders.issued
+        log = self._attachment.state.shards.metadata_logs.get(origin.shard)
+        return NEXT_IMAGE if log is None or log.needs_image else log.published
 
     async def _answer_await(self, _origin: Origin, request: tuple[str, float]) -> None:
         key, wait_s = request
         await self._reads.confirm()
         self._attachment.require_leadership()
-        await self.issuer.obeyed(key, wait_s)
+        await self.publisher.confirm_applied(key, wait_s)
 
 
-def _changes_catalogue(command: Command) -> bool:
-    if kind_of(command).order_key is None:
+def _changes_metadata(command: Command) -> bool:
+    if kind_of(command).metadata_key is None:
         return isinstance(command, (StartQueue, StartOnShards, RemoveShard))
     return not isinstance(command, ProducerCommand | JoinTransaction)
 
 
-def _lacks_catalogue(number: int) -> str:
+def _lacks_metadata(number: int) -> str:
     return (
         f"shard {number} has not received the topics and the rules from shard 0 yet: check "
         "--first-shard, and the log of this shard's leader"
     )
 
 
-def _first_unavailable(problem: str) -> ShardUnavailable:
+def _controller_unavailable(problem: str) -> ShardUnavailable:
     return ShardUnavailable(problem, RETRY_DELAY_S, shard=0)

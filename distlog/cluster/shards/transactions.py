@@ -1,7 +1,7 @@
-"""The calls between shards for Kafka's transactions.  state/transaction_copies.py has the design.
+"""The calls between shards for Kafka's transactions (state/metadata/transaction_copies.py).
 
-    further shard -- Join -----> shard 0         a batch has arrived, and no copy accepts it
-    shard 0 ------- HeldBack --> further shard   an operator asks what transactions hold back
+    data shard -- Join -----> shard 0         a batch has arrived, and no copy accepts it
+    shard 0 ------- HeldBack --> data shard   an operator asks what transactions hold back
 
 A copy may be out of date.  So only shard 0 gives a producer a final error.
 """
@@ -30,12 +30,13 @@ from distlog.errors import (
     TransactionStateInvalid,
 )
 from distlog.records.partitions import TopicPartition
+from distlog.state.metadata.transaction_copies import KEY_PREFIX, transaction_key
 from distlog.state.transaction_commands import JoinTransaction, Participant, TransactionalProducer
-from distlog.state.transaction_copies import KEY_PREFIX, transaction_key
 from distlog.state.transactions.table import ABORTED_QUEUE, Transaction, TransactionState
 
 JOIN_TIMEOUT_S = 3.0
-# A Join waits for an order, so the link must keep room for the call that fetches orders.
+# A Join waits for a metadata record, so the link must keep room for the call that fetches metadata
+# records.
 JOIN_COUNT_MAX = COUNT_MAX // 2
 HELD_BACK_TIMEOUT_S = 2.0
 # A reply ends with the transaction that reaches this number of partitions.
@@ -89,7 +90,7 @@ class ShardTransactions:
     async def admit(
         self, producer: TransactionalProducer, names: Sequence[TopicPartition], *, may_join: bool
     ) -> None:
-        """On a further shard, return when a producer's batches may be proposed.
+        """On a data shard, return when a producer's batches may be proposed.
 
         Raises the refusal of shard 0, or an error after which the producer sends the batches again.
         """
@@ -128,7 +129,7 @@ class ShardTransactions:
         return copy is not None and copy.producer == producer and copy.is_joinable
 
     async def _answer_join(self, origin: Origin, join: Join) -> None:
-        """Return after the caller has applied the order, or raise why its batches are refused."""
+        """Return after the caller has opened its copy, or raise why its batches are refused."""
         command = JoinTransaction(join.producer, origin.shard, join.partitions, join.may_join)
         await self._writes.execute(lambda: command)
 
@@ -142,13 +143,13 @@ class ShardTransactions:
 
     def ending_rows(self) -> list[Transaction]:
         """Return the transactions that have ended, but still hold readers back on some shard."""
-        lists = self._attachment.state.shards.lists.values()
-        keys = {key for each in lists for key in each.awaited if key.startswith(KEY_PREFIX)}
+        metadata_logs = self._attachment.state.shards.metadata_logs.values()
+        keys = {key for each in metadata_logs for key in each.awaited if key.startswith(KEY_PREFIX)}
         rows = (self._coordinator.table.find(key.removeprefix(KEY_PREFIX)) for key in sorted(keys))
         return [row for row in rows if row is not None and self.awaited(row)]
 
     async def holdings(self, rows: Collection[Transaction]) -> dict[Transaction, Holdings]:
-        """Return what these transactions hold back on the further shards."""
+        """Return what these transactions hold back on the data shards."""
         found = {row: Holdings([], self.awaited(row)) for row in rows}
         if not self._shards.is_sharded:
             return found
@@ -156,7 +157,7 @@ class ShardTransactions:
         for row in rows:
             for shard in self._coordinator.table.participants.shards_of(row.producer_id):
                 by_shard[shard].append(row)
-        shards = sorted(by_shard.keys() & self._attachment.state.shards.lists.keys())
+        shards = sorted(by_shard.keys() & self._attachment.state.shards.metadata_logs.keys())
         answers = await asyncio.gather(*(self._ask(each, by_shard[each]) for each in shards))
         for shard, answer in zip(shards, answers, strict=True):
             for position, row in enumerate(by_shard[shard]):

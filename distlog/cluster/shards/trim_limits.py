@@ -1,6 +1,6 @@
-"""Tells a further shard how far it may trim finished records.
+"""Tells a data shard how far it may trim finished records.
 
-Only shard 0 knows the consumer groups, and it learns of new queues first.  So a further shard trims
+Only shard 0 knows the consumer groups, and it learns of new queues first.  So a data shard trims
 only records that were finished before it asked, and nothing while shard 0 does not answer.
 """
 

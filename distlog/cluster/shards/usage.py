@@ -9,7 +9,7 @@ import msgspec
 
 from distlog.base.runtime import Clock
 from distlog.cluster.replica.attachment import Attachment
-from distlog.state.shards.orders import Count
+from distlog.state.shards.records import Count
 
 SAMPLE_INTERVAL_S = 1.0
 # The rates are averages over this many intervals.

@@ -9,7 +9,7 @@ Running clients may still hold ids and epochs from those entries, which must all
     epochs of producers           all are fenced: even an idle producer may have begun to write
     members of groups             all must join again, and then begin at the committed offsets
 
-A further shard ends no transaction, because shard 0 may have committed it.  `distlog shard
+A data shard ends no transaction, because shard 0 may have committed it.  `distlog shard
 replace` does the rest for shards (cluster/shards/recovery.py).
 
 These changes are in no entry, but in the first checkpoint.

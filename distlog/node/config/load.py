@@ -304,14 +304,14 @@ def _check_beginning(config: ServeConfig, given: Iterable[str]) -> None:
 
 
 def _check_shard(config: ServeConfig) -> None:
-    """Raise ConfigurationInvalid unless exactly the further shards name shard 0."""
+    """Raise ConfigurationInvalid unless exactly the data shards name shard 0."""
     shard = config.shard
     if shard and config.first_shard is None:
         problem = f"is required with --shard {shard}: give the peer addresses of shard 0"
         raise ConfigurationInvalid("--first-shard", problem)
     if not shard and config.first_shard is not None:
         problem = (
-            "is only for further shards, and this node belongs to shard 0: add --shard with the "
+            "is only for data shards, and this node belongs to shard 0: add --shard with the "
             "number of its shard, or leave the flag out"
         )
         raise ConfigurationInvalid("--first-shard", problem)

@@ -265,7 +265,7 @@ class ServeConfig:
     shard: int = setting(
         NUMBER,
         0,
-        "the shard of this node. The nodes of a further shard form a group of their own, which "
+        "the shard of this node. The nodes of a data shard form a group of their own, which "
         "adds its capacity to the cluster of --first-shard",
         minimum=0,
         maximum=SHARD_COUNT_MAX - 1,

@@ -210,7 +210,7 @@ async def _start_alone(node: Node) -> None:
 
 
 def _refuse_first_shard(node: Node) -> None:
-    if node.replica is not None and node.replica.state_machine.shards.lists:
+    if node.replica is not None and node.replica.state_machine.shards.metadata_logs:
         raise belongs_to_shard(node.settings.data_dir, 0) from None
 
 

@@ -82,7 +82,7 @@ class KnownPeers:
         if formation.configuration is None:
             self.met.set()
         # The term in which this node last stopped.
-        self._first_term = 0
+        self._controller_term = 0
         self._clock = interfaces.clock
         self._is_listening = False
         # The members of the last committed configuration that was applied here.
@@ -318,7 +318,7 @@ class KnownPeers:
 
         Call this when a restarted node has opened its files.
         """
-        self._first_term = term
+        self._controller_term = term
         asyncio.get_running_loop().call_later(MEETING_S, self.met.set)
         self.check_met()
 
@@ -327,7 +327,7 @@ class KnownPeers:
         replica = self._replica()
         if replica is not None and not self.met.is_set():
             raft = replica.raft
-            has_same_leader = raft.leader_id is not None and raft.term == self._first_term
+            has_same_leader = raft.leader_id is not None and raft.term == self._controller_term
             connected_ever = self._lost_at.keys() | self.peers.connected_ids
             if has_same_leader or raft.voters <= connected_ever:
                 self.met.set()

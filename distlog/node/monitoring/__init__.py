@@ -3,7 +3,7 @@
     monitor   the pages: /metrics, /livez, /readyz and /status, which `server.http` serves
     metrics   the table of all metrics, from which docs/operate/metrics.md is generated
     collector reads the values of all metrics from a node
-    shard_lags  fetches from shard 0 the offsets that a further shard needs for the lag of groups
+    shard_lags  fetches from shard 0 the offsets that a data shard needs for the lag of groups
 
 Invariants
 - The code that handles records does not know this package.  It counts with plain integers and

@@ -245,7 +245,7 @@ class NodeCollector(Collector):
 
 
 class ShardLabel(Collector):
-    """Adds the label `shard` to all metrics of a node of a further shard.
+    """Adds the label `shard` to all metrics of a node of a data shard.
 
     Shard 0 has no such label, so that its series go on when the cluster gains a shard.
     """
@@ -603,9 +603,9 @@ def _shards(samples: MetricSamples, log: ReplicatedLog, replica: Replica) -> Non
         samples.put("shard_obeying", not shards.problem and not shards.links.problem(0))
     for number, report in shards.reports().items():
         samples.put("shard_silent", report.is_silent, str(number))
-        samples.put("shard_orders_behind", report.orders_behind, str(number))
+        samples.put("shard_orders_behind", report.metadata_lag, str(number))
         samples.put("shard_rights_behind", report.lacks_rights, str(number))
-        samples.put("shard_list_full", report.is_list_full, str(number))
+        samples.put("shard_list_full", report.is_log_full, str(number))
 
 
 def _clock(samples: MetricSamples, node: Node) -> None:

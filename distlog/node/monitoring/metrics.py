@@ -674,8 +674,8 @@ CHAPTERS = (
             ),
             _gauge(
                 "shard_obeying",
-                "Whether this shard reaches shard 0, and applies its orders. Only the leaders of "
-                "further shards report it.",
+                "Whether this shard reaches shard 0, and applies its metadata. Only the leaders of "
+                "data shards report it.",
             ),
             _gauge(
                 "shard_silent",
@@ -683,7 +683,9 @@ CHAPTERS = (
                 "reports it, and the following ones.",
                 "shard",
             ),
-            _gauge("shard_orders_behind", "Orders that a shard has not applied yet.", "shard"),
+            _gauge(
+                "shard_orders_behind", "Metadata records that a shard has not applied yet.", "shard"
+            ),
             _gauge(
                 "shard_rights_behind",
                 "Whether a shard lacks a change of the users or the rules.",
@@ -691,8 +693,8 @@ CHAPTERS = (
             ),
             _gauge(
                 "shard_list_full",
-                "Whether the list of orders for a shard is full, so that it needs a new copy of "
-                "the catalogue.",
+                "Whether the metadata log of a shard is full, so that it needs a new copy of "
+                "the cluster metadata.",
                 "shard",
             ),
         ),
@@ -760,7 +762,7 @@ def document() -> Iterator[str]:
         "start at 0 with the process. Those of consensus start again when a node replaces its "
         "state by a copied one.",
         "",
-        "The nodes of further shards add the label `shard` to every metric; those of shard 0 do "
+        "The nodes of data shards add the label `shard` to every metric; those of shard 0 do "
         "not. The metrics of topics, lag and queues",
         "cover only the partitions of the node's own shard, so add them up over the shards.",
     )

@@ -1,6 +1,6 @@
-"""The lag of consumer groups in the partitions of a further shard.
+"""The lag of consumer groups in the partitions of a data shard.
 
-Shard 0 has the committed offsets, and a scrape cannot wait for it.  So each scrape of the further
+Shard 0 has the committed offsets, and a scrape cannot wait for it.  So each scrape of the data
 shard's leader starts a fetch, and reports the result of the fetch before.
 """
 

@@ -50,8 +50,8 @@ REJOIN = (
 FREE_JOURNAL_SPACE = (
     "Free space on the disk of --journal-dir, enlarge it, or lower --journal-size-max."
 )
-ORDERS_BEHIND_MAX = 1000
-# The commands in remedies that need `--shard` on a further shard.
+METADATA_LAG_MAX = 1000
+# The commands in remedies that need `--shard` on a data shard.
 SHARD_COMMAND = re.compile(r"`distlog (cluster remove|serve)")
 STUCK_SHARD = "Correct the cause. Until then, its topics, users and rules cannot change."
 START_ALIKE = "Start the nodes of all shards alike: each node judges by its own flags."
@@ -188,7 +188,7 @@ def examine(
 
 
 def examine_shard(number: int, survey: Survey, unreachable: Mapping[str, str]) -> list[Finding]:
-    """Return the findings about the nodes of a further shard.
+    """Return the findings about the nodes of a data shard.
 
     Each problem names the shard, and so do the commands in its remedy.
     """
@@ -217,8 +217,10 @@ def examine_shards(shards: Sequence[log_pb2.ShardSummary]) -> list[Finding]:
             problem = f"Shard {shard.number} is {shard.state}: {shard.problem}."
             remedy = SHARD_REMEDIES.get(shard.state, STUCK_SHARD).format(number=shard.number)
             found.append(Finding("shard", "error", subject, problem, remedy))
-        elif shard.orders_behind > ORDERS_BEHIND_MAX:
-            problem = f"Shard {shard.number} is {shard.orders_behind:,} orders behind shard 0."
+        elif shard.orders_behind > METADATA_LAG_MAX:
+            problem = (
+                f"Shard {shard.number} is {shard.orders_behind:,} metadata records behind shard 0."
+            )
             remedy = "If the number does not fall, check the disks and the network of its nodes."
             found.append(Finding("shard", "warning", subject, problem, remedy))
         if flags := ", ".join(shard.differing_flags):

@@ -7,7 +7,7 @@
                         internal errors, and ends streams when the node stops
         login           identifies the caller for the gate
         rpc_operations  names the operation of each call
-        shard_routes    the calls that a further shard serves, and clients that know no shards
+        shard_routes    the calls that a data shard serves, and clients that know no shards
         throttling      makes calls and streams wait for their quotas
         traced          the spans of calls
       log_service       the service log.v1.Log

@@ -42,7 +42,7 @@ from distlog.server.grpc.job_locks import (
 from distlog.server.grpc.read_budget import ReadBudget
 from distlog.server.grpc.requests import check_topic
 from distlog.state.ids import shard_of
-from distlog.state.queue_catalogue import shards_of
+from distlog.state.metadata.queue_metadata import shards_of
 
 JOB_COUNT_MAX = 100
 WAIT_MAX_MS = 10_000
@@ -218,7 +218,7 @@ class JobCalls:
             await self._locks.settle(settlement)
 
     def _by_shard(self, settlement: Settlement) -> dict[int, Settlement]:
-        known = (0, *self._log.queue_admin.further_shards(settlement.queue))
+        known = (0, *self._log.queue_admin.data_shards(settlement.queue))
         receipts: dict[int, list[str]] = {}
         for text in settlement.receipts:
             shard = shard_of(Receipt.parse(text).partition_id)

@@ -95,7 +95,7 @@ class LogService:
         return response
 
     def _add_shards(self, response: log_pb2.GetServersResponse) -> None:
-        """Make a response about this node's shard describe shard 0, and list the further shards."""
+        """Make a response about this node's shard describe shard 0, and list the data shards."""
         shards = self._log.shards
         listed = {
             number: log_pb2.ShardServers(

@@ -19,7 +19,7 @@ from distlog.server.common.limits import ServerLimits
 from distlog.server.common.queue_rights import check_dead_letters, check_hidden, check_new_topic
 from distlog.server.grpc.group_service import named_partitions, reset_targets
 from distlog.server.grpc.requests import check_count, check_topic
-from distlog.state.dead_letter_gaps import Gap
+from distlog.state.metadata.dead_letter_gaps import Gap
 from distlog.state.queues.settings import CONFIGS, COPIES_RECORDS, DEAD_LETTER_TOPIC
 
 # The settings of a queue that ConfigureQueue creates.
@@ -57,7 +57,7 @@ class QueueAdminCalls:
             names = sorted(await access.allowed(access.allows_group, names))
         if request.partial and self._log.shards.is_sharded:
             for name in names:
-                shards = self._log.queue_admin.further_shards(name)
+                shards = self._log.queue_admin.data_shards(name)
                 if lacking := sorted(filter(self._log.shards.links.problem, shards)):
                     response.queues.add(name=name, unavailable_shards=lacking)
                 await asyncio.sleep(0)

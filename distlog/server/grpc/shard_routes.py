@@ -1,6 +1,6 @@
 """Decides which gRPC calls a node serves in a cluster with shards.
 
-A further shard serves only the calls in `SCOPES`.  It answers all others with the leader of
+A data shard serves only the calls in `SCOPES`.  It answers all others with the leader of
 shard 0, so a new call is safe until somebody adds its row.
 
 An *older client* does not say that it knows shards.  It takes shard 0 for the whole cluster.  It
@@ -81,14 +81,14 @@ class ShardRoutes:
         """Return the handler of a call, with a check of the topics that its request names.
 
         The check must run after that of the permissions, because its errors describe the topics.
-        Raises the errors of `Shards.require_first` if this shard does not serve the call.
+        Raises the errors of `Shards.require_controller` if this shard does not serve the call.
         """
         scope = SCOPES.get(method)
         if scope is Scope.NODE:
             return handler
         is_older = is_older_client(context)
         if scope is None or is_older:
-            self.shards.require_first()
+            self.shards.require_controller()
         return partial(self._run, method, handler, is_older)
 
     async def _run(
@@ -101,7 +101,7 @@ class ShardRoutes:
     async def check(self, name: TopicPartition, *, is_older: bool) -> None:
         """Raise InvalidRequest if an older client cannot use a partition.
 
-        A further shard catches up before it denies a partition: the client may have learned of a
+        A data shard catches up before it denies a partition: the client may have learned of a
         new one from another shard.  Raises NoLeader.
         """
         reads = self._log.reads
@@ -117,7 +117,7 @@ class ShardRoutes:
                 await self.shards.catch_up()
 
     async def confirm_topic(self, topic: str) -> None:
-        """On a further shard, wait for all acknowledged changes of a topic.  Raises NoLeader.
+        """On a data shard, wait for all acknowledged changes of a topic.  Raises NoLeader.
 
         Changes of a topic wait for its shards.  So these shards need not ask shard 0.
         """

@@ -44,7 +44,7 @@ from distlog.server.grpc.requests import check_topic, parse
 from distlog.server.grpc.throttling import MESSAGE_S, stream_meter
 from distlog.server.grpc.worker_configs import offer_configs, warn_of_conflicts
 from distlog.state.groups.stored import NAME_SIZE_MAX, check_group_name, is_group_name
-from distlog.state.queue_catalogue import shards_of
+from distlog.state.metadata.queue_metadata import shards_of
 from distlog.state.queues.settings import CONFIGS, DEAD_LETTER_TOPIC
 from distlog.state.topics import ForeignPartition
 
@@ -112,7 +112,7 @@ class WorkCall:
         # Set by each request.
         self._heard = asyncio.Event()
         self._lock_s = 0.0
-        # Whether the worker opens streams to further shards, and the shards of its topics.
+        # Whether the worker opens streams to data shards, and the shards of its topics.
         self._knows_shards = False
         self._shards: Sequence[int] = ()
         # A warning about the worker's settings, which the first confirmation carries.
@@ -168,7 +168,7 @@ class WorkCall:
         self._knows_shards = join.HasField("shard")
         if join.shard != log.shards.number:
             if join.shard == 0:
-                log.shards.require_first()
+                log.shards.require_controller()
             problem = f"this node is of shard {log.shards.number}, not of {join.shard}"
             raise NoLeader(problem, RETRY_DELAY_S)
         await confirm_leadership(log, self._limits.read_timeout_s)

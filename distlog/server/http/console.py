@@ -62,7 +62,7 @@ logger = logging.getLogger("distlog.server.console")
 VIEWS = re.compile(
     r"/|/(topics|groups|queues|quotas|registry|search|transactions|access|cluster|shards)(/.*)?"
 )
-# The files that the page of a further shard needs.
+# The files that the page of a data shard needs.
 STYLE_FILES = ("/page/style.css", "/page/icon.svg")
 POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; font-src "
@@ -138,7 +138,7 @@ class ConsoleApp:
         return self._description()
 
     def _misdirected(self, request: Request) -> Response:
-        """Return the refusal of a further shard, which names the consoles of shard 0.
+        """Return the refusal of a data shard, which names the consoles of shard 0.
 
         A browser gets a page with links, and a program gets JSON.
         """

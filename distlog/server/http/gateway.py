@@ -4,7 +4,7 @@ The node that a caller reaches identifies the caller.  The node that runs the ca
 caller's permissions and writes its own audit log, as if the caller had come by gRPC.  That node
 also checks that the caller's password still holds, because the first node may lag.  For a token,
 only the subject, the groups and the expiry are relayed.  The same holds if the call runs at the
-leader of a further shard.
+leader of a data shard.
 """
 
 from __future__ import annotations

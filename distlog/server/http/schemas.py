@@ -210,7 +210,7 @@ class Traffic(Struct):
 
 
 class ShardNodes(Struct):
-    """A further shard. If its leader does not answer, no node counts as up."""
+    """A data shard. If its leader does not answer, no node counts as up."""
 
     number: int
     leader_id: str
@@ -219,7 +219,7 @@ class ShardNodes(Struct):
 
 
 class Cluster(Struct):
-    """With further shards, all other fields describe shard 0."""
+    """With data shards, all other fields describe shard 0."""
 
     cluster_id: str
     node_id: str

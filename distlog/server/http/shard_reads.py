@@ -1,4 +1,4 @@
-"""Reads the partitions of further shards, for the requests that a node of shard 0 serves.
+"""Reads the partitions of data shards, for the requests that a node of shard 0 serves.
 
 A shard's leader only sends stored batches.  The asking node checks the caller's rights, charges its
 quotas, and filters and decodes, as it does for its own partitions.  So the newest rules decide, and
@@ -220,8 +220,8 @@ class ShardReads:
             await asyncio.sleep(RETRY_DELAY_S)
 
 
-class ReadsForFirstShard:
-    """Answers the calls of `ShardReads`, at the leader of a further shard."""
+class ReadsForController:
+    """Answers the calls of `ShardReads`, at the leader of a data shard."""
 
     def __init__(self, log: ReplicatedLog) -> None:
         self._log = log

@@ -19,11 +19,11 @@ from distlog.security.policy import (
 )
 from distlog.security.users import StoredUser
 from distlog.state.access import decode_change, decode_user, encode_change, encode_user
-from distlog.state.catalogue import announce_rules, announce_user
 from distlog.state.entry import Command
 from distlog.state.groups.stored import FieldReader, encode_text
 from distlog.state.kinds.kind import Codec
 from distlog.state.levels import NOTHING_NEW, Need
+from distlog.state.metadata.changes import announce_rules, announce_user
 from distlog.state.results import Done, PolicyChanged
 from distlog.state.shards.table import RIGHTS
 from distlog.state.tables import State
@@ -41,7 +41,7 @@ OLD_SALT_SIZE_MIN = 8
 SHORT_SALTS = Need(5, f"SCRAM salts of fewer than {OLD_SALT_SIZE_MIN} bytes")
 
 
-def order_key(_state: State, _command: Command) -> str:
+def metadata_key(_state: State, _command: Command) -> str:
     return RIGHTS
 
 

@@ -230,7 +230,7 @@ def _check_producer(
         name=name,
     )
     if state.shards.number and stamp.is_transactional and isinstance(found, int):
-        # Between transactions, a further shard has no row that keeps other writers from using the
+        # Between transactions, a data shard has no row that keeps other writers from using the
         # producer's id.  So a batch repeats another only if that is in the open transaction.
         written = state.transactions.partitions.written_by(stamp.producer_id)
         first, end = written.get(command.partition_id, (0, 0))

@@ -44,7 +44,7 @@ def apply(state: State, command: TrimFinished) -> Done:
 
 @dataclass(frozen=True, slots=True)
 class TrimFinishedUpTo(Command):
-    """As `TrimFinished`, on a further shard, which does not know the consumer groups.
+    """As `TrimFinished`, on a data shard, which does not know the consumer groups.
 
     The leader has checked at shard 0 that each topic has a reader, and that no group needs a record
     before these limits.

@@ -57,11 +57,11 @@ class Kind(Generic[C]):
     # A follower may forward the command to a leader that supports this level; 0: never.
     # The command must be safe to repeat.
     delegated_level: int = 0
-    # The command changes state that only shard 0 has, so further shards refuse it.
+    # The command changes state that only shard 0 has, so data shards refuse it.
     is_central: bool = False
-    # `apply` gives orders to further shards, under this key.  The command is central, too, and its
-    # client waits for these orders.
-    order_key: Callable[[State, C], str] | None = None
+    # `apply` gives metadata records to data shards, under this key.  The command is central, too,
+    # and its client waits for these metadata records.
+    metadata_key: Callable[[State, C], str] | None = None
     # A cluster with full disks accepts the command.
     # Otherwise only another program could free space.
     frees_space: bool = False
@@ -77,6 +77,8 @@ class Kind(Generic[C]):
     # The size limit of an entry with only this command, if such an entry may exceed the node's
     # limit.
     entry_size_max: int = 0
+    # The name that `distlog inspect` prints, if the class had another name in a release.
+    shown_as: str = ""
     # `distlog inspect` lists the fields of a command.
     # These two functions replace that list, in the text output and in the JSON output.
     as_text: Callable[[C], str] | None = None

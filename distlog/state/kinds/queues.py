@@ -16,13 +16,13 @@ from distlog.errors import (
     Overloaded,
 )
 from distlog.records.block import ATTRIBUTES_KNOWN, Block
-from distlog.state import queue_catalogue
 from distlog.state.entry import Command
 from distlog.state.groups.stored import FieldReader, encode_text, is_group_name
 from distlog.state.ids import shard_of
 from distlog.state.kinds.appends import Append, apply_append, check_append
 from distlog.state.kinds.kind import Codec
 from distlog.state.levels import Need
+from distlog.state.metadata import queue_metadata
 from distlog.state.queues.rows import ROW, Row, Status, decode_rows
 from distlog.state.queues.table import (
     POSITION_COUNT_MAX,
@@ -32,7 +32,7 @@ from distlog.state.queues.table import (
     encode_configs,
 )
 from distlog.state.results import AppendResult
-from distlog.state.shards.orders import Count, PutCursors, PutQueueTopic, TopicStart
+from distlog.state.shards.records import Count, PutCursors, PutQueueTopic, TopicStart
 from distlog.state.shards.table import decode_stored, encode_stored
 from distlog.state.tables import State
 
@@ -98,11 +98,11 @@ def apply_configure(state: State, command: ConfigureQueue) -> None:
     queue = state.queues.by_name.setdefault(command.queue, StoredQueue())
     changed = queue.configs | dict(command.configs)
     queue.configs = {name: text for name, text in changed.items() if text}
-    queue_catalogue.announce_settings(state, command.queue)
+    queue_metadata.announce_settings(state, command.queue)
 
 
 def configure_key(_state: State, command: ConfigureQueue | StartOnShards) -> str:
-    return queue_catalogue.queue_key(command.queue)
+    return queue_metadata.queue_key(command.queue)
 
 
 # --- StartQueue and DeleteQueue ------------------------------------------------------------------
@@ -173,27 +173,27 @@ def check_start(state: State, command: StartQueue) -> DistlogError | None:
 
 def apply_start(state: State, command: StartQueue) -> None:
     topics = (state.topic_table.partitions[each].topic for each, _ in command.cursors)
-    queue_catalogue.announce_topics(state, command.queue, topics)
+    queue_metadata.announce_topics(state, command.queue, topics)
     queue = state.queues.by_name[command.queue]
-    queue_catalogue.put_cursors(state, queue, command.cursors, is_reset=command.is_reset)
+    queue_metadata.put_cursors(state, queue, command.cursors, is_reset=command.is_reset)
 
 
 def apply_delete(state: State, command: DeleteQueue) -> None:
     queue = state.queues.by_name[command.queue]
-    # A queue keeps its `starts` when the last further shard is removed.
-    if not (state.shards.lists or queue.starts):
+    # A queue keeps its `starts` when the last data shard is removed.
+    if not (state.shards.metadata_logs or queue.starts):
         state.queues.drop(queue, command.partition_ids or list(queue.positions))
         if not command.partition_ids:
             del state.queues.by_name[command.queue]
     elif not command.partition_ids:
-        queue_catalogue.drop_everywhere(state, command.queue, None)
+        queue_metadata.drop_everywhere(state, command.queue, None)
     else:
         for topic in filter(None, map(state.topic_by_id, command.partition_ids)):
-            queue_catalogue.drop_everywhere(state, command.queue, topic)
+            queue_metadata.drop_everywhere(state, command.queue, topic)
 
 
 def delete_key(_state: State, command: DeleteQueue) -> str:
-    return queue_catalogue.progress_key(command.queue)
+    return queue_metadata.progress_key(command.queue)
 
 
 # --- StartOnShards -------------------------------------------------------------------------------
@@ -201,7 +201,7 @@ def delete_key(_state: State, command: DeleteQueue) -> str:
 
 @dataclass(frozen=True, slots=True)
 class StartOnShards(Command):
-    """On shard 0: start or reset a queue in topics that have partitions on further shards."""
+    """On shard 0: start or reset a queue in topics that have partitions on data shards."""
 
     queue: str
     # (topic id, start).  The queue keeps the start of a topic that it reads already.
@@ -234,7 +234,7 @@ ON_SHARDS = Codec(_encode_on_shards, _decode_on_shards)
 def check_on_shards(state: State, command: StartOnShards) -> DistlogError | None:
     if refused := check_exists(state, command):
         return refused
-    known = queue_catalogue.topics_of(state, state.queues.by_name[command.queue])
+    known = queue_metadata.topics_of(state, state.queues.by_name[command.queue])
     added_count = 0
     for topic_id, _ in command.topics:
         if (topic := state.topic_by_id(topic_id)) is None:
@@ -257,7 +257,7 @@ def _position_count(state: State) -> int:
 
 def apply_on_shards(state: State, command: StartOnShards) -> None:
     name = command.queue
-    known = {each.topic_id for each in queue_catalogue.topics_of(state, state.queues.by_name[name])}
+    known = {each.topic_id for each in queue_metadata.topics_of(state, state.queues.by_name[name])}
     new_topics = {topic_id: start for topic_id, start in command.topics if topic_id not in known}
     if not (new_topics or command.is_reset):
         # Another start came first, so these cursors may be beyond jobs of the queue.
@@ -267,15 +267,15 @@ def apply_on_shards(state: State, command: StartOnShards) -> None:
         by_shard.setdefault(shard_of(partition_id), []).append((partition_id, cursor))
     # The cursors come first: a shard that knows a topic finds its missing cursors by itself.
     for shard, cursors in by_shard.items():
-        order = PutCursors(name, tuple(cursors), command.is_reset)
+        record = PutCursors(name, tuple(cursors), command.is_reset)
         if shard == 0:
-            queue_catalogue.apply_order(state, order)
+            queue_metadata.apply_record(state, record)
         else:
-            state.shards.send(shard, order, queue_catalogue.progress_key(name))
+            state.shards.send(shard, record, queue_metadata.progress_key(name))
     for topic_id, start in new_topics.items():
         addition = PutQueueTopic(name, topic_id, start)
-        queue_catalogue.apply_order(state, addition)
-        state.shards.announce(addition, queue_catalogue.queue_key(name))
+        queue_metadata.apply_record(state, addition)
+        state.shards.announce(addition, queue_metadata.queue_key(name))
 
 
 def on_shards_fields(command: StartOnShards) -> dict[str, object]:

@@ -6,11 +6,11 @@ import struct
 from dataclasses import dataclass
 
 from distlog.errors import DistlogError
-from distlog.state.catalogue import announce_quota
 from distlog.state.entry import Command
 from distlog.state.groups.stored import FieldReader
 from distlog.state.kinds.kind import Codec
 from distlog.state.levels import Need
+from distlog.state.metadata.changes import announce_quota
 from distlog.state.quotas import KEYS, QuotaEntity, encode_entity
 from distlog.state.results import Done
 from distlog.state.shards import table as shards
@@ -58,5 +58,5 @@ def apply(state: State, command: ChangeQuota) -> Done:
     return Done()
 
 
-def order_key(_state: State, _command: ChangeQuota) -> str:
+def metadata_key(_state: State, _command: ChangeQuota) -> str:
     return shards.QUOTAS

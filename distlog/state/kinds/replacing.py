@@ -7,31 +7,31 @@ from dataclasses import dataclass
 import msgspec
 
 from distlog.errors import DistlogError, InvalidRequest
-from distlog.state.catalogue import apply_image, image_for
 from distlog.state.entry import Command
 from distlog.state.kinds.kind import Codec
 from distlog.state.levels import SHARDING, Need
-from distlog.state.replacement import (
-    Applicant,
+from distlog.state.metadata.changes import apply_image, image_for
+from distlog.state.metadata.replacement import (
+    Registrant,
     abort_transactions,
     pending_deletions,
-    restart_list,
+    restart_log,
     rewind_readers,
 )
 from distlog.state.results import Done
-from distlog.state.shards.orders import (
+from distlog.state.shards.records import (
     Change,
+    ClusterIdentity,
     Count,
     DropQueue,
     DropShard,
     DropTopic,
     Image,
-    Lineage,
     PutShard,
     Stored,
 )
 from distlog.state.shards.table import (
-    LINEAGE,
+    IDENTITY,
     SHARDS,
     chained,
     decode_stored,
@@ -44,32 +44,32 @@ NAMED_TOPIC_COUNT_MAX = 5
 
 
 class Adoption(Stored, frozen=True):
-    """The catalogue with which a new shard 0 goes on."""
+    """The cluster metadata with which a new shard 0 goes on."""
 
     changes: tuple[Change, ...]
     version: Count
-    # `partitions_checksum` of the state that the catalogue was merged with.
+    # `partitions_checksum` of the state that the cluster metadata was merged with.
     expected_checksum: Count
 
 
 class Replacement(Stored, frozen=True):
     """Everything that `distlog shard replace` has decided."""
 
-    groups: tuple[Applicant, ...]
+    groups: tuple[Registrant, ...]
     # The topics to delete, on shard 0 and in these groups.
     dropped_ids: tuple[Count, ...]
-    # The lineage before the command, by which a repeat is refused, and after it.
-    expected: Lineage
-    lineage: Lineage
+    # The cluster identity before the command, by which a repeat is refused, and after it.
+    expected: ClusterIdentity
+    identity: ClusterIdentity
     # The highest cluster level among the groups.
     level: Count
-    # Only if shard 0 itself is replaced.  `groups` then has every further shard.
+    # Only if shard 0 itself is replaced.  `groups` then has every data shard.
     adoption: Adoption | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class ReplaceShards(Command):
-    """On shard 0: bind shards to groups, and mend all that depends on their lost history."""
+    """On shard 0: register groups as shards, and repair all that depends on their lost history."""
 
     replacement: Replacement
 
@@ -92,7 +92,7 @@ def partitions_checksum(state: State) -> int:
 def check_replace(state: State, command: ReplaceShards) -> DistlogError | None:
     adoption = command.replacement.adoption
     has_same_topics = adoption is None or adoption.expected_checksum == partitions_checksum(state)
-    if has_same_topics and command.replacement.expected == state.shards.lineage:
+    if has_same_topics and command.replacement.expected == state.shards.identity:
         return None
     return InvalidRequest("shard", "the cluster has changed meanwhile: run the command again")
 
@@ -104,26 +104,27 @@ def apply_replace(state: State, command: ReplaceShards) -> Done:
     for group in replacement.groups:
         abort_transactions(state, group)
         if replacement.adoption is None:
-            # A topic may have been deleted since the plan, and the new list would lack that order.
+            # A topic may have been deleted since the plan, and the new log would lack that
+            # metadata record.
             dropped_ids |= pending_deletions(state, group.info.number)
     for group in replacement.groups:
-        restart_list(state, group)
+        restart_log(state, group)
     numbers = [group.info.number for group in replacement.groups]
     if replacement.adoption is not None:
-        table.lists = {number: table.lists[number] for number in numbers}
+        table.metadata_logs = {number: table.metadata_logs[number] for number in numbers}
         _adopt(state, replacement.adoption, replacement.dropped_ids)
-    table.lineage = replacement.lineage
+    table.identity = replacement.identity
     for group in replacement.groups:
         table.put(group.info)
         if group.has_lost_records:
             rewind_readers(state, group)
     table.version += 1
     for group in replacement.groups:
-        _send_catalogue(state, group, sorted(dropped_ids))
-    # Only now, because a group takes clients as soon as its catalogue names it.
+        _send_metadata(state, group, sorted(dropped_ids))
+    # Only now, because a group takes clients as soon as its cluster metadata names it.
     for group in replacement.groups:
         table.announce(PutShard(group.info), SHARDS)
-    table.announce(table.lineage, LINEAGE)
+    table.announce(table.identity, IDENTITY)
     return Done()
 
 
@@ -135,23 +136,24 @@ def _adopt(state: State, adoption: Adoption, dropped_ids: tuple[int, ...]) -> No
     state.shards.version = max(state.shards.version, adoption.version)
 
 
-def _send_catalogue(state: State, group: Applicant, dropped_ids: list[int]) -> None:
+def _send_metadata(state: State, group: Registrant, dropped_ids: list[int]) -> None:
     shard = group.info.number
     table = state.shards
     key = replaced_key(shard)
-    # This order also makes the group discard the parts of an order that will never be completed.
-    table.send(shard, table.lineage, key)
+    # This record also makes the group discard the parts of a large record that will
+    # never be completed.
+    table.send(shard, table.identity, key)
     for topic_id in dropped_ids:
         table.send(shard, DropTopic(topic_id), key)
     for name, topic_id in group.dropped_queues:
         table.send(shard, DropQueue(name, topic_id), key)
     table.send_image(image_for(state, shard))
-    orders = table.lists[shard]
-    orders.awaited[key] = orders.issued
+    log = table.metadata_logs[shard]
+    log.awaited[key] = log.published
 
 
 def replace_fields(command: ReplaceShards) -> dict[str, object]:
-    """Describe the command without its catalogue, which has the keys of users."""
+    """Describe the command without its cluster metadata, which has the keys of users."""
     replacement = command.replacement
     return {
         "groups": {str(each.info.number): each.info.cluster_id for each in replacement.groups},
@@ -166,7 +168,7 @@ def replace_text(command: ReplaceShards) -> str:
 
 @dataclass(frozen=True, slots=True)
 class RemoveShard(Command):
-    """On shard 0: remove a further shard that has no partitions, if it exists."""
+    """On shard 0: remove a data shard that has no partitions, if it exists."""
 
     number: int
 
@@ -189,12 +191,14 @@ def check_remove(state: State, command: RemoveShard) -> DistlogError | None:
 
 def apply_remove(state: State, command: RemoveShard) -> Done:
     table = state.shards
-    if table.lists.pop(command.number, None) is not None:
+    if table.metadata_logs.pop(command.number, None) is not None:
         removed = table.by_number.pop(command.number)
-        table.lineage = table.lineage.retiring([removed.cluster_id], first_era=removed.era + 1)
-        table.announce(DropShard(command.number), LINEAGE)
-        table.announce(table.lineage, LINEAGE)
-        if not table.lists:
+        table.identity = table.identity.retiring(
+            [removed.cluster_id], first_epoch=removed.epoch + 1
+        )
+        table.announce(DropShard(command.number), IDENTITY)
+        table.announce(table.identity, IDENTITY)
+        if not table.metadata_logs:
             table.by_number.clear()
         table.changed.notify()
     return Done()
@@ -213,6 +217,6 @@ RETIRE = Codec[Retire](
 
 
 def apply_retire(state: State, command: Retire) -> Done:
-    state.shards.lineage = state.shards.lineage.retiring([command.cluster_id])
+    state.shards.identity = state.shards.identity.retiring([command.cluster_id])
     state.shards.changed.notify()
     return Done()

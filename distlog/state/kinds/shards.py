@@ -1,4 +1,4 @@
-"""The commands that register shards, and that apply and drop their orders."""
+"""The commands that register shards, and that apply and truncate their metadata logs."""
 
 from __future__ import annotations
 
@@ -6,36 +6,37 @@ import struct
 from dataclasses import dataclass
 
 from distlog.errors import DistlogError, InvalidRequest
-from distlog.state.catalogue import apply_change, apply_image, conflict_of, image_for
 from distlog.state.entry import Command
 from distlog.state.kinds.kind import Codec
 from distlog.state.levels import SHARDING, Need
+from distlog.state.metadata.changes import apply_change, apply_image, conflict_of, image_for
+from distlog.state.metadata.transaction_copies import close_copy, open_copy
 from distlog.state.results import Done
-from distlog.state.shards.orders import (
+from distlog.state.shards.records import (
     CloseCopy,
+    ClusterIdentity,
     Image,
     OpenCopy,
     Part,
     PutShard,
     ShardInfo,
-    decode_order,
+    decode_metadata,
     is_backup_name,
 )
-from distlog.state.shards.table import SHARDS, OrderList, chained, decode_stored, encode_stored
+from distlog.state.shards.table import SHARDS, MetadataLog, chained, decode_stored, encode_stored
 from distlog.state.tables import State
-from distlog.state.transaction_copies import close_copy, open_copy
 
 FLAG_ADDS = 1
 FLAG_RESTORED = 2
-# The order's number, and its level; then the order.
-OBEY_HEAD = struct.Struct("<QI")
+# The metadata record's number, and its level; then the metadata record.
+APPLY_HEAD = struct.Struct("<QI")
 
 
 @dataclass(frozen=True, slots=True)
 class RegisterShards(Command):
-    """On shard 0: bind numbers to groups, or store the new members of bound groups.
+    """On shard 0: register groups, or store the new members of registered groups.
 
-    A new shard's list begins with an image.  The first command also describes shard 0.
+    A new shard's log begins with an image.  The first command also describes shard 0.
     """
 
     shards: tuple[ShardInfo, ...]
@@ -64,18 +65,18 @@ REGISTER = Codec[RegisterShards](_encode_register, _decode_register)
 
 def check_register(state: State, command: RegisterShards) -> DistlogError | None:
     for info in command.shards:
-        bound = state.shards.by_number.get(info.number, info)
-        if is_backup_name(bound.cluster_id):
+        registered = state.shards.by_number.get(info.number, info)
+        if is_backup_name(registered.cluster_id):
             if command.are_restored:
                 continue
             problem = (
-                f"shard 0 was restored from the backup {bound.cluster_id}: restore every shard "
-                f"with that --backup, or run `distlog shard replace {info.number}`"
+                f"shard 0 was restored from the backup {registered.cluster_id}: restore every "
+                f"shard with that --backup, or run `distlog shard replace {info.number}`"
             )
             return InvalidRequest("shard", problem)
-        if bound.cluster_id != info.cluster_id:
+        if registered.cluster_id != info.cluster_id:
             problem = (
-                f"shard {info.number} is the group {bound.cluster_id}, not {info.cluster_id}: "
+                f"shard {info.number} is the group {registered.cluster_id}, not {info.cluster_id}: "
                 "start new nodes with another --shard, or, if that group is lost, run "
                 f"`distlog shard replace {info.number}`"
             )
@@ -90,102 +91,105 @@ def apply_register(state: State, command: RegisterShards) -> Done:
         if stored == info or (stored is None and not command.may_add):
             continue
         table.announce(PutShard(info), SHARDS)
-        is_new = info.number != 0 and info.number not in table.lists
+        is_new = info.number != 0 and info.number not in table.metadata_logs
         table.put(info)
         if is_new:
-            table.lists[info.number] = OrderList()
+            table.metadata_logs[info.number] = MetadataLog()
             table.send_image(image_for(state, info.number))
     return Done()
 
 
 @dataclass(frozen=True, slots=True)
-class ForgetOrders(Command):
-    """On shard 0: drop the orders that a shard has applied.
+class TruncateMetadata(Command):
+    """On shard 0: drop the metadata records that a shard has applied.
 
-    If the list has left out orders, an image follows.
+    If the log has left out metadata records, an image follows.
     """
 
     shard: int
     number: int
-    # The checksum up to that order, so that a late command cannot hit the list of a new group.
+    # The checksum up to that metadata record, so that a late command cannot hit the log of a new
+    # group.
     checksum: int
 
 
-def apply_forget(state: State, command: ForgetOrders) -> Done:
-    orders = state.shards.lists.get(command.shard)
-    if orders is None or orders.checksum_at(command.number) != command.checksum:
+def apply_truncate(state: State, command: TruncateMetadata) -> Done:
+    log = state.shards.metadata_logs.get(command.shard)
+    if log is None or log.checksum_at(command.number) != command.checksum:
         return Done()
-    if command.number > orders.forgotten:
-        orders.forget(command.number)
-    if orders.needs_image and orders.has_room:
+    if command.number > log.truncated:
+        log.truncate(command.number)
+    if log.needs_image and log.has_room:
         state.shards.send_image(image_for(state, command.shard))
     return Done()
 
 
 @dataclass(frozen=True, slots=True)
-class Obey(Command):
-    """On a further shard: apply an order, if it is the next one."""
+class ApplyMetadata(Command):
+    """On a data shard: apply a metadata record, if it is the next one."""
 
     number: int
-    order: bytes
-    # The cluster level of shard 0, which no order exceeds.
+    record: bytes
+    # The cluster level of shard 0, which no metadata record exceeds.
     level: int = SHARDING.level
 
 
-def _decode_obey(_flags: int, body: bytes) -> Obey:
-    number, level = OBEY_HEAD.unpack_from(body)
-    order = body[OBEY_HEAD.size :]
-    decode_order(order)
-    return Obey(number, order, level)
+def _decode_apply(_flags: int, body: bytes) -> ApplyMetadata:
+    number, level = APPLY_HEAD.unpack_from(body)
+    record = body[APPLY_HEAD.size :]
+    decode_metadata(record)
+    return ApplyMetadata(number, record, level)
 
 
-OBEY = Codec[Obey](
-    lambda command: (0, OBEY_HEAD.pack(command.number, command.level) + command.order), _decode_obey
+APPLY = Codec[ApplyMetadata](
+    lambda command: (0, APPLY_HEAD.pack(command.number, command.level) + command.record),
+    _decode_apply,
 )
 
 
-def need_of_obey(command: Obey) -> Need:
+def need_of_apply(command: ApplyMetadata) -> Need:
     return Need(max(command.level, SHARDING.level), SHARDING.feature)
 
 
-def is_next(state: State, command: Obey) -> bool:
-    return command.number == state.shards.obeyed + 1
+def is_next(state: State, command: ApplyMetadata) -> bool:
+    return command.number == state.shards.applied + 1
 
 
-def apply_obey(state: State, command: Obey) -> Done | InvalidRequest:
-    """Apply the next order, and ignore any other.  Refuse an order that would hide records."""
+def apply_metadata(state: State, command: ApplyMetadata) -> Done | InvalidRequest:
+    """Apply the next metadata record, unless it would hide records.  Ignore any other."""
     table = state.shards
     if not is_next(state, command):
         return Done()
-    version, order = decode_order(command.order)
-    if isinstance(order, Part) and order.is_last:
-        version, order = decode_order(b"".join((*table.parts, order.data)))
-    if conflict := conflict_of(state, order):
-        return InvalidRequest("order", conflict)
-    table.obeyed = command.number
-    table.checksum = chained(table.checksum, command.order)
+    version, record = decode_metadata(command.record)
+    if isinstance(record, Part) and record.is_last:
+        version, record = decode_metadata(b"".join((*table.parts, record.data)))
+    if conflict := conflict_of(state, record):
+        return InvalidRequest("metadata", conflict)
+    table.applied = command.number
+    table.checksum = chained(table.checksum, command.record)
     table.version = version or table.version
-    table.parts = [*table.parts, order.data] if isinstance(order, Part) else []
-    match order:
+    table.parts = [*table.parts, record.data] if isinstance(record, Part) else []
+    match record:
         case Part():
             pass
         case Image():
-            apply_image(state, order)
+            apply_image(state, record)
         case OpenCopy():
-            open_copy(state, order)
+            open_copy(state, record)
         case CloseCopy():
-            close_copy(state, order)
+            close_copy(state, record)
         case _:
-            apply_change(state, order)
+            apply_change(state, record)
     table.progressed.notify()
     return Done()
 
 
-def obey_fields(command: Obey) -> dict[str, object]:
-    """Describe the command without the content of its order, which may have the keys of users."""
-    _, order = decode_order(command.order)
-    return {"number": command.number, "order": type(order).__name__}
+def apply_fields(command: ApplyMetadata) -> dict[str, object]:
+    """Describe the command without its metadata record, which may have the keys of users."""
+    _, record = decode_metadata(command.record)
+    name = "Lineage" if isinstance(record, ClusterIdentity) else type(record).__name__
+    return {"number": command.number, "order": name}
 
 
-def obey_text(command: Obey) -> str:
-    return " ".join(map(str, obey_fields(command).values()))
+def apply_text(command: ApplyMetadata) -> str:
+    return " ".join(map(str, apply_fields(command).values()))

@@ -14,7 +14,6 @@ from distlog.errors import (
     ShardUnavailable,
     TopicExists,
 )
-from distlog.state.catalogue import announce_deletion, announce_topic
 from distlog.state.configs import (
     APPEND_TIME,
     CLEANUP_POLICY,
@@ -42,6 +41,7 @@ from distlog.state.levels import (
     TOPIC_CONFIGS_LEVEL,
     Need,
 )
+from distlog.state.metadata.changes import announce_deletion, announce_topic
 from distlog.state.results import Done, PartitionsAdded, TopicConfigured, TopicCreated, TopicTrimmed
 from distlog.state.settings import (
     NO_SETTINGS,
@@ -270,9 +270,11 @@ def check_shards(state: State, shards: tuple[int, ...]) -> DistlogError | None:
                 "from `distlog shard list`"
             )
             return InvalidRequest("shards", problem)
-        orders = state.shards.lists.get(shard)
-        if orders is not None and orders.is_full:
-            return ShardUnavailable("too many orders wait for it", retry_delay_s=1.0, shard=shard)
+        metadata_log = state.shards.metadata_logs.get(shard)
+        if metadata_log is not None and metadata_log.is_full:
+            return ShardUnavailable(
+                "too many metadata records wait for it", retry_delay_s=1.0, shard=shard
+            )
     return None
 
 
@@ -426,7 +428,7 @@ def check_settings(state: State, command: SetTopicSettings) -> DistlogError | No
     if change.applied_to(topic.configuration).settings.compaction is None:
         return None
     if topic.topic_id in state.shards.tiered_ids:
-        problem = "cannot be compact, because the topic was tiered on a further shard: copy it"
+        problem = "cannot be compact, because the topic was tiered on a data shard: copy it"
         return InvalidRequest(CLEANUP_POLICY, problem)
     if any(partition.archive for partition in topic.own_partitions):
         problem = "cannot be compact while the topic has records in the object store"
@@ -503,7 +505,7 @@ def apply_delete(state: State, command: DeleteTopic) -> Done:
     return Done()
 
 
-def order_key(
+def metadata_key(
     state: State,
     command: CreateTopic | AddPartitions | ConfigureTopic | SetTopicSettings | DeleteTopic,
 ) -> str:

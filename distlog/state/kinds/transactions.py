@@ -15,6 +15,7 @@ from distlog.state.kinds.appends import write_run
 from distlog.state.kinds.groups import decode_commit, encode_commit
 from distlog.state.kinds.kind import Codec
 from distlog.state.levels import PARTICIPANTS, TRANSACTIONS_LEVEL, Need
+from distlog.state.metadata.transaction_copies import apply_and_publish, begin, transaction_key
 from distlog.state.results import Done, Result
 from distlog.state.tables import Run, State
 from distlog.state.transaction_commands import (
@@ -33,7 +34,6 @@ from distlog.state.transaction_commands import (
     decode_participants,
     encode_participants,
 )
-from distlog.state.transaction_copies import apply_with_orders, begin, transaction_key
 
 # BeginTransaction lists participants.
 FLAG_LISTS = 1
@@ -155,12 +155,12 @@ def check(state: State, command: ProducerCommand) -> DistlogError | None:
 
 
 def apply(state: State, command: ProducerCommand) -> Result:
-    if state.shards.lists:
-        return apply_with_orders(state, command)
+    if state.shards.metadata_logs:
+        return apply_and_publish(state, command)
     return state.transactions.apply(command, state.now_ms)
 
 
-def order_key(_state: State, command: ProducerCommand | JoinTransaction) -> str:
+def metadata_key(_state: State, command: ProducerCommand | JoinTransaction) -> str:
     return transaction_key(command.producer.transactional_id)
 
 
@@ -180,7 +180,7 @@ JOIN = Codec(_encode_join, _decode_join)
 
 
 def check_join(state: State, command: JoinTransaction) -> DistlogError | None:
-    """Check the batches of a further shard.
+    """Check the batches of a data shard.
 
     The transaction may end between the proposal and `apply`.  The second run of this check then
     keeps the late batches from opening the next transaction.

@@ -23,7 +23,7 @@ import msgspec
 
 from distlog.state.groups.stored import FieldReader, encode_text
 from distlog.state.queues.rows import Row, Rows, Status, Usage
-from distlog.state.shards.orders import Count, TopicStart
+from distlog.state.shards.records import Count, TopicStart
 from distlog.state.shards.table import decode_stored
 
 QUEUE_COUNT_MAX = 10_000
@@ -135,7 +135,7 @@ class StoredQueue:
     # By partition id of a dead-letter topic: the offsets that hold the queue's dead letters that
     # were not sent back yet.  A range may hold other records, too.  No range is empty.
     dead_letters: dict[int, range] = field(default_factory=dict)
-    # The queue's topics, by id.  Shard 0 lists only those that had partitions on further shards
+    # The queue's topics, by id.  Shard 0 lists only those that had partitions on data shards
     # when the queue began; its positions name the others.
     starts: dict[int, TopicStart] = field(default_factory=dict)
     # The raft index at which `starts` last gained a topic.

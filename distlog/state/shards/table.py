@@ -1,4 +1,4 @@
-"""The table of shards: their groups, the orders that wait for them, and a shard's own progress."""
+"""The table of shards: their groups, their metadata logs, and a shard's own progress."""
 
 from __future__ import annotations
 
@@ -10,31 +10,33 @@ import msgspec
 
 from distlog.base.listeners import Listeners
 from distlog.errors import InvalidRequest
-from distlog.state.shards.orders import (
+from distlog.state.shards.records import (
+    ClusterIdentity,
     Count,
     Image,
-    Lineage,
-    Order,
+    MetadataRecord,
     Part,
     ShardInfo,
     ShardNumber,
     Stored,
-    encode_order,
+    encode_metadata,
 )
 
 # The next three limits are part of the replicated format.
-# A list is full at this many orders, or bytes.
-ORDER_COUNT_MAX = 10_000
-ORDERS_SIZE_MAX = 16 << 20
+# A log is full at this many metadata records, or bytes.
+PENDING_COUNT_MAX = 10_000
+PENDING_SIZE_MAX = 16 << 20
 PART_SIZE_MAX = 256 << 10
-# Stands for the number of the image that will replace the orders that a full list has left out.
+# Stands for the number of the image that will replace the metadata records that a full log has
+# left out.
 NEXT_IMAGE = (1 << 63) - 1
 
-# A *key* names the subject of an order, so that a client waits only for the orders that concern it.
+# A *key* names the subject of a metadata record, so that a client waits only for the metadata
+# records that concern it.
 RIGHTS = "rights"
 QUOTAS = "quotas"
 SHARDS = "shards"
-LINEAGE = "lineage"
+IDENTITY = "lineage"
 
 Row = TypeVar("Row")
 
@@ -51,71 +53,71 @@ def replaced_key(shard: int) -> str:
     return f"replaced {shard}"
 
 
-def chained(checksum: int, order: bytes) -> int:
-    """Return the checksum of all orders up to this one."""
-    return int(google_crc32c.extend(checksum, order))
+def chained(checksum: int, record: bytes) -> int:
+    """Return the checksum of all metadata records up to this one."""
+    return int(google_crc32c.extend(checksum, record))
 
 
-class OrderList(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
-    """The orders for one shard, which are numbered from 1."""
+class MetadataLog(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+    """The metadata records for one shard, which are numbered from 1."""
 
-    # The number of the last order that was dropped, and the checksum up to it.
-    forgotten: Count = 0
+    # The number of the last metadata record that was dropped, and the checksum up to it.
+    truncated: Count = 0
     checksum: Count = 0
-    # Each later order, and the checksum up to it.
+    # Each later metadata record, and the checksum up to it.
     pending: list[tuple[bytes, Count]] = []
-    # The bytes of these orders.
+    # The bytes of these metadata records.
     size: Count = 0
-    # Key -> the number of its last pending order that is binding.  Shard 0 reports no success for
-    # the key before the shard has applied that order.
+    # Key -> the number of its last pending metadata record that is awaited.  Shard 0 reports no
+    # success for the key before the shard has applied that metadata record.
     awaited: dict[str, Count] = {}
-    # Whether the list was full, and has left out changes of the catalogue since.
+    # Whether the log was full, and has left out changes of the cluster metadata since.
     needs_image: bool = False
 
     @property
-    def issued(self) -> int:
-        """The number of the last order."""
-        return self.forgotten + len(self.pending)
+    def published(self) -> int:
+        """The number of the last metadata record."""
+        return self.truncated + len(self.pending)
 
     @property
     def has_room(self) -> bool:
-        return len(self.pending) < ORDER_COUNT_MAX and self.size < ORDERS_SIZE_MAX
+        return len(self.pending) < PENDING_COUNT_MAX and self.size < PENDING_SIZE_MAX
 
     @property
     def is_full(self) -> bool:
-        """Tell whether the list leaves out changes of the catalogue."""
+        """Tell whether the log leaves out changes of the cluster metadata."""
         return self.needs_image or not self.has_room
 
     def checksum_at(self, number: int) -> int | None:
-        """Return the checksum up to an order; None if the list does not reach that order."""
-        if number == self.forgotten:
+        """Return the checksum up to a record; None if the log does not reach that record."""
+        if number == self.truncated:
             return self.checksum
-        if not self.forgotten < number <= self.issued:
+        if not self.truncated < number <= self.published:
             return None
-        _, checksum = self.pending[number - self.forgotten - 1]
+        _, checksum = self.pending[number - self.truncated - 1]
         return checksum
 
     def add(self, encoded: bytes) -> None:
-        """Add an order, in parts if it is large."""
+        """Add a metadata record, in parts if it is large."""
         if len(encoded) <= PART_SIZE_MAX:
             self.append(encoded)
             return
         for start in range(0, len(encoded), PART_SIZE_MAX):
             end = start + PART_SIZE_MAX
-            self.append(encode_order(0, Part(encoded[start:end], is_last=end >= len(encoded))))
+            self.append(encode_metadata(0, Part(encoded[start:end], is_last=end >= len(encoded))))
 
     def append(self, encoded: bytes) -> None:
-        """Add a small order, or one part."""
+        """Add a small metadata record, or one part."""
         previous = self.pending[-1][1] if self.pending else self.checksum
         self.pending.append((encoded, chained(previous, encoded)))
         self.size += len(encoded)
 
-    def forget(self, number: int) -> None:
-        """Drop the orders up to `number`, which must be pending."""
-        dropped = self.pending[: number - self.forgotten]
+    def truncate(self, number: int) -> None:
+        """Drop the metadata records up to `number`, which must be pending."""
+        dropped = self.pending[: number - self.truncated]
         del self.pending[: len(dropped)]
         self.size -= sum(len(encoded) for encoded, _ in dropped)
-        self.forgotten = number
+        self.truncated = number
         _, self.checksum = dropped[-1]
         self.awaited = {key: each for key, each in self.awaited.items() if each > number}
 
@@ -124,104 +126,110 @@ class ShardTable:
     """The shards of the cluster, as one of them knows them."""
 
     def __init__(self) -> None:
-        # The number of this shard.  A further shard has 0 here until its first image.
+        # The number of this shard.  A data shard has 0 here until its first image.
         self.number = 0
         # Empty without shards; otherwise it includes shard 0.  Each change notifies `changed`.
         self.by_number: dict[int, ShardInfo] = {}
         self.changed: Listeners[[]] = Listeners()
-        self.lineage = Lineage()
-        # Counts the changes of the catalogue since the first shard.
+        self.identity = ClusterIdentity()
+        # Counts the changes of the cluster metadata since the first shard.
         self.version = 0
-        # The topics of which a further shard may have archived segments.
+        # The topics of which a data shard may have archived segments.
         self.tiered_ids: set[int] = set()
-        # On shard 0: the list of each further shard.
-        self.lists: dict[int, OrderList] = {}
-        # On a further shard: the number of the last applied order, and the checksum up to it.
-        self.obeyed = 0
+        # On shard 0: the log of each data shard.
+        self.metadata_logs: dict[int, MetadataLog] = {}
+        # On a data shard: the number of the last applied metadata record, and the checksum up to
+        # it.
+        self.applied = 0
         self.checksum = 0
-        # On a further shard: the parts so far of a large order.
+        # On a data shard: the parts so far of a large metadata record.
         self.parts: list[bytes] = []
-        # On a further shard: the newest partition that shard 0 has announced.
+        # On a data shard: the newest partition that shard 0 has announced.
         self.newest_id = 0
-        # Notified whenever a list changes, or this shard applies an order.
+        # Notified whenever a log changes, or this shard applies a metadata record.
         self.progressed: Listeners[[]] = Listeners()
 
     def put(self, info: ShardInfo) -> None:
-        if info.number == 0 and not self.lineage.founder_id:
-            self.lineage = Lineage(info.cluster_id)
+        if info.number == 0 and not self.identity.founder_id:
+            self.identity = ClusterIdentity(info.cluster_id)
         self.by_number[info.number] = info
         self.changed.notify()
 
-    def binds(self, number: int, cluster_id: str) -> bool:
+    def is_registered(self, number: int, cluster_id: str) -> bool:
         """Tell whether a shard is this group."""
         return number in self.by_number and self.by_number[number].cluster_id == cluster_id
 
-    # --- Orders, on shard 0 ----------------------------------------------------------------------
+    # --- Metadata records, on shard 0 ------------------------------------------------------------
 
     def announce(
-        self, order: Order, key: str, *, binding: Collection[int] = (), is_forced: bool = False
+        self,
+        record: MetadataRecord,
+        key: str,
+        *,
+        awaited_by: Collection[int] = (),
+        is_forced: bool = False,
     ) -> None:
-        """Tell all further shards of a change of the catalogue.
+        """Tell all data shards of a change of the cluster metadata.
 
         Args:
-            binding: The shards that must apply the order before a client is answered.
-            is_forced: These shards get the order even if their lists are full.
+            binding: The shards that must apply the metadata record before a client is answered.
+            is_forced: These shards get the metadata record even if their logs are full.
         """
         if key != SHARDS:
             self.version += 1
-        encoded = encode_order(self.version, order)
-        for shard, orders in self.lists.items():
-            is_binding = shard in binding
-            if not orders.is_full:
-                orders.add(encoded)
-                if is_binding:
-                    orders.awaited[key] = orders.issued
+        encoded = encode_metadata(self.version, record)
+        for shard, log in self.metadata_logs.items():
+            is_awaited = shard in awaited_by
+            if not log.is_full:
+                log.add(encoded)
+                if is_awaited:
+                    log.awaited[key] = log.published
                 continue
-            orders.needs_image = True
-            if is_binding and is_forced:
-                self.send(shard, order, key)
-            elif is_binding:
-                orders.awaited[key] = NEXT_IMAGE
+            log.needs_image = True
+            if is_awaited and is_forced:
+                self.send(shard, record, key)
+            elif is_awaited:
+                log.awaited[key] = NEXT_IMAGE
         self.progressed.notify()
 
-    def send(self, shard: int, order: Order, key: str) -> None:
-        """Give one shard a binding order, even if its list is full.  A removed one gets none."""
-        orders = self.lists.get(shard)
-        if orders is None:
+    def send(self, shard: int, record: MetadataRecord, key: str) -> None:
+        """Give one shard an awaited record, even if its log is full.  A removed one gets none."""
+        log = self.metadata_logs.get(shard)
+        if log is None:
             return
-        orders.add(encode_order(0, order))
-        orders.awaited[key] = orders.issued
+        log.add(encode_metadata(0, record))
+        log.awaited[key] = log.published
         self.progressed.notify()
 
     def send_image(self, image: Image) -> None:
-        """Give a shard the whole catalogue, which replaces all orders that were left out."""
-        orders = self.lists[image.shard]
-        orders.add(encode_order(self.version, image))
-        orders.needs_image = False
-        orders.awaited = {key: min(each, orders.issued) for key, each in orders.awaited.items()}
+        """Give a shard the whole cluster metadata, in place of all records that were left out."""
+        log = self.metadata_logs[image.shard]
+        log.add(encode_metadata(self.version, image))
+        log.needs_image = False
+        log.awaited = {key: min(each, log.published) for key, each in log.awaited.items()}
         self.progressed.notify()
 
     # --- Checkpoint ------------------------------------------------------------------------------
 
     def capture(self) -> tuple[list[bytes], list[bytes]]:
-        """Return the rows for the checkpoint: one for the table, and one for each list."""
-        if not (self.by_number or self.obeyed or self.lineage.retired_ids):
+        """Return the rows for the checkpoint: one for the table, and one for each log."""
+        if not (self.by_number or self.applied or self.identity.retired_ids):
             return [], []
         head = _Head(
             number=self.number,
             shards=tuple(self.by_number.values()),
             version=self.version,
             tiered_ids=sorted(self.tiered_ids),
-            obeyed=self.obeyed,
+            applied=self.applied,
             checksum=self.checksum,
             parts=self.parts,
             newest_id=self.newest_id,
-            lineage=self.lineage,
+            identity=self.identity,
         )
-        lists = [msgspec.msgpack.encode(each) for each in self.lists.items()]
-        return [msgspec.msgpack.encode(head)], lists
+        metadata_logs = [msgspec.msgpack.encode(each) for each in self.metadata_logs.items()]
+        return [msgspec.msgpack.encode(head)], metadata_logs
 
-    def restore(self, heads: Sequence[bytes], lists: Sequence[bytes]) -> None:
+    def restore(self, heads: Sequence[bytes], metadata_logs: Sequence[bytes]) -> None:
         """Fill an empty table from the result of `capture`.  Raises ValueError."""
         for row in heads:
             head = decode_stored(row, _Head)
@@ -229,12 +237,14 @@ class ShardTable:
             self.by_number = {each.number: each for each in head.shards}
             self.version = head.version
             self.tiered_ids = set(head.tiered_ids)
-            self.obeyed = head.obeyed
+            self.applied = head.applied
             self.checksum = head.checksum
             self.parts = head.parts
             self.newest_id = head.newest_id
-            self.lineage = head.lineage
-        self.lists = dict(decode_stored(row, tuple[ShardNumber, OrderList]) for row in lists)
+            self.identity = head.identity
+        self.metadata_logs = dict(
+            decode_stored(row, tuple[ShardNumber, MetadataLog]) for row in metadata_logs
+        )
 
 
 class _Head(Stored, frozen=True):
@@ -242,11 +252,11 @@ class _Head(Stored, frozen=True):
     shards: tuple[ShardInfo, ...]
     version: Count
     tiered_ids: list[Count]
-    obeyed: Count
+    applied: Count
     checksum: Count
     parts: list[bytes]
     newest_id: Count
-    lineage: Lineage
+    identity: ClusterIdentity
 
 
 def own_number(heads: Sequence[bytes]) -> int:

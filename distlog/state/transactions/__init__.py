@@ -9,7 +9,8 @@ The design is in docs/decisions/0044-transactions-without-markers.md.
         aborted     finds aborted batches, and removes them from a read
     limits          the limits of all these tables
 
-On a further shard, the table has only copies of open transactions (state/transaction_copies.py).
+On a data shard, the table has only copies of open transactions
+(state/metadata/transaction_copies.py).
 
 Invariants
 - One command ends a transaction, in all its partitions and groups.  That command writes to no log,

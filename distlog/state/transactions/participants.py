@@ -1,7 +1,7 @@
 """The partitions and groups that open transactions have added.
 
 A transaction refuses writes to all other partitions and groups.
-The further shards that have a copy of a transaction are its participants, too.
+The data shards that have a copy of a transaction are its participants, too.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ NAME_SIZE_MAX = 255
 
 
 def shard_participant(shard: int) -> Participant:
-    """Return the participant that stands for a further shard.  No topic has an empty name."""
+    """Return the participant that stands for a data shard.  No topic has an empty name."""
     return Participant("", shard)
 
 
@@ -61,7 +61,7 @@ class Participants:
         return {each for each in self.of(producer_id) if each.name and each.partition != GROUP}
 
     def shards_of(self, producer_id: int) -> list[int]:
-        """Return the further shards that have a copy of a producer's transaction, sorted."""
+        """Return the data shards that have a copy of a producer's transaction, sorted."""
         return sorted(shard for _, shard in SHARDS & self.of(producer_id))
 
     def check(self, producer_id: int, added: Collection[Participant]) -> DistlogError | None:

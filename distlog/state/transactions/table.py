@@ -426,7 +426,7 @@ class TransactionTable:
         self.ended_counts[outcome] += 1
 
     def open_copy(self, row: Transaction, added: Iterable[Participant]) -> None:
-        """On a further shard: store an open transaction of shard 0, with more partitions."""
+        """On a data shard: store an open transaction of shard 0, with more partitions."""
         known = self.find(row.transactional_id)
         if known != row:
             if known is not None:
@@ -436,7 +436,7 @@ class TransactionTable:
         self.participants.add(row.producer_id, added)
 
     def close_copy(self, row: Transaction, *, is_commit: bool) -> None:
-        """On a further shard: end a transaction in the partitions here, and forget it."""
+        """On a data shard: end a transaction in the partitions here, and forget it."""
         self.partitions.end(row.producer_id, is_commit=is_commit)
         self.participants.end(row.producer_id)
         self._drop(row)

@@ -11,9 +11,9 @@ from distlog.cluster.relay import Reply
 from distlog.cluster.shards.link_connection import OutgoingLink
 from distlog.cluster.shards.link_messages import (
     OPENING,
-    Ask,
+    Heartbeat,
     Origin,
-    Presence,
+    Request,
     ShardNode,
     ShardView,
     decode_link_message,
@@ -24,13 +24,17 @@ from distlog.cluster.transport.limits import CONTROL, Channel
 from tests.fuzz.parsers.parser import Parser, msgpack_field
 
 NODE = ShardNode("n1", True, True, "h:8401", "h:8400", "h:9092,h:9094", console_url="http://h:8405")
-PRESENCE = Presence(Origin(1, "ab12", "n1", "cd34"), ShardView(3, "n1", (NODE, ShardNode("n2"))))
-MESSAGES = (PRESENCE, Ask(1, "Orders", b"\x90", 5.0), Reply(1, b"", "NO_LEADER", {"problem": "x"}))
+HEARTBEAT = Heartbeat(Origin(1, "ab12", "n1", "cd34"), ShardView(3, "n1", (NODE, ShardNode("n2"))))
+MESSAGES = (
+    HEARTBEAT,
+    Request(1, "Orders", b"\x90", 5.0),
+    Reply(1, b"", "NO_LEADER", {"problem": "x"}),
+)
 
 
 def receive(payload: bytes) -> None:
     """Give a link the payload in a frame of each channel, and bare.  No error may escape."""
-    identity = encode_frame(Channel.CALLS, 0, msgspec.msgpack.encode(PRESENCE))
+    identity = encode_frame(Channel.CALLS, 0, msgspec.msgpack.encode(HEARTBEAT))
     network: Any = SimpleNamespace(identity_problem=lambda *_: None)
     transport: Any = SimpleNamespace(write=len, close=tuple, get_write_buffer_size=int)
     for data in (payload, *(encode_frame(each, 0, payload) for each in (CONTROL, Channel.CALLS))):

@@ -15,8 +15,8 @@ from tests.fuzz.parsers.frames import frame_parsers
 from tests.fuzz.parsers.input_files import input_file_parsers
 from tests.fuzz.parsers.kafka import kafka_parsers
 from tests.fuzz.parsers.links import link_parsers
+from tests.fuzz.parsers.metadata_records import metadata_parsers
 from tests.fuzz.parsers.network import client_parsers, finding_parsers, peer_parsers
-from tests.fuzz.parsers.orders import order_parsers
 from tests.fuzz.parsers.parser import Parser
 from tests.fuzz.parsers.record_batches import record_batch_parsers
 from tests.fuzz.parsers.schemas import schema_parsers
@@ -39,7 +39,7 @@ def parsers(directory: Path) -> dict[str, Parser[Any]]:
             *finding_parsers(),
             *file_parsers(),
             *archive_parsers(),
-            *order_parsers(),
+            *metadata_parsers(),
             *backup_parsers(),
             *input_file_parsers(),
             *setting_parsers(directory),

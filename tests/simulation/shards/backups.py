@@ -69,7 +69,7 @@ def restore_group(new, repository, number, name, **options):
 
 
 async def restored(shards, repository, numbers=None, **options):
-    """Restore all shards, or some, and wait until they have applied all orders."""
+    """Restore all shards, or some, and wait until they have applied all metadata."""
     new = beside(shards)
     for number in numbers or shards.by_number:
         await restore_group(new, repository, number, f"r{number}", **options).start()

@@ -7,14 +7,14 @@ from distlog.client.admin import routing_of
 from distlog.client.shard_admin import remove_shard, replace_shard
 from distlog.client.transport.attempts import Deadline
 from distlog.cluster.snapshot.offline import force_new_cluster
-from distlog.state.catalogue import image_for
+from distlog.state.metadata.changes import image_for
 from tests.simulation.shards.python_clients import values_in
 from tests.simulation.shards.queue_jobs import state_of
 from tests.support.simulated_client import client_of
 from tests.support.stories import led
 from tests.support.watch import Watch
 
-# Longer than the pauses between dials, polls and petitions.
+# Longer than the pauses between dials, polls and registration requests.
 NOTICE_S = 6
 
 
@@ -89,7 +89,7 @@ async def read(shards, topic, **options):
         return await values_in(client, topic, **options)
 
 
-async def require_one_catalogue(shards):
+async def require_same_metadata(shards):
     await asyncio.sleep(2)
     assert len({frozenset(image_for(state_of(each), 0).changes) for each in shards}) == 1
     assert set(await states(shards)) == {"ok"}

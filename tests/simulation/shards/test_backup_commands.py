@@ -90,7 +90,7 @@ def test_backups_go_on_when_a_cluster_gains_a_shard(instants, backups):
     assert "intact: 2 shards, 2 topics" in backups.run(0, "backup", "verify")
 
 
-def test_loss_in_a_further_shard_fails_verify_and_prune(instants, backups):
+def test_loss_in_a_data_shard_fails_verify_and_prune(instants, backups):
     backups.take(instants[1])
     manifest = backups.take(instants[2])
     (segment,) = backups.repository.segments(manifest, 1)
@@ -121,7 +121,7 @@ def test_backup_without_a_shard_is_incomplete(instants, backups, down):
 
 
 @pytest.mark.parametrize("own_id", [None, "1" * 16])
-def test_earlier_backup_mends_a_further_shard(instants, backups, own_id):
+def test_earlier_backup_mends_a_data_shard(instants, backups, own_id):
     backups.take(instants[1])
     first, further = instants[2]
     ((segment, data),) = further.objects.items()

@@ -13,7 +13,7 @@ from distlog.client.admin import routing_of
 from distlog.client.shard_admin import replace_shard
 from distlog.client.transport.attempts import Deadline
 from distlog.cluster.maintenance.write_pause import PAUSE_MAX_S, WritePause
-from distlog.cluster.shards import issuer
+from distlog.cluster.shards import publisher
 from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable
 from tests.simulation.backups.instants import ignore
 from tests.simulation.object_store.tiered import SETTINGS
@@ -87,8 +87,8 @@ async def test_without_the_pause_work_is_lost(shards, *, monkeypatch):
 
     monkeypatch.setattr(WritePause, "_begin", go_on)
     monkeypatch.setattr(shared_instant, "_check_indexes", ignore)
-    # Otherwise shard 0 drops orders that the others lack, and the restore does not even start.
-    monkeypatch.setattr(issuer, "UPKEEP_INTERVAL_S", 1000.0)
+    # Otherwise shard 0 drops metadata that the others lack, and the restore does not even start.
+    monkeypatch.setattr(publisher, "UPKEEP_INTERVAL_S", 1000.0)
     delay_freezing(monkeypatch, [1.0, 0.0, 0.5])
     await shards.start(3)
     await shards.ready()
@@ -231,7 +231,7 @@ async def test_chosen_topic_needs_only_its_shards(shards):
 
 
 @pytest.mark.parametrize("has_store", [False, True])
-def test_history_of_a_further_shard_is_restored(has_store):
+def test_history_of_a_data_shard_is_restored(has_store):
     store = FaultyStore()
     values = [b"%d" % number + bytes(30_000) for number in range(7)]
 
@@ -276,7 +276,7 @@ async def test_older_backup_supplies_an_absent_shard(shards, *, absent, shard_co
         repository = older if number == absent else incomplete
         await restore_group(new, repository, number, f"r{number}", skips_damage=True).start()
     replaced = int(replace_command(incomplete.choose(None), absent).split()[-1])
-    # The refused groups petition shard 0 meanwhile.
+    # The refused groups registration request shard 0 meanwhile.
     await asyncio.sleep(5)
     async with any_client(new, 0) as client:
         plan = await replace_shard(routing_of(client), replaced, "", Deadline(30))

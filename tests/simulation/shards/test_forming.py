@@ -83,7 +83,7 @@ async def test_directory_keeps_its_shard(shards, *, own, given, remedy):
     ("address", "problem"), [("s1n1", "belongs to shard 1"), ("nowhere", "refused the connection")]
 )
 @run_by(sharded, node_count=1)
-async def test_wrong_first_shard_is_explained(shards, *, address, problem, caplog):
+async def test_wrong_controller_is_explained(shards, *, address, problem, caplog):
     group = shards.create()
     group.first_shard = [address]
     await group.start()
@@ -96,7 +96,7 @@ async def test_wrong_first_shard_is_explained(shards, *, address, problem, caplo
 
 
 @run_by(sharded, 0, node_count=1, spares=("new",))
-async def test_released_first_shard_is_left_alone(shards, *, caplog):
+async def test_released_controller_is_left_alone(shards, *, caplog):
     await shards.create(released=["n1"], version="0.4.0").start()
     await shards.create().start()
     shards[1].join_names = ["n1"]

@@ -1,4 +1,4 @@
-"""The gRPC calls that a further shard serves, and the client of 0.4.0 in a cluster with shards."""
+"""The gRPC calls that a data shard serves, and the client of 0.4.0 in a cluster with shards."""
 
 import asyncio
 

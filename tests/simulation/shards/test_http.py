@@ -239,7 +239,7 @@ async def test_late_attempt_follows_its_repeat(site):
 
 @pytest.mark.parametrize("has_rule", [True, False])
 @run_by(on_site, node_count=3)
-async def test_attempt_waits_for_an_order_in_flight(site, *, has_rule, monkeypatch):
+async def test_attempt_waits_for_a_metadata_record_in_flight(site, *, has_rule, monkeypatch):
     """Behind the order, it would be in flight when the shard tells a repeat to go elsewhere."""
     if not has_rule:
         monkeypatch.setattr(proposals, "_may_put_topic", lambda *_: False)
@@ -301,7 +301,7 @@ def test_tail_leaves_a_cut_off_node(shard_count):
 
 
 @run_by(on_site, 1)
-async def test_tail_outlasts_the_first_shard(site):
+async def test_tail_outlasts_a_new_shard(site):
     await site.ok("POST", "topics", {"name": "t"})
     for path in ("topics", "topics/t", "cluster", "rights", "groups", "quotas"):
         assert "shard" not in json.dumps(await site.get(path))

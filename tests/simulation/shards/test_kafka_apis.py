@@ -35,7 +35,7 @@ from tests.support.stories import followers, led
 from tests.support.users import user_with
 from tests.unit.server.kafka.samples import SAMPLES, codes_in, sample
 
-# How the leader of a further shard answers each API, about a topic and a group of shard 0.
+# How the leader of a data shard answers each API, about a topic and a group of shard 0.
 #   same         as the leader of shard 0 does
 #   changes      shard 0 runs the request, so it fails while shard 0 is away
 #   partition    "not leader"
@@ -174,7 +174,7 @@ async def test_shard_serves_records_without_shard_0(shards):
     ("api", "version", "values"), [("Metadata", 12, {"topics": []}), ("DescribeCluster", 0, {})]
 )
 @run_by(sharded, 1, node_count=1)
-async def test_shard_without_the_catalogue_gives_no_metadata(
+async def test_unregistered_shard_answers_no_metadata_request(
     shards, *, api, version, values, caplog
 ):
     shards[0].kill_all()
@@ -188,7 +188,7 @@ async def test_shard_without_the_catalogue_gives_no_metadata(
 
 
 @run_by(sharded, 2, node_count=3)
-async def test_node_that_has_not_replayed_its_catalogue_disowns_no_client(shards):
+async def test_node_that_has_not_replayed_its_metadata_disowns_no_client(shards):
     kafka = Kafka(shards)
     known = await metadata(kafka, 0)
     machine = shards[1].leader()
@@ -211,7 +211,7 @@ def placed(name, text):
 
 
 @run_by(sharded, 2)
-async def test_follower_of_a_further_shard_administers(shards):
+async def test_follower_of_a_data_shard_administers(shards):
     kafka = Kafka(shards)
     first = await led(shards[0])
     await kafka.connect(0)

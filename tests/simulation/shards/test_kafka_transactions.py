@@ -10,7 +10,7 @@ import pytest
 
 from distlog.cli.admin.transaction import describe_transaction, list_transactions
 from distlog.cluster.shards import link_connection, transactions
-from distlog.cluster.shards.issuer import SILENCE_S
+from distlog.cluster.shards.publisher import SILENCE_S
 from distlog.cluster.shards.transactions import ShardTransactions
 from distlog.errors import OutcomeUnknown, TransactionStateInvalid
 from distlog.server.kafka.wire.error_codes import Code
@@ -137,7 +137,7 @@ async def test_full_list_takes_ends_but_no_new_transaction(shards, *, monkeypatc
     assert not await lasting.open()
     assert not await lasting.write(1, b"b")
     shards[1].kill_all()
-    monkeypatch.setattr(table, "ORDER_COUNT_MAX", 2)
+    monkeypatch.setattr(table, "PENDING_COUNT_MAX", 2)
     for name in "uvw":
         await ending.kafka.create(name, 0)
     assert await new.add(1) == Code.COORDINATOR_LOAD_IN_PROGRESS
@@ -330,7 +330,7 @@ async def zombie_writes_after_its_successor_has_opened(shards):
 
 
 def opening_does_not_wait(monkeypatch):
-    kind = replace(commands._BY_TYPE[OpenTransactionalProducer], order_key=None)
+    kind = replace(commands._BY_TYPE[OpenTransactionalProducer], metadata_key=None)
     monkeypatch.setitem(commands._BY_TYPE, OpenTransactionalProducer, kind)
 
 

@@ -127,7 +127,7 @@ async def test_silent_shard_keeps_its_term_and_addresses(shards):
 @pytest.mark.parametrize("number", [0, 1])
 @run_by(sharded, node_count=1)
 async def test_moved_shard_is_found(shards, *, number):
-    """The catalogue has only old addresses.  Shard 0 is found by --first-shard."""
+    """The cluster metadata has only old addresses.  Shard 0 is found by --first-shard."""
     serve(shards)
     group = shards[number]
     (old,) = group.used()
@@ -146,7 +146,7 @@ async def test_moved_shard_is_found(shards, *, number):
 
 
 @run_by(sharded, node_count=1)
-async def test_shard_that_was_set_back_is_found(shards):
+async def test_shard_that_was_rolled_back_is_found(shards):
     serve(shards)
     caller = shards[1].leader()
     await shards[0].stop_all()
@@ -159,7 +159,7 @@ async def test_shard_that_was_set_back_is_found(shards):
 
 
 @run_by(sharded, 1)
-async def test_one_follower_in_first_shard_is_enough(shards):
+async def test_one_follower_in_controller_is_enough(shards):
     group = shards.create()
     group.first_shard = [followers(shards[0])[0].name]
     await group.start()
@@ -249,7 +249,7 @@ async def second_group(shards):
     group = shards.create(1, names=("second",))
     await group.start()
     await asyncio.sleep(3)
-    return group.machines["second"], "not received the catalogue|shard replace 1"
+    return group.machines["second"], "not received the cluster metadata|shard replace 1"
 
 
 async def other_cluster(shards):
@@ -267,7 +267,7 @@ async def other_cluster(shards):
 
 @pytest.mark.parametrize("make_stranger", [second_group, other_cluster])
 @run_by(sharded, node_count=1)
-async def test_each_end_refuses_an_unbound_group(shards, *, make_stranger):
+async def test_each_end_refuses_an_unregistered_group(shards, *, make_stranger):
     origins = serve(shards)
     first = shards[0].leader()
     bound = dict(first.replica.state_machine.shards.by_number)

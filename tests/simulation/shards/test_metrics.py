@@ -73,7 +73,7 @@ async def test_cut_shows_at_both_ends_until_it_heals(shards, *, monkeypatch):
 
     await asyncio.sleep(30)
     assert troubles() == {False}
-    monkeypatch.setattr(table, "ORDER_COUNT_MAX", 2)
+    monkeypatch.setattr(table, "PENDING_COUNT_MAX", 2)
     shards.cut(0, 1)
     for name in ("a", "b", "c"):
         with pytest.raises(OutcomeUnknown):

@@ -155,7 +155,7 @@ async def test_open_table_names_the_shard_that_is_down(shards, *, fault):
 
 
 @run_by(sharded, 1, node_count=1)
-async def test_read_finds_the_first_further_shard(shards):
+async def test_read_finds_the_first_data_shard(shards):
     async with any_client(shards, 0) as reader, any_client(shards, 0) as writer:
         await reader.describe_topic()
         await shards.add()
@@ -202,7 +202,7 @@ async def test_client_places_partitions_before_it_has_seen_shards(shards):
 
 
 @three_shards
-async def test_further_shard_reports_the_limit_for_records(shards):
+async def test_data_shard_reports_the_limit_for_records(shards):
     async with any_client(shards) as client:
         shard = at_shard(client, 1)
         await client.servers()

@@ -40,7 +40,7 @@ async def test_share_member_lives_with_its_session(shards):
 
 
 @run_by(sharded, 2, node_count=1)
-async def test_share_offsets_of_a_further_shard(shards):
+async def test_share_offsets_of_a_data_shard(shards):
     await create(shards, (1,), "t")
     await put(shards[1], b"a", b"b", b"c", topic="t")
     call = Worker(await node_of(shards[0], "n1")).c.call
@@ -129,7 +129,7 @@ async def test_http_takes_and_settles_on_all_shards(shards):
 
 
 @run_by(sharded, 2, node_count=1)
-async def test_rights_hold_for_topics_of_a_further_shard(shards):
+async def test_rights_hold_for_topics_of_a_data_shard(shards):
     http = await Http().start(shards, (1,))
     await put(shards[1], b"a")
     status, _ = await http.post("take", "bob", topic="jobs")

@@ -9,7 +9,7 @@ import pytest
 
 from distlog.errors import DistlogError, ShardUnavailable
 from distlog.state.configs import TRIMS_FINISHED
-from distlog.state.queue_catalogue import image_of_queues
+from distlog.state.metadata.queue_metadata import image_of_queues
 from tests.simulation.queues.jobs import EAGER
 from tests.simulation.shards.queue_jobs import LATEST, create, drain, put, state_of, stored
 from tests.support.running import run_by

@@ -8,7 +8,7 @@ from distlog.cluster.queues.starts import Starts
 from distlog.cluster.shards import trim_limits
 from distlog.errors import GroupNotEmpty, GroupNotFound, ShardUnavailable
 from distlog.state.configs import GROWS_FOR_DEAD_LETTERS, TAKES_DEAD_LETTERS, TRIMS_FINISHED
-from distlog.state.queue_catalogue import image_of_queues
+from distlog.state.metadata.queue_metadata import image_of_queues
 from distlog.state.shards import table
 from tests.simulation.queues.jobs import EAGER
 from tests.simulation.shards.queue_jobs import LATEST, create, drain, put, state_of, stored
@@ -99,12 +99,12 @@ async def test_image_and_restart_keep_progress(shards, *, monkeypatch):
         await client.configure_queue("gone", {})
         await put(shards[1], b"left")
         await shards[1].stop_all()
-        monkeypatch.setattr(table, "ORDER_COUNT_MAX", 2)
+        monkeypatch.setattr(table, "PENDING_COUNT_MAX", 2)
         for name in "abc":
             await client.configure_queue(name, {})
         first.queues.leave(await first.queues.join("c", "a", ["jobs"], subject=""))
         await client.delete_queue("gone")
-        assert state_of(shards[0]).shards.lists[1].needs_image
+        assert state_of(shards[0]).shards.metadata_logs[1].needs_image
         await shards[0].stop_all()
         await shards.restart_all()
         assert await drain(client) == [b"left"]

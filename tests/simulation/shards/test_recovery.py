@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 from distlog import Client
-from distlog.cluster.shards import issuer, plans
+from distlog.cluster.shards import plans, publisher
 from distlog.errors import (
     DistlogError,
     InvalidRequest,
@@ -17,12 +17,12 @@ from distlog.errors import (
     StorageFull,
 )
 from distlog.server.kafka.wire.error_codes import Code
-from distlog.state import queue_catalogue, replacement
 from distlog.state.commands import CommitOffsets, StoreGroup
 from distlog.state.groups.classic import GroupProblem
 from distlog.state.groups.stored import CommittedOffset, GroupTable, StoredGroup, StoredMember
+from distlog.state.metadata import queue_metadata, replacement
 from distlog.state.shards import table
-from distlog.state.shards.orders import TopicStart
+from distlog.state.shards.records import TopicStart
 from tests.simulation.object_store import tiered
 from tests.simulation.shards.kafka_producer import Producer, begun
 from tests.simulation.shards.queue_jobs import state_of
@@ -33,7 +33,7 @@ from tests.simulation.shards.recoveries import (
     recover,
     remove,
     replace,
-    require_one_catalogue,
+    require_same_metadata,
     roll_back,
     snapshot,
     start_empty,
@@ -74,7 +74,8 @@ async def rollback_deletes_nothing(shards):
     await write(shards, "late", b"b")
     shards.cut(0, 1)
     first = await roll_back(shards[0], saved)
-    # Shard 0 cannot know yet that it was set back, and numbers other orders as it did before.
+    # Shard 0 cannot know yet that it was rolled back, and numbers other metadata records as it did
+    # before.
     with pytest.raises(OutcomeUnknown):
         await first.users.set(user_with("jane", "secret"))
     with pytest.raises(OutcomeUnknown):
@@ -85,14 +86,14 @@ async def rollback_deletes_nothing(shards):
     assert names(shards[1]) == ["early", "late"], "records are deleted"
     assert await states(shards) == ["stuck", "stuck"]
     for refused in (lambda: write(shards, "new", on=0), lambda: replace(shards, 0)):
-        with pytest.raises(InvalidRequest, match=r"set back.*distlog recover"):
+        with pytest.raises(InvalidRequest, match=r"rolled back.*distlog recover"):
             await refused()
     await recover(shards[0])
     effects = await replace(shards, 0)
     assert names(shards[1]) == ["early", "late", "local"], "records are deleted"
     assert [await read(shards, each) for each in names(shards[0])] == [[b"a"], [b"b"], [b"c"]]
     assert "Removes the users: jane" in effects
-    await require_one_catalogue(shards)
+    await require_same_metadata(shards)
 
 
 async def group_skips_nothing(shards):
@@ -159,10 +160,10 @@ def test_invariant_holds(story):
 
 
 def has_number(orders, poll):
-    return orders.checksum_at(poll.obeyed) is not None
+    return orders.checksum_at(poll.applied) is not None
 
 
-def image_from_the_end(state, image=queue_catalogue.image_of_queues):
+def image_from_the_end(state, image=queue_metadata.image_of_queues):
     for order in image(state):
         has_start = hasattr(order, "start")
         start = TopicStart(1, 1 << 60)
@@ -172,12 +173,12 @@ def image_from_the_end(state, image=queue_catalogue.image_of_queues):
 @pytest.mark.parametrize(
     ("story", "owner", "rule", "stand_in", "violation"),
     [
-        (rollback_deletes_nothing, issuer, "continues", has_number, "are deleted"),
+        (rollback_deletes_nothing, publisher, "continues", has_number, "are deleted"),
         (rollback_deletes_nothing, plans, "newest_copy", lambda _, own, __: own, "the users"),
         (group_skips_nothing, replacement, "lowered_offsets", lambda *_: (), "are skipped"),
         (group_skips_nothing, GroupTable, "remove_members", lambda *_: None, "are skipped"),
-        (queue_skips_nothing, queue_catalogue, "image_of_queues", image_from_the_end, "skipped"),
-        (epochs_never_fall, plans, "in_new_era", lambda group, _: group, "an epoch falls"),
+        (queue_skips_nothing, queue_metadata, "image_of_queues", image_from_the_end, "skipped"),
+        (epochs_never_fall, plans, "in_new_epoch", lambda group, _: group, "an epoch falls"),
     ],
 )
 def test_invariant_fails_without_rule(monkeypatch, story, owner, rule, stand_in, violation):
@@ -190,7 +191,7 @@ def test_invariant_fails_without_rule(monkeypatch, story, owner, rule, stand_in,
 
 
 @three_shards
-async def test_first_shard_takes_the_newest_copy(shards):
+async def test_controller_takes_the_newest_copy(shards):
     first = await led(shards[0])
     await first.users.set(user_with("fired", "secret"))
     await first.users.set(user_with("jane", "secret"))
@@ -213,7 +214,7 @@ async def test_first_shard_takes_the_newest_copy(shards):
     assert await states(shards) == ["unaccepted", "silent", "stuck"]
     await shards.restart_all()
     assert "has deleted: again, gone." in await replace(shards, 0)
-    await require_one_catalogue(shards)
+    await require_same_metadata(shards)
     assert names(shards[0]) == ["again", "jobs", "jobs.dead"]
     assert [each.name for each in state_of(shards[1]).users.all()] == ["jane"]
     assert await read(shards, "again") == [b"new"]
@@ -223,12 +224,12 @@ async def test_first_shard_takes_the_newest_copy(shards):
         await group.stop_all()
     await shards.restart_all()
     await shards.ready()
-    await require_one_catalogue(shards)
+    await require_same_metadata(shards)
 
 
 @pytest.mark.parametrize("known_count", [0, 1])
 @run_by(sharded, 1, node_count=1)
-async def test_first_shard_regains_later_shards(shards, *, known_count):
+async def test_controller_regains_later_shards(shards, *, known_count):
     for _ in range(known_count):
         await shards.add()
     saved = snapshot(shards[0])
@@ -237,11 +238,11 @@ async def test_first_shard_regains_later_shards(shards, *, known_count):
     await recover(shards[0], saved)
     await replace(shards, 0)
     assert await read(shards, "t") == [b"a"]
-    await require_one_catalogue(shards)
+    await require_same_metadata(shards)
 
 
 @two_shards
-async def test_empty_first_shard_must_raise_its_ids(shards):
+async def test_empty_controller_must_raise_its_ids(shards):
     await write(shards, "t", b"a")
     await roll_back(shards[0], ("n1", type(shards[0].leader().disk)()))
     with pytest.raises(InvalidRequest, match="distlog recover"):
@@ -282,11 +283,11 @@ async def test_one_command_accepts_all_groups(shards, *, monkeypatch):
         await replace(shards, 1)
     await replace(shards, 0)
     assert [await read(shards, each) for each in "tu"] == [[b"a"], []]
-    await require_one_catalogue(shards)
+    await require_same_metadata(shards)
 
 
 @run_by(sharded, 2)
-async def test_old_majority_of_first_shard_retires(shards):
+async def test_old_majority_of_controller_retires(shards):
     await write(shards, "t", b"a")
     await recover(shards[0])
     await replace(shards, 0)
@@ -301,7 +302,7 @@ async def test_old_majority_of_first_shard_retires(shards):
     assert await records_of(await led(shards[1]), "t") == [b"a"]
 
 
-# --- Further shards -------------------------------------------------------------------------------
+# --- Data shards ---------------------------------------------------------------------------------
 
 
 @run_by(sharded, 2, node_count=1, replicated_log=tiered.SETTINGS)
@@ -321,7 +322,7 @@ async def test_unaccepted_group_serves_and_deletes_nothing(shards):
     assert names(shards[1]) == ["gone", "t"]
     assert "has deleted: gone." in await replace(shards, 1)
     assert await read(shards, "t") == [b"a"]
-    await require_one_catalogue(shards)
+    await require_same_metadata(shards)
 
 
 @two_shards
@@ -334,7 +335,7 @@ async def test_unaccepted_group_names_no_old_cluster(shards):
         client._routing.pool.nodes = Connections(shards[0], lambda: False)
         assert len(await client.list_shards()) == 2
     await replace(shards, 1)
-    await require_one_catalogue(shards)
+    await require_same_metadata(shards)
 
 
 @two_shards
@@ -345,7 +346,7 @@ async def test_rolled_back_shard_needs_recovery(shards):
     await roll_back(shards[1], saved)
     await asyncio.sleep(NOTICE_S)
     assert await states(shards) == ["ok", "stuck"]
-    with pytest.raises(InvalidRequest, match="shard 1 was set back"):
+    with pytest.raises(InvalidRequest, match="shard 1 was rolled back"):
         await replace(shards, 1)
 
 
@@ -392,11 +393,11 @@ async def test_removed_shard_retires_and_frees_its_number(shards):
         old = await led(shards.by_number.pop(number))
         await asyncio.sleep(NOTICE_S)
         assert "stop them" in old.readiness().problem
-        await require_one_catalogue(shards)
+        await require_same_metadata(shards)
     assert not (await led(shards[0])).shards.is_sharded
     await shards.add(names=("new",))
     await write(shards, "t", b"a")
-    await require_one_catalogue(shards)
+    await require_same_metadata(shards)
 
 
 @pytest.mark.seeds(8, sample=2)
@@ -425,8 +426,8 @@ def test_interrupted_command_can_be_repeated(seed):
         await write(shards, "t", b"b")
         assert await replace(shards, number) == ""
         assert await read(shards, "t") == [b"a", b"b"][number:]
-        assert len(state_of(shards[0]).shards.lineage.retired_ids) == 1
-        await require_one_catalogue(shards)
+        assert len(state_of(shards[0]).shards.identity.retired_ids) == 1
+        await require_same_metadata(shards)
 
     sharded(story, seed=seed)
 
@@ -434,12 +435,12 @@ def test_interrupted_command_can_be_repeated(seed):
 # --- Transactions ---------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("is_order_pending", [False, True])
+@pytest.mark.parametrize("is_metadata_pending", [False, True])
 @two_shards
-async def test_recovered_shard_keeps_a_commit(shards, *, is_order_pending):
+async def test_recovered_shard_keeps_a_commit(shards, *, is_metadata_pending):
     producer = await begun(shards, 2)
     saved = snapshot(shards[1])
-    if is_order_pending:
+    if is_metadata_pending:
         shards[1].kill_all()
     await producer.end(commit=True)
     await recover(shards[1], saved)
@@ -481,7 +482,7 @@ async def test_lost_commit_is_named(shards):
 
 
 @two_shards
-async def test_full_first_shard_names_the_way_to_a_replacement(shards):
+async def test_full_controller_names_the_way_to_a_replacement(shards):
     await write(shards, "t", b"kept")
     await write(shards, "large", *[bytes(500_000)] * 16, on=0)
     await recover(shards[1])

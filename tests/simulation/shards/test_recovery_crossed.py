@@ -7,7 +7,7 @@ import dataclasses
 
 import pytest
 
-from distlog.cluster.shards import petitions
+from distlog.cluster.shards import registration
 from distlog.cluster.transport.limits import CALL_SIZE_MAX
 from distlog.errors import InvalidRequest
 from distlog.state.commands import ConfigureQueue
@@ -23,7 +23,7 @@ from tests.simulation.shards.recoveries import (
     recover,
     remove,
     replace,
-    require_one_catalogue,
+    require_same_metadata,
     roll_back,
     snapshot,
     start_empty,
@@ -48,7 +48,7 @@ async def drained(shards, **options):
 
 
 async def create_several(shards, on=0):
-    """Raise the version of the catalogue."""
+    """Raise the version of the cluster metadata."""
     for name in "uvw":
         await write(shards, name, name.encode(), on=on)
 
@@ -94,7 +94,7 @@ async def test_late_shard_keeps_topics_that_the_backup_lacks(shards, *, is_recov
     await recover(shards[0])
     assert "DELETES" not in await replace(shards, 0)
     assert [await read(shards, each) for each in ("late", "u")] == [[b"a"], [b"u"]]
-    await require_one_catalogue(shards)
+    await require_same_metadata(shards)
 
 
 @three_shards
@@ -112,7 +112,7 @@ async def test_shards_of_two_histories_keep_their_topics(shards):
     await shards.restart_all()
     assert "DELETES" not in await replace(shards, 0)
     assert [await read(shards, each) for each in ("late", "u")] == [[b"a"], [b"u"]]
-    await require_one_catalogue(shards)
+    await require_same_metadata(shards)
 
 
 @two_shards
@@ -136,7 +136,7 @@ async def test_offsets_from_before_a_replacement_skip_nothing(shards):
 
 
 @one_shard
-async def test_state_from_before_the_first_shard_revokes_nothing(shards):
+async def test_state_from_before_shards_revokes_nothing(shards):
     await (await led(shards[0])).users.set(user_with("jane", "secret"))
     saved = snapshot(shards[0])
     await shards.add()
@@ -162,7 +162,7 @@ async def test_forgotten_shard_stops_revocations(shards):
     await create_several(shards)
     await shards[2].restart_all()
     await asyncio.sleep(NOTICE_S)
-    with pytest.raises(InvalidRequest, match="set back"):
+    with pytest.raises(InvalidRequest, match="rolled back"):
         await first.users.remove("jane")
 
 
@@ -228,7 +228,7 @@ async def test_deletion_during_a_replacement_reaches_the_new_group(shards):
     await asyncio.gather(
         first.admin.delete_topic("t"), first.shards.recovery.replace(1, found.plan_id)
     )
-    await require_one_catalogue(shards)
+    await require_same_metadata(shards)
     await write(shards, "t", b"new")
     assert await read(shards, "t") == [b"new"]
 
@@ -296,7 +296,7 @@ async def test_removed_group_learns_it_from_any_shard(shards):
 
 
 @two_shards
-async def test_restored_first_shard_asks_for_the_other_shards(shards):
+async def test_restored_controller_asks_for_the_other_shards(shards):
     repository = await back_up(shards)
     for group in shards:
         group.kill_all()
@@ -307,20 +307,20 @@ async def test_restored_first_shard_asks_for_the_other_shards(shards):
     assert await states(shards) == ["stuck", "silent"]
     await restore_group(shards, repository, 1, "r1").start()
     await shards.ready()
-    await require_one_catalogue(shards)
+    await require_same_metadata(shards)
 
 
-@pytest.mark.parametrize("limit", ["CATALOGUE_SIZE_MAX", "PACKED_SIZE_MAX"])
+@pytest.mark.parametrize("limit", ["METADATA_SIZE_MAX", "PACKED_SIZE_MAX"])
 @two_shards
-async def test_oversized_catalogue_is_named(shards, *, limit, monkeypatch):
-    monkeypatch.setattr(petitions, limit, 10)
+async def test_oversized_metadata_is_named(shards, *, limit, monkeypatch):
+    monkeypatch.setattr(registration, limit, 10)
     await recover(shards[0])
-    with pytest.raises(InvalidRequest, match="catalogue of shard 1 is too large"):
+    with pytest.raises(InvalidRequest, match="cluster metadata of shard 1 is too large"):
         await replace(shards, 0)
 
 
 @two_shards
-async def test_catalogue_may_exceed_an_entry_and_a_call(shards):
+async def test_metadata_may_exceed_an_entry_and_a_call(shards):
     first = await led(shards[0])
     configs = (("padding", "x" * 60_000),)
     for number in range(CALL_SIZE_MAX // 60_000 + 1):
@@ -328,4 +328,4 @@ async def test_catalogue_may_exceed_an_entry_and_a_call(shards):
     await asyncio.sleep(NOTICE_S)
     await recover(shards[0])
     await replace(shards, 0)
-    await require_one_catalogue(shards)
+    await require_same_metadata(shards)

@@ -14,7 +14,7 @@ from tests.simulation.shards.recoveries import (
     recover,
     remove,
     replace,
-    require_one_catalogue,
+    require_same_metadata,
     roll_back,
     snapshot,
     start_empty,
@@ -169,4 +169,4 @@ async def test_copy_of_a_removed_shard_is_not_the_newest(shards, *, is_first_los
     await bring_back(shards, saved)
     await replace(shards, 0 if is_first_lost else 1)
     assert await read(shards, "t") == [b"new"]
-    await require_one_catalogue(shards)
+    await require_same_metadata(shards)

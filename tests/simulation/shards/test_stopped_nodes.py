@@ -97,7 +97,9 @@ def test_foreign_partition_is_neither_empty_nor_missing(root, run, flag):
 def test_checkpoint_shows_the_shards(root, run):
     printed = run(0, "inspect", root / "late/0", "--checkpoint")
     assert re.search(r"topic empty, id \d+: on shard 1", printed)
-    assert re.search(r"shard 1: cluster \w+, nodes s1n1 at s1n1:8401; \d+ orders? pending", printed)
+    assert re.search(
+        r"shard 1: cluster \w+, nodes s1n1 at s1n1:8401; \d+ metadata records? pending", printed
+    )
     fields = json.loads(run(0, "inspect", root / "late/1", "--json"))
     assert fields["node"]["shard"] == 1
     foreign = [each["name"] for each in fields["checkpoint"]["topics"] if each["mark"] is None]
@@ -114,7 +116,7 @@ def test_outcome_after_the_checkpoint_is_found(root, run, shard):
 
 
 @pytest.mark.parametrize("shard", [0, 1])
-def test_orders_show_no_keys(root, run, shard):
+def test_metadata_records_show_no_keys(root, run, shard):
     printed = "".join(
         run(0, "inspect", root / "late" / str(shard), flag, *form)
         for flag in ("--journal", "--checkpoint")

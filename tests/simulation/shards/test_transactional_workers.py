@@ -14,7 +14,7 @@ from distlog.cluster.shards.shards import Shards
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
 from distlog.state.kinds import transactions as kinds
-from distlog.state.transaction_copies import KEY_PREFIX
+from distlog.state.metadata.transaction_copies import KEY_PREFIX
 from distlog.state.transactions.limits import TransactionLimits
 from distlog.state.transactions.table import TransactionTable
 from distlog.storage.segment_files import SegmentLimits
@@ -149,7 +149,9 @@ async def check(shards, outcomes, readers):
         extents = [m.log.reads.extent(r.name) for r, group in readers.items() for m in group.used()]
         return (
             not any(each.transactions.open_count for each in states)
-            and not any(orders.pending for each in states for orders in each.shards.lists.values())
+            and not any(
+                log.pending for each in states for log in each.shards.metadata_logs.values()
+            )
             and all(each.stable_offset == each.high_watermark for each in extents)
         )
 
@@ -190,14 +192,14 @@ def answers_do_not_wait(monkeypatch):
 
 
 def timeouts_give_no_orders(monkeypatch):
-    ordering = kinds.apply_with_orders
+    ordering = kinds.apply_and_publish
 
     def apply(state, command):
         if getattr(command, "forced_number", 0):
             return state.transactions.apply(command, state.now_ms)
         return ordering(state, command)
 
-    monkeypatch.setattr(kinds, "apply_with_orders", apply)
+    monkeypatch.setattr(kinds, "apply_and_publish", apply)
 
 
 WRONG = ("aborted read", "torn", "lost", "not exactly once")

@@ -489,7 +489,7 @@ def test_shards_restart_no_pod_of_shard_0() -> None:
     assert of_kind(SHARDS_CASE, "StatefulSet")[0] == alone
 
 
-def test_further_shards_form_groups_and_name_shard_0() -> None:
+def test_data_shards_form_groups_and_name_shard_0() -> None:
     first, *further = settings_by_shard()
     assert len(further) == 2
     for number, pods in enumerate(further, 1):

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from distlog import Client
-from distlog.state.shards.table import ORDER_COUNT_MAX
+from distlog.state.shards.table import PENDING_COUNT_MAX
 from tests.support.process_cluster import NODE_IDS, until
 from tests.system.commands import run
 from tests.system.manual.runbooks import books, filled, run_at_terminal
@@ -169,7 +169,7 @@ async def test_shard_stays_down_until_its_list_is_full(make_cluster):
         async def change_quota(name):
             # gRPC accepts the calls of one connection in turn, so on a busy node many would expire.
             async with Client(cluster.addresses) as own:
-                for rate in range(ORDER_COUNT_MAX // 10 + 1):
+                for rate in range(PENDING_COUNT_MAX // 10 + 1):
                     await own.set_quota(client_id=name, producer_byte_rate=1_000_000 + rate)
 
         await asyncio.gather(*(change_quota(f"idle-{each}") for each in range(10)))
@@ -179,7 +179,7 @@ async def test_shard_stays_down_until_its_list_is_full(make_cluster):
         )
         assert "shard 1" in deleted.errors
         await clients.write_to(0)
-        assert "list of orders is full" in await book.run()
+        assert "metadata log is full" in await book.run()
         assert "Shard 1 is silent" in await book.run(status=4)
         cluster.start_missing()
         await book.run()

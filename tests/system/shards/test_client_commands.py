@@ -1,4 +1,4 @@
-"""The commands and the sync client, with one address of a further shard of real processes."""
+"""The commands and the sync client, with one address of a data shard of real processes."""
 
 import asyncio
 import json

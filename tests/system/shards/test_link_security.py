@@ -11,9 +11,9 @@ from distlog.api.shards import KNOWS_SHARDS
 from distlog.cluster.relay import Reply
 from distlog.cluster.shards.link_messages import (
     OPENING,
-    Ask,
+    Heartbeat,
     Origin,
-    Presence,
+    Request,
     decode_link_message,
 )
 from distlog.cluster.transport.connection import HEADER, encode_frame
@@ -25,7 +25,7 @@ from tests.support.kafka_protocol import Key, fetch_values
 from tests.support.process_cluster import tls_flags, until
 from tests.system.commands import run
 
-LAST_ORDER = Ask(1, "LastOrder", msgspec.msgpack.encode(None), 5.0)
+LAST_RECORD = Request(1, "LastOrder", msgspec.msgpack.encode(None), 5.0)
 
 
 async def make_certificates(directory, nodes):
@@ -70,7 +70,7 @@ async def says(node, words):
     await until(has_said, f"{node.node_id} says {words!r}")
 
 
-async def test_only_members_of_bound_groups_may_call(make_cluster, tmp_path):
+async def test_only_members_of_registered_groups_may_call(make_cluster, tmp_path):
     cluster = make_cluster(("n1",), shards=2)
     certificates = await make_certificates(tmp_path / "own", cluster)
     cluster.secure(certificates, "admin")
@@ -81,7 +81,7 @@ async def test_only_members_of_bound_groups_may_call(make_cluster, tmp_path):
 
     async def problem(holder, origin):
         context = context_of(certificates, holder)
-        return await problem_of_call(cluster["n1"], context, Presence(origin), LAST_ORDER)
+        return await problem_of_call(cluster["n1"], context, Heartbeat(origin), LAST_RECORD)
 
     assert await problem("s1n1", member) == ""
     assert "is not a node's" in await problem("admin", member)
@@ -95,8 +95,8 @@ async def test_only_members_of_bound_groups_may_call(make_cluster, tmp_path):
     untrusted = context_of(await make_certificates(tmp_path / "other", cluster), "s1n1")
     untrusted.load_verify_locations(certificates / "ca.pem")
     for context in (untrusted, None):
-        assert await problem_of_call(cluster["n1"], context, Presence(member)) == "closed"
-    unnamed = await problem_of_call(cluster["n1"], context_of(certificates, "s1n1"), LAST_ORDER)
+        assert await problem_of_call(cluster["n1"], context, Heartbeat(member)) == "closed"
+    unnamed = await problem_of_call(cluster["n1"], context_of(certificates, "s1n1"), LAST_RECORD)
     assert unnamed == "closed"
 
 
@@ -108,8 +108,8 @@ async def test_caller_checks_the_certificate_of_shard_0(make_cluster, tmp_path):
 
     async def pose(reader, writer):
         await reader.readexactly(len(OPENING))
-        presence = Presence(Origin(0, "first", "n0", "first"))
-        writer.write(encode_frame(Channel.CALLS, 0, msgspec.msgpack.encode(presence)))
+        heartbeat = Heartbeat(Origin(0, "first", "n0", "first"))
+        writer.write(encode_frame(Channel.CALLS, 0, msgspec.msgpack.encode(heartbeat)))
         received.put_nowait(await reader.read())
         writer.close()
 

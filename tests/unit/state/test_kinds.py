@@ -25,6 +25,7 @@ from distlog.state.commands import (
     AddPartitions,
     Append,
     AppendCleaned,
+    ApplyMetadata,
     ArchiveSegment,
     Atomic,
     BeginCleaning,
@@ -44,8 +45,6 @@ from distlog.state.commands import (
     ExpireGroups,
     FinishCleaning,
     FoldRecords,
-    ForgetOrders,
-    Obey,
     OpenProducer,
     ProducerStamp,
     RaiseLevel,
@@ -67,6 +66,7 @@ from distlog.state.commands import (
     TrimFinishedUpTo,
     TrimLocal,
     TrimTopic,
+    TruncateMetadata,
     WriteDeadLetter,
     decode_entry,
     encode_entry,
@@ -80,7 +80,7 @@ from distlog.state.queues.rows import Row
 from distlog.state.quotas import QuotaEntity
 from distlog.state.schemas import Reference
 from distlog.state.settings import NO_SETTINGS, SettingsChange
-from distlog.state.shards.orders import Image, TopicStart, encode_order
+from distlog.state.shards.records import Image, TopicStart, encode_metadata
 from distlog.state.tables import SECTIONS
 from distlog.state.transaction_commands import (
     BeginTransaction,
@@ -216,8 +216,8 @@ SAMPLES: list[tuple[int, int, Command]] = [
     (61, 6, ReplaceShards(REPLACEMENT)),
     (62, 6, RemoveShard(1)),
     (63, 6, Retire("group")),
-    (53, 6, ForgetOrders(1, 2, 3)),
-    (54, 6, Obey(1, encode_order(2, Image(1, CHANGES)))),
+    (53, 6, TruncateMetadata(1, 2, 3)),
+    (54, 6, ApplyMetadata(1, encode_metadata(2, Image(1, CHANGES)))),
     (50, 6, TrimFinished((1, 2))),
     (56, 6, StartOnShards("q", ((1, TopicStart(2, 3, 1)),), ((1, 4),), is_reset=True)),
     (57, 6, TrimFinishedUpTo(((1, 2),))),

@@ -14,7 +14,7 @@ def distlog_settings():
 
 
 @pytest.mark.slow
-def test_topic_lives_on_the_further_shard(distlog):
+def test_topic_lives_on_the_data_shard(distlog):
     assert distlog.shards == (("n1",), ("s1n1",))
     assert distlog.leader == "n1"
     with SyncClient(distlog.address) as client:

@@ -57,7 +57,7 @@ cluster forms then until all of them answer, including a restored one.
 {{- end -}}
 
 {{/*
-The selector labels.  Never change them: the selector of a StatefulSet is immutable.  A further shard has another name, so that the
+The selector labels.  Never change them: the selector of a StatefulSet is immutable.  A data shard has another name, so that the
 selectors of shard 0 miss its pods.
 */}}
 {{- define "distlog.selector" -}}

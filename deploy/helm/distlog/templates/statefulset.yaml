@@ -116,7 +116,7 @@ spec:
             # The same for every pod and every start: the nodes form a cluster once, and rejoin it afterwards.
             - --join={{ include "distlog.members" . }}
             {{- if .shard }}
-            # A further shard may always form a group: shard 0 refuses a second group with the same number.
+            # A data shard may always form a group: shard 0 refuses a second group with the same number.
             - --expect={{ include "distlog.memberCount" . }}
             - --shard={{ .shard }}
             - --first-shard={{ include "distlog.members" (omit . "shard") | replace ":8400" ":8401" }}

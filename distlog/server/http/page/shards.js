@@ -54,10 +54,10 @@ function drawShards({ shards, findings }) {
       "#Free": (each) => (each.is_full ? badge("full", "error") : each.free_size == null ? muted("unknown") : size(each.free_size)),
       "#Writes": (each) => (each.byte_rate == null ? muted("unknown") : `${size(each.byte_rate)}/s`),
       "#Records": (each) => (each.record_rate == null ? muted("unknown") : `${short(each.record_rate)}/s`),
-      "#Orders behind": (each) => (each.number ? count(each.orders_behind) : muted("–")),
+      "#Metadata lag": (each) => (each.number ? count(each.orders_behind) : muted("–")),
     }),
     muted(
-      "Shard 0 decides on topics, users and transactions, and sends its decisions to the others as orders. Figures are as last reported. Free space is that of a shard's fullest voter.",
+      "Shard 0 decides on topics, users and transactions, and sends its decisions to the others as metadata records. Figures are as last reported. Free space is that of a shard's fullest voter.",
     ),
   ];
 }

@@ -47,7 +47,7 @@ class AccessRoutes:
             group=[] if query.group is UNSET else actions(group_resource(query.group)),
             creates_topics=await self._creates_topics(subject, groups),
             read_only=self._gateway.is_read_only,
-            shards=[0, *shards.further] if shards.is_sharded else UNSET,
+            shards=[0, *shards.data_shards] if shards.is_sharded else UNSET,
         )
 
     async def _creates_topics(self, subject: str, groups: Groups) -> bool:

@@ -2,7 +2,7 @@
 
 The node asks the other members for their status through the relay.
 All viewers share one such survey for a moment, so more viewers cost the other nodes nothing.
-The leader of a further shard surveys its own members.
+The leader of a data shard surveys its own members.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ class ClusterRoutes:
         self._network = network
         self._survey = Shared(self._ask_all, SURVEY_AGE_MAX_S)
         self._probes = Shared(self._probe, PROBE_AGE_MAX_S)
-        self._further_surveys = Shared(self._ask_further_shards, SURVEY_AGE_MAX_S)
+        self._data_shard_surveys = Shared(self._ask_data_shards, SURVEY_AGE_MAX_S)
         gateway.handlers[STATUS] = self._own_status
         gateway.handlers[SURVEY] = self._own_survey
         gateway.log.on_role_change(self._survey.forget)
@@ -114,7 +114,7 @@ class ClusterRoutes:
             traffic=_traffic(survey),
         )
         if self._gateway.log.shards.is_sharded:
-            surveys = await self._further_surveys.get()
+            surveys = await self._data_shard_surveys.get()
             cluster.further_shards = [self._shard_nodes(*each) for each in surveys.items()]
         return cluster
 
@@ -193,7 +193,7 @@ class ClusterRoutes:
         with contextlib.suppress(DistlogError, TimeoutError):
             async with asyncio.timeout(ANSWER_TIMEOUT_S):
                 found = (await self.list_shards(call)).findings
-        for number, survey in (await self._further_surveys.get()).items():
+        for number, survey in (await self._data_shard_surveys.get()).items():
             subject = f"shard {number}"
             if survey is not None:
                 found += examine_shard(number, survey, unreachable)
@@ -208,7 +208,7 @@ class ClusterRoutes:
             # That shard checks the right too, but it may have old rules.
             operation = OPERATIONS["log.v1.Cluster.TransferLeadership"]
             self._gateway.access(call.caller, call.method, operation).check_cluster()
-            if body.shard not in self._gateway.log.shards.further:
+            if body.shard not in self._gateway.log.shards.data_shards:
                 raise InvalidRequest("shard", f"there is no shard {body.shard}: see /v1/shards")
         request = log_pb2.TransferLeadershipRequest(node_id=body.node_id)
         found = await self._gateway.call(call.caller, request, shard=body.shard)
@@ -247,8 +247,8 @@ class ClusterRoutes:
         data: bytes = status.SerializeToString()
         return data
 
-    async def _ask_further_shards(self) -> dict[int, Survey | None]:
-        shards = self._gateway.log.shards.further
+    async def _ask_data_shards(self) -> dict[int, Survey | None]:
+        shards = self._gateway.log.shards.data_shards
         return dict(zip(shards, await asyncio.gather(*map(self._ask_shard, shards)), strict=True))
 
     async def _ask_shard(self, shard: int) -> Survey | None:
@@ -271,7 +271,7 @@ class ClusterRoutes:
     async def _probe(self) -> dict[str, str]:
         unreachable = await unreachable_addresses(await self._survey.get(), self._network)
         if self._gateway.log.shards.is_sharded:
-            surveys = (await self._further_surveys.get()).values()
+            surveys = (await self._data_shard_surveys.get()).values()
             probes = [unreachable_addresses(each, self._network) for each in surveys if each]
             for more in await asyncio.gather(*probes):
                 unreachable |= more

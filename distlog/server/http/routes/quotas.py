@@ -35,12 +35,12 @@ class QuotaRoutes:
         if found.quotas:
             quotas.usage = await self._usage_of_members()
             if self._gateway.log.shards.is_sharded:
-                await self._add_further_shards(quotas)
+                await self._add_data_shards(quotas)
         quotas.usage.sort(key=lambda each: (-each.throttled_percentage, -each.time_percentage))
         return quotas
 
-    async def _add_further_shards(self, quotas: schemas.Quotas) -> None:
-        shards = self._gateway.log.shards.further
+    async def _add_data_shards(self, quotas: schemas.Quotas) -> None:
+        shards = self._gateway.log.shards.data_shards
         answers = await asyncio.gather(
             *(self._gateway.ask_shard(each, SHARD_USAGE, 2 * ANSWER_TIMEOUT_S) for each in shards)
         )

@@ -196,7 +196,7 @@ class WriteRoutes:
     async def _admitted_ids(self, caller: Caller, topic: str, call: AppendCall) -> list[int]:
         """Return the ids of a topic's partitions, if the caller may write to it.
 
-        The leader checks the right too, but a further shard may have old rules.  Besides, a refusal
+        The leader checks the right too, but a data shard may have old rules.  Besides, a refusal
         of this node must not tell a stranger where a topic is.
         """
         access = self._gateway.access(caller, call.method, Operation.WRITE_RECORDS)

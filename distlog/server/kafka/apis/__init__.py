@@ -9,6 +9,6 @@ Every handler
 - passes each error code of the response through `request.note`, for the metrics;
 - loops over the arrays of a request with `paced`, and merges repeated names if a short name can
   stand for a large response;
-- may run on a further shard, which has no groups, only some partitions, and a copy of the rest.
-  So it begins with `confirm_coordinator` or `confirm_catalogue`, or changes things through `retry`.
+- may run on a data shard, which has no groups, only some partitions, and a copy of the rest.
+  So it begins with `confirm_coordinator` or `confirm_metadata`, or changes things through `retry`.
 """

@@ -141,7 +141,7 @@ async def _create(
     if rules:
         caller = request.caller.subject, request.caller.groups
         add = partial(_changes(context).change_by_leader, tuple(rules), (), *caller)
-        await retry(context, request, access, add, order_key=RIGHTS)
+        await retry(context, request, access, add, metadata_key=RIGHTS)
     else:
         await await_shards(context, request, RIGHTS)
     return refusals
@@ -210,7 +210,7 @@ async def _delete(
     if rules:
         caller = request.caller.subject, request.caller.groups
         remove = partial(_changes(context).change_by_leader, (), rules, *caller)
-        await retry(context, request, access, remove, order_key=RIGHTS)
+        await retry(context, request, access, remove, metadata_key=RIGHTS)
     else:
         await await_shards(context, request, RIGHTS)
     return [[_match_of(request, acl, kept.get(acl)) for acl in acls] for acls in matches]

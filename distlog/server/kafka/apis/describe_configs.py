@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import cache, partial
 
-from distlog.cluster.shards.first_shard import GroupSettings
+from distlog.cluster.shards.controller_facts import GroupSettings
 from distlog.errors import DistlogError
 from distlog.security.operations import Operation
 from distlog.server.common.topic_configs import ClusterFacts
@@ -31,7 +31,7 @@ from distlog.server.kafka.steps.configs import (
     topic_entries,
 )
 from distlog.server.kafka.steps.group_configs import group_entries
-from distlog.server.kafka.steps.leadership import confirm_catalogue
+from distlog.server.kafka.steps.leadership import confirm_metadata
 from distlog.server.kafka.steps.permission import (
     NO_ERROR,
     KafkaRefusal,
@@ -51,9 +51,9 @@ async def describe_configs(
     unconfirmed = None
     groups = GroupSettings(lifetime_ms=0, timings={})
     try:
-        await confirm_catalogue(context)
+        await confirm_metadata(context)
         if any(each.resource_type != ResourceType.TOPIC for each in body.resources):
-            groups = await context.log.first_shard.group_settings()
+            groups = await context.log.controller_facts.group_settings()
     except DistlogError as error:
         unconfirmed = KafkaRefusal(metadata_code_of(error), str(error))
     access = request.access()

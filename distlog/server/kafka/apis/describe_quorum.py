@@ -7,7 +7,7 @@ Every node describes shard 0, which does the work of Kafka's controllers.
 from __future__ import annotations
 
 from distlog.base.addresses import host_and_port
-from distlog.cluster.shards.first_shard import Quorum, QuorumMember
+from distlog.cluster.shards.controller_facts import Quorum, QuorumMember
 from distlog.errors import DistlogError
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import catch_up, read_deadline
@@ -24,7 +24,7 @@ from distlog.server.kafka.messages.describe_quorum import (
     TopicData,
 )
 from distlog.server.kafka.steps.brokers import BROKER_ID_MAX, NO_BROKER_ID, broker_ids
-from distlog.server.kafka.steps.leadership import confirm_catalogue
+from distlog.server.kafka.steps.leadership import confirm_metadata
 from distlog.server.kafka.steps.permission import cluster_refusal_of
 from distlog.server.kafka.wire.error_codes import Code, code_of
 
@@ -43,7 +43,7 @@ async def describe_quorum(
     try:
         if log.shards.number:
             # The answer comes from shard 0, so its present rules decide.
-            await confirm_catalogue(context)
+            await confirm_metadata(context)
         await request.caller.catch_up(catch_up(log, timeout_s))
         if refusal := cluster_refusal_of(request.access()):
             return DescribeQuorumResponse(
@@ -53,7 +53,7 @@ async def describe_quorum(
         if named != [(TOPIC, [0])]:
             return _unknown_partitions(request, body)
         async with read_deadline(timeout_s):
-            quorum = await log.first_shard.quorum()
+            quorum = await log.controller_facts.quorum()
     except DistlogError as error:
         return DescribeQuorumResponse(
             error_code=request.note(code_of(error)), error_message=str(error)

@@ -19,7 +19,7 @@ from distlog.server.kafka.messages.describe_topic_partitions import (
 from distlog.server.kafka.steps.authorized_operations import OMITTED, topic_operations
 from distlog.server.kafka.steps.brokers import Brokers, all_brokers
 from distlog.server.kafka.steps.known_topics import all_topics, named_topics
-from distlog.server.kafka.steps.leadership import refresh_catalogue
+from distlog.server.kafka.steps.leadership import refresh_metadata
 
 # The most partitions in one response, whatever the client asks for.
 PARTITION_COUNT_MAX = 2000
@@ -29,7 +29,7 @@ async def describe_topic_partitions(
     context: KafkaContext, request: Request, body: DescribeTopicPartitionsRequest
 ) -> DescribeTopicPartitionsResponse:
     start = body.cursor or RequestCursor("", 0)
-    await refresh_catalogue(context)
+    await refresh_metadata(context)
     if body.topics:
         names = sorted({each.name for each in body.topics})
         topics = await named_topics(context, request, names, may_create=False)

@@ -176,7 +176,7 @@ async def _delete(context: KafkaContext, request: Request, name: str) -> Deletab
     try:
         access = check_group(request, name)
         async with write_deadline(context.limits.write_timeout_s):
-            context.log.shards.require_first()
+            context.log.shards.require_controller()
             is_queue = context.log.queue_admin.configs(name) is not None
             if is_queue:
                 await context.log.queue_admin.delete(name)

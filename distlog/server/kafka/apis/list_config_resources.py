@@ -15,7 +15,7 @@ from distlog.server.kafka.messages.list_config_resources import (
 from distlog.server.kafka.steps.brokers import all_brokers
 from distlog.server.kafka.steps.configs import ResourceType
 from distlog.server.kafka.steps.known_topics import all_topics
-from distlog.server.kafka.steps.leadership import confirm_catalogue, refresh_catalogue
+from distlog.server.kafka.steps.leadership import confirm_metadata, refresh_metadata
 from distlog.server.kafka.wire.error_codes import Code
 
 # Topics, brokers, their loggers, client metrics and groups.
@@ -30,7 +30,7 @@ async def list_config_resources(
     if not KNOWN_TYPES.issuperset(kinds):
         return ListConfigResourcesResponse(error_code=request.note(Code.UNSUPPORTED_VERSION))
     found: list[tuple[str, int]] = []
-    await refresh_catalogue(context)
+    await refresh_metadata(context)
     if not kinds or ResourceType.TOPIC in kinds:
         topics = await all_topics(context, request)
         found += [(each.name or "", ResourceType.TOPIC) for each in topics]
@@ -50,9 +50,9 @@ async def _groups(context: KafkaContext, request: Request) -> list[str]:
     try:
         if context.log.shards.number:
             # Some names come from shard 0, so its present rules decide.
-            await request.caller.catch_up(confirm_catalogue(context))
+            await request.caller.catch_up(confirm_metadata(context))
         access = request.access(Operation.LIST_GROUPS)
-        settings = await context.log.first_shard.group_settings()
+        settings = await context.log.controller_facts.group_settings()
         names = sorted({*context.log.queue_admin.names(), *settings.timings})
         return names if access is None else sorted(await access.allowed(access.allows_group, names))
     except ShardUnavailable:

@@ -194,7 +194,7 @@ class Produce:
         is_flexible = request.is_flexible
         read_count, read_size = FLEXIBLE if is_flexible else CLASSIC
         self.transactional_id: str | None = None
-        # The request belongs to a transaction, and this is a further shard.
+        # The request belongs to a transaction, and this is a data shard.
         self.needs_copy = False
         self.topics: list[ProducedTopic] = []
         try:
@@ -498,7 +498,7 @@ async def _check_and_propose(produce: Produce, batches: Sequence[ProducedBatch])
 
 
 async def _with_copies(produce: Produce, checked: Checked) -> Checked:
-    """Wait until this further shard has the batches' transaction.  Return those not refused."""
+    """Wait until this data shard has the batches' transaction.  Return those not refused."""
     log = produce.context.log
     may_join = is_version_2(produce.request)
     by_producer = defaultdict(list)
@@ -585,7 +585,7 @@ def _propose_batch(produce: Produce, batch: ProducedBatch, found: CheckedBatch) 
     batch.is_idempotent = found.producer_id >= 0
     if found.is_transactional:
         # The permission check covered only this transactional id, so the producer must own it.
-        # On a further shard, `_with_copies` has checked that.
+        # On a data shard, `_with_copies` has checked that.
         if not produce.needs_copy:
             name = produce.transactional_id or ""
             log.transactions.check_producer(

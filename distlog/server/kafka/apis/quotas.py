@@ -130,7 +130,7 @@ async def _alter(
 
         context.log.quotas.check(command)
         if not body.validate_only:
-            await retry(context, request, access, change, order_key=QUOTAS)
+            await retry(context, request, access, change, metadata_key=QUOTAS)
     except InvalidRequest as error:
         return Code.INVALID_REQUEST, str(error)
     except DistlogError as error:

@@ -7,7 +7,7 @@ set `Api.waits`: the end of the connection only ends their wait for records.
 
 A response has exactly the locked records, in new uncompressed batches, and no gaps.
 
-Only shard 0 gets heartbeats.  A further shard admits a member at its first fetch, to the topics
+Only shard 0 gets heartbeats.  A data shard admits a member at its first fetch, to the topics
 that shard 0 has added to the queue.  The member then lives as long as its share session.
 """
 
@@ -54,7 +54,7 @@ from distlog.server.kafka.steps.permission import check_group
 from distlog.server.kafka.steps.topic_ids import resolve
 from distlog.server.kafka.wire.error_codes import Code, TopicRefused, code_of
 from distlog.state.groups.stored import is_group_name
-from distlog.state.queue_catalogue import shards_of
+from distlog.state.metadata.queue_metadata import shards_of
 
 # The action for each of Kafka's acknowledge types.  With type 0, a client calls a record a gap.
 # distlog never locks gaps, so that client could not read the record.  Rejecting the record keeps it
@@ -259,7 +259,7 @@ class ShareRequest:
                     part.is_foreign = isinstance(error, WrongShard)
 
     async def _admit(self) -> None:
-        """On a further shard: let the member join with the topics that it fetches."""
+        """On a data shard: let the member join with the topics that it fetches."""
         session = self._session
         subject, group, member_id = session.key
         named = {each.topic for each in self.parts.values() if each.is_fetched and not each.code}

@@ -43,7 +43,7 @@ from distlog.server.kafka.steps.share_groups import (
 from distlog.server.kafka.wire.error_codes import Code, TopicRefused
 from distlog.state.groups.epochs import JOINING
 from distlog.state.groups.stored import NAME_SIZE_MAX, is_group_name
-from distlog.state.queue_catalogue import shards_of
+from distlog.state.metadata.queue_metadata import shards_of
 
 # While a subscribed topic does not exist, its member sends heartbeats at least this often.  So the
 # member gets the topic soon after its creation.
@@ -110,7 +110,7 @@ async def _heartbeat(
     context: KafkaContext, request: Request, body: ShareGroupHeartbeatRequest, access: Access | None
 ) -> ShareGroupHeartbeatResponse:
     if context.log.shards.number:
-        context.log.shards.require_first()
+        context.log.shards.require_controller()
     queues = context.log.queues
     subject = request.caller.subject
     names = body.subscribed_topic_names

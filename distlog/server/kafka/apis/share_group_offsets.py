@@ -156,7 +156,7 @@ async def alter_offsets(
 async def _foreign_partitions(
     context: KafkaContext, topic: altering.AlterShareGroupOffsetsRequestTopic
 ) -> dict[TopicPartition, PartitionDescription]:
-    """Describe the named partitions that further shards have.  Raises ShardUnavailable."""
+    """Describe the named partitions that data shards have.  Raises ShardUnavailable."""
     if not context.log.shards.is_sharded:
         return {}
     numbers = {each.partition_index for each in topic.partitions}

@@ -138,7 +138,7 @@ async def _alter(
         return has_new and not any(each.mechanism in removed for each in stored)
 
     try:
-        await retry(context, request, access, alter, is_altered, order_key=RIGHTS)
+        await retry(context, request, access, alter, is_altered, metadata_key=RIGHTS)
     except UserNotFound as error:
         return Code.RESOURCE_NOT_FOUND, str(error)
     except InvalidRequest as error:

@@ -123,7 +123,7 @@ class ShareSessions:
         if session.wait is not None:
             expire_now(session.wait)
         if (member := session.member) is not None:
-            # A further shard gets no heartbeats, so its members end with their sessions.
+            # A data shard gets no heartbeats, so its members end with their sessions.
             leaves = member.epoch == LEAVING or self._log.shards.number > 0
             end = self._log.queues.leave if leaves else self._log.queues.release
             end(member, is_lost=is_lost)

@@ -32,7 +32,7 @@ from distlog.server.common.deadlines import catch_up, write_deadline
 from distlog.server.common.gate import Access
 from distlog.server.kafka.handling.context import KafkaContext
 from distlog.server.kafka.handling.request import Request
-from distlog.server.kafka.steps.leadership import confirm_catalogue, refresh_catalogue
+from distlog.server.kafka.steps.leadership import confirm_metadata, refresh_metadata
 from distlog.server.kafka.wire.error_codes import TopicRefused
 from distlog.server.kafka.wire.schema import Message
 from distlog.state.levels import Need
@@ -60,7 +60,7 @@ async def retry(
     attempt: Callable[[], Awaitable[None]],
     is_done: Callable[[], bool] = lambda: False,
     *,
-    order_key: str,
+    metadata_key: str,
 ) -> None:
     """Run `attempt` until a leader has answered it, or the time is over.
 
@@ -70,25 +70,25 @@ async def retry(
         attempt: Must be safe to repeat.
         is_done: Tells from this node's state whether an attempt with an unknown outcome has
             succeeded.
-        order_key: The key of the orders that the change gives to further shards.
+        metadata_key: The key of the metadata records that the change gives to data shards.
     """
     try:
         await _repeat(context, request, access, attempt, is_done)
     except (TopicRefused, TopicExists, TopicNotFound, UserNotFound):
-        await await_shards(context, request, order_key)
+        await await_shards(context, request, metadata_key)
         raise
-    await await_shards(context, request, order_key)
+    await await_shards(context, request, metadata_key)
 
 
-async def await_shards(context: KafkaContext, request: Request, order_key: str) -> None:
-    """Wait until the further shards have applied the orders with a key.  Raises OutcomeUnknown.
+async def await_shards(context: KafkaContext, request: Request, metadata_key: str) -> None:
+    """Wait until the data shards have applied the metadata with a key.  Raises OutcomeUnknown.
 
     A request that changes nothing waits too.  It may repeat a request that has timed out, and its
     client takes "exists", "not found" and "unchanged" for success.
     """
     while context.log.shards.is_sharded:
         try:
-            await context.log.shards.obeyed(order_key)
+            await context.log.shards.confirm_applied(metadata_key)
             return
         except DistlogError as error:
             if await _pause(context, request):
@@ -132,7 +132,7 @@ async def _repeat(
             raise unknown or error from None
     if not context.log.is_leader or context.log.shards.number:
         # The client's next request to this node must see the change.
-        await refresh_catalogue(context)
+        await refresh_metadata(context)
 
 
 async def require_level(context: KafkaContext, need: Need) -> None:
@@ -148,7 +148,7 @@ async def _catch_up(context: KafkaContext, request: Request) -> None:
     while True:
         try:
             if context.log.shards.number:
-                await confirm_catalogue(context)
+                await confirm_metadata(context)
             return await catch_up(context.log, context.limits.read_timeout_s)
         except NoLeader:
             if not await _pause(context, request):

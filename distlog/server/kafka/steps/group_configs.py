@@ -31,7 +31,7 @@ from distlog.state.groups.limits import SESSIONS
 from distlog.state.groups.timing import KEEP, GroupTiming, TimingTable
 from distlog.state.kinds.groups import TIMINGS
 from distlog.state.kinds.queues import QUEUES
-from distlog.state.queue_catalogue import queue_key
+from distlog.state.metadata.queue_metadata import queue_key
 from distlog.state.queues.settings import CONFIGS, DEAD_LETTER_TOPIC
 
 # Kafka's number for a value that was set for the group.
@@ -108,7 +108,7 @@ async def change_group(
         configs = dict.fromkeys(CONFIGS | TIMING_CONFIGS, "") if replaces else {}
         configs |= _texts(changes)
         store = partial(_store, context, access, name, configs, validate_only)
-        await retry(context, request, access, store, order_key=queue_key(name))
+        await retry(context, request, access, store, metadata_key=queue_key(name))
     except TopicRefused as error:
         code = error.code
         problem = str(error)
@@ -184,7 +184,7 @@ async def _timing_command(
 ) -> ConfigureGroup | None:
     change = GroupTiming(*(_milliseconds(key, configs.get(key)) for key in TIMING_CONFIGS))
     timings = TimingTable()
-    timings.by_name = (await context.log.first_shard.group_settings()).timings
+    timings.by_name = (await context.log.controller_facts.group_settings()).timings
     present = timings.of(name)
     if present.changed(change) == present:
         # AlterConfigs resets the timing of a share group too.  Such a no-op must not need the

@@ -16,7 +16,7 @@ from distlog.server.common.gate import DONE, QUESTIONS_PER_STEP
 from distlog.server.kafka.handling.context import KafkaContext
 from distlog.server.kafka.handling.pacing import paced
 from distlog.server.kafka.handling.request import Request
-from distlog.server.kafka.steps.leadership import confirm_catalogue
+from distlog.server.kafka.steps.leadership import confirm_metadata
 from distlog.server.kafka.steps.permission import refusal_of
 from distlog.server.kafka.steps.topic_ids import name_of, uuid_of
 from distlog.server.kafka.wire.error_codes import Code, metadata_code_of
@@ -73,7 +73,7 @@ async def identified_topics(
     topics = [KnownTopic(None, uuid) for uuid in uuids]
     try:
         if any(name_of(context.log, each.uuid) is None for each in topics):
-            await request.caller.catch_up(confirm_catalogue(context))
+            await request.caller.catch_up(confirm_metadata(context))
         access = request.access()
         async for topic in paced(topics):
             name = name_of(context.log, topic.uuid)
@@ -132,7 +132,7 @@ async def _find_or_create(
     Confirm first that the cluster does not have these topics.
     """
     try:
-        await request.caller.catch_up(confirm_catalogue(context))
+        await request.caller.catch_up(confirm_metadata(context))
         # Catching up may have changed the policy, too.
         access = request.access()
         async for topic in paced(missing):
@@ -168,7 +168,7 @@ async def _create(context: KafkaContext, request: Request, topic: KnownTopic) ->
         async with write_deadline(context.limits.write_timeout_s):
             await context.log.admin.create_topic_by_leader(topic.name)
         # The leader has the topic, and this node will have it soon.
-        await confirm_catalogue(context)
+        await confirm_metadata(context)
     except TopicExists:
         # Another client was faster.
         pass

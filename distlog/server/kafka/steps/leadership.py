@@ -39,11 +39,11 @@ async def leader_code(context: KafkaContext) -> int:
 async def confirm_coordinator(context: KafkaContext) -> None:
     """Return if this node leads shard 0, and is up to date.  Raises NotLeader and NoLeader."""
     if context.log.shards.number:
-        context.log.shards.require_first()
+        context.log.shards.require_controller()
     await confirm_leadership(context.log, context.limits.read_timeout_s)
 
 
-async def confirm_catalogue(context: KafkaContext) -> None:
+async def confirm_metadata(context: KafkaContext) -> None:
     """Return when this node has the current topics, rules, users and quotas.  Raises NoLeader."""
     if context.log.shards.number:
         async with read_deadline(context.limits.read_timeout_s):
@@ -52,10 +52,10 @@ async def confirm_catalogue(context: KafkaContext) -> None:
         await confirm(context.log, context.limits.read_timeout_s)
 
 
-async def refresh_catalogue(context: KafkaContext) -> None:
-    """As `confirm_catalogue`, but go on with this node's own copy if no leader answers."""
+async def refresh_metadata(context: KafkaContext) -> None:
+    """As `confirm_metadata`, but go on with this node's own copy if no leader answers."""
     with suppress(DistlogError):
-        await confirm_catalogue(context)
+        await confirm_metadata(context)
 
 
 async def member_code(context: KafkaContext, group: str, problem: GroupProblem) -> int:

@@ -53,7 +53,7 @@ async def change_topic(
     try:
         if asyncio.get_running_loop().time() > request.began_at_s + timeout_s:
             raise TopicRefused(Code.REQUEST_TIMED_OUT, TOO_MANY)
-        await retry(context, request, access, attempt, is_done, order_key=topic_key(topic))
+        await retry(context, request, access, attempt, is_done, metadata_key=topic_key(topic))
     except TopicRefused as error:
         code = error.code
         problem = str(error)

@@ -73,7 +73,7 @@ def resolve(log: ReplicatedLog, topic: str | bytes, access: Access | None) -> tu
     except DistlogError:
         name = None
     if name is None:
-        # A follower or a further shard may not have applied the creation yet.
+        # A follower or a data shard may not have applied the creation yet.
         is_certain = log.is_leader and not log.shards.number
         return "", Code.UNKNOWN_TOPIC_ID if is_certain else Code.NOT_LEADER_OR_FOLLOWER
     return name, topic_code(name, access)

@@ -483,7 +483,7 @@ spec:
             - --peer-advertise=$(NODE_ID).distlog-s1-nodes.default.svc:8401
             # The same for every pod and every start: the nodes form a cluster once, and rejoin it afterwards.
             - --join=distlog-s1-0.distlog-s1-nodes.default.svc:8400,distlog-s1-1.distlog-s1-nodes.default.svc:8400,distlog-s1-2.distlog-s1-nodes.default.svc:8400
-            # A further shard may always form a group: shard 0 refuses a second group with the same number.
+            # A data shard may always form a group: shard 0 refuses a second group with the same number.
             - --expect=3
             - --shard=1
             - --first-shard=distlog-0.distlog-nodes.default.svc:8401,distlog-1.distlog-nodes.default.svc:8401,distlog-2.distlog-nodes.default.svc:8401
@@ -642,7 +642,7 @@ spec:
             - --peer-advertise=$(NODE_ID).distlog-s2-nodes.default.svc:8401
             # The same for every pod and every start: the nodes form a cluster once, and rejoin it afterwards.
             - --join=distlog-s2-0.distlog-s2-nodes.default.svc:8400,distlog-s2-1.distlog-s2-nodes.default.svc:8400,distlog-s2-2.distlog-s2-nodes.default.svc:8400
-            # A further shard may always form a group: shard 0 refuses a second group with the same number.
+            # A data shard may always form a group: shard 0 refuses a second group with the same number.
             - --expect=3
             - --shard=2
             - --first-shard=distlog-0.distlog-nodes.default.svc:8401,distlog-1.distlog-nodes.default.svc:8401,distlog-2.distlog-nodes.default.svc:8401

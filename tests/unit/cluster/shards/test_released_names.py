@@ -11,15 +11,15 @@ import distlog
 from distlog.cluster.shards.links import Method
 from distlog.offline.journal_survey import operation_json, operation_line
 from distlog.state.commands import (
-    ForgetOrders,
-    Obey,
+    ApplyMetadata,
     RegisterShards,
     RemoveShard,
     ReplaceShards,
     Retire,
+    TruncateMetadata,
     encode_entry,
 )
-from distlog.state.shards.orders import Image, Part, encode_order
+from distlog.state.shards.records import Image, Part, encode_metadata
 from distlog.storage.journal.format import Operation, OperationKind
 from tests.support.entries import CHANGES, REPLACEMENT
 
@@ -70,11 +70,11 @@ def test_inspect_keeps_the_names_of_commands(request):
     records = (*CHANGES, Image(1, CHANGES), Part(b"", True))
     commands = [
         RegisterShards((CHANGES[0].info,)),
-        ForgetOrders(1, 2, 3),
+        TruncateMetadata(1, 2, 3),
         ReplaceShards(REPLACEMENT),
         RemoveShard(1),
         Retire("group"),
-        *(Obey(1, encode_order(2, each)) for each in records),
+        *(ApplyMetadata(1, encode_metadata(2, each)) for each in records),
     ]
     lines = [line for each in commands for line in inspected(each)]
     require_recorded(request, "inspected.txt", lines)

@@ -13,7 +13,7 @@ from distlog.client.transport.attempts import read_error
 from distlog.errors import DistlogError, InvalidRequest, NotAuthorized
 from distlog.security.policy import Permission
 from distlog.server.grpc.work_call import DEAD_LETTER_TOPIC, NAMED_COUNT_MAX
-from distlog.state.dead_letter_gaps import KEEPS_PARTITIONS
+from distlog.state.metadata.dead_letter_gaps import KEEPS_PARTITIONS
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.queues.jobs import TAKES_DEAD
 from tests.support.running import run, run_by

@@ -250,7 +250,9 @@ async def test_leader_of_an_older_release_gets_only_the_commands_that_it_runs(
     node.log._attachment.replica.raft.replicas.levels[node.log.nodes().leader_id] = 3
     assert await node.change("allow") == {Code.NONE}
     assert await node.change("delete") == {Code.NOT_CONTROLLER}
-    assert {each.match_index for each in (await node.log.first_shard.quorum()).members} == {None}
+    assert {each.match_index for each in (await node.log.controller_facts.quorum()).members} == {
+        None
+    }
 
 
 @run_by(at_follower)

@@ -1,4 +1,4 @@
-"""Placement, orders and the leaders' background jobs, each in one situation."""
+"""Placement, metadata records and the leaders' background jobs, each in one situation."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ import pytest
 
 from distlog.cluster.maintenance.archiver import Horizon
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
-from distlog.cluster.shards.issuer import SILENCE_S
+from distlog.cluster.shards.publisher import SILENCE_S
 from distlog.errors import InvalidRequest, NotLeader, OutcomeUnknown, ShardUnavailable
 from distlog.state.commands import ConfigureQueue, StartOnShards
 from distlog.state.configs import NO_CONFIGS, PLACEMENT
 from distlog.state.ids import LOCAL_ID, index_of
 from distlog.state.settings import NO_SETTINGS, SettingsChange
 from distlog.state.shards import table
-from distlog.state.shards.orders import TopicStart
+from distlog.state.shards.records import TopicStart
 from tests.simulation.object_store import tiered
 from tests.simulation.short_journals import LIMITS
 from tests.support.faulty_store import TIERED, FaultyStore
@@ -63,7 +63,7 @@ async def test_silent_shard_gets_no_partitions(shards):
 
 
 @run_by(sharded, 2, node_count=1)
-async def test_further_shard_changes_no_catalogue(shards):
+async def test_data_shard_changes_no_metadata(shards):
     log = await led(shards[1])
     with pytest.raises(NotLeader) as refused:
         await log.users.set(user_with("jane", "secret"))
@@ -87,12 +87,12 @@ async def test_deleted_name_stays_taken_until_its_shard_knows(shards):
 
 @run_by(sharded, 2, node_count=1)
 async def test_full_list_keeps_deletions_and_revocations(shards, *, monkeypatch):
-    monkeypatch.setattr(table, "ORDER_COUNT_MAX", 8)
+    monkeypatch.setattr(table, "PENDING_COUNT_MAX", 8)
     log = await led(shards[0])
     await log.users.set(user_with("jane", "secret"))
     await create(log, "old", "1")
-    orders = shards[0].leader().replica.state_machine.shards.lists[1]
-    await shards.wait_until(lambda: not orders.pending, "an empty list")
+    metadata_log = shards[0].leader().replica.state_machine.shards.metadata_logs[1]
+    await shards.wait_until(lambda: not metadata_log.pending, "an empty list")
     shards[1].kill_all()
     for number in range(20):
         await create(log, f"t{number}")
@@ -101,7 +101,7 @@ async def test_full_list_keeps_deletions_and_revocations(shards, *, monkeypatch)
     with pytest.raises(OutcomeUnknown):
         await log.admin.delete_topic("old")
     report = log.shards.reports()[1]
-    assert report.is_list_full
+    assert report.is_log_full
     assert report.lacks_rights
     assert report.orders_behind <= 9
 
@@ -113,7 +113,7 @@ async def test_full_list_keeps_deletions_and_revocations(shards, *, monkeypatch)
 
 
 @run_by(sharded, 2, node_count=1)
-async def test_full_disk_blocks_no_order(shards):
+async def test_full_disk_blocks_no_metadata(shards):
     log = await led(shards[0])
     other = await led(shards[1])
     await create(log, "events", "1")
@@ -139,7 +139,7 @@ async def test_lag_and_resets_ask_the_owner(shards):
 
 
 @run_by(sharded, 2, replicated_log=tiered.SETTINGS)
-async def test_further_shard_compacts(shards):
+async def test_data_shard_compacts(shards):
     await create(await led(shards[0]), "events", "1", 1, COMPACT, ("segment.ms", "1"))
     await tiered.put(await led(shards[1]), *range(10))
     await asyncio.sleep(tiered.SETTLE_S)
@@ -195,7 +195,7 @@ def test_sweep_by_raft_index_loses_objects(monkeypatch):
 @run_by(sharded, 2, node_count=1)
 async def test_unfinished_removal_advises_the_operator(shards, *, monkeypatch):
     # A real node answers before the deadline of an attempt, which a simulated one does not learn.
-    monkeypatch.setattr("distlog.cluster.shards.shards.ORDER_WAIT_S", 4.0)
+    monkeypatch.setattr("distlog.cluster.shards.shards.APPLY_WAIT_S", 4.0)
     first = await led(shards[0])
     await first.users.set(user_with("jane", "secret"))
     shards.cut(0, 1)

@@ -1,4 +1,4 @@
-"""The parsers of orders, of the checkpoint's sections of shards, and of placements."""
+"""The parsers of metadata records, of the checkpoint's sections of shards, and of placements."""
 
 from __future__ import annotations
 
@@ -8,41 +8,41 @@ from typing import Any
 import msgspec
 
 from distlog.cluster.shards.merging import WaitingGroup
-from distlog.cluster.shards.petitions import Petition
+from distlog.cluster.shards.registration import RegistrationRequest
 from distlog.errors import InvalidRequest
 from distlog.state.kinds.replacing import REPLACE, ReplaceShards
-from distlog.state.shards.orders import Image, Part, decode_order, encode_order
 from distlog.state.shards.placement_text import parse_placement
-from distlog.state.shards.table import RIGHTS, OrderList, ShardTable
+from distlog.state.shards.records import Image, Part, decode_metadata, encode_metadata
+from distlog.state.shards.table import RIGHTS, MetadataLog, ShardTable
 from tests.fuzz.parsers.parser import Parser, changed_bytes, text_field
 from tests.support.entries import CHANGES, REPLACEMENT
 
 
-def read_catalogue(packed: bytes) -> None:
-    fields = dict.fromkeys(Petition.__struct_fields__)
-    fields.update(group=REPLACEMENT.groups[0], catalogue=packed)
-    WaitingGroup(Petition(**fields))
+def read_metadata(packed: bytes) -> None:
+    fields = dict.fromkeys(RegistrationRequest.__struct_fields__)
+    fields.update(group=REPLACEMENT.groups[0], metadata=packed)
+    WaitingGroup(RegistrationRequest(**fields))
 
 
-def order_parsers() -> list[Parser[Any]]:
-    orders = [*CHANGES, Image(1, CHANGES), Part(b"data", is_last=True)]
+def metadata_parsers() -> list[Parser[Any]]:
+    records = [*CHANGES, Image(1, CHANGES), Part(b"data", is_last=True)]
     table = ShardTable()
     table.put(CHANGES[0].info)
-    table.lists[1] = OrderList()
+    table.metadata_logs[1] = MetadataLog()
     table.send(1, CHANGES[0], RIGHTS)
     heads, lists = table.capture()
     return [
         Parser(
-            "catalogue of a petition",
+            "cluster metadata of a registration request",
             [zlib.compress(msgspec.msgpack.encode(CHANGES))],
-            read_catalogue,
+            read_metadata,
             (InvalidRequest,),
             lambda data, source: zlib.compress(changed_bytes(zlib.decompress(data), source)),
         ),
         Parser(
             "order for a shard",
-            [encode_order(7, each) for each in orders],
-            decode_order,
+            [encode_metadata(7, each) for each in records],
+            decode_metadata,
             (ValueError,),
             changed_bytes,
         ),

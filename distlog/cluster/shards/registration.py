@@ -1,6 +1,6 @@
 """How a group that shard 0 refuses asks to be accepted, or learns that it was retired.
 
-A further shard sends these calls, and only to the addresses that it has for shard 0.  So a copy of
+A data shard sends these calls, and only to the addresses that it has for shard 0.  So a copy of
 shard 0 that runs elsewhere, as in a drill, cannot take the shards over.
 """
 
@@ -18,27 +18,28 @@ from distlog.cluster.shards.polls import Poll
 from distlog.cluster.transport.limits import CALL_SIZE_MAX, MIB
 from distlog.cluster.writes import Writes
 from distlog.errors import DistlogError, InvalidRequest
-from distlog.state.catalogue import image_for
 from distlog.state.commands import Retire
-from distlog.state.replacement import Applicant
-from distlog.state.shards.orders import Change, Count, Lineage
+from distlog.state.metadata.changes import image_for
+from distlog.state.metadata.replacement import Registrant
+from distlog.state.shards.records import Change, ClusterIdentity, Count
 
 logger = logging.getLogger("distlog.consensus.shards")
 
 CALL_TIMEOUT_S = 5.0
-# A catalogue must fit the entry of `ReplaceShards`, and compressed, a call.  Both have other parts.
-CATALOGUE_SIZE_MAX = 44 * MIB
+# The metadata must fit the entry of `ReplaceShards`, and compressed, a call.  Both have other
+# parts.
+METADATA_SIZE_MAX = 44 * MIB
 PACKED_SIZE_MAX = CALL_SIZE_MAX - 4 * MIB
 
 
-class Petition(msgspec.Struct, frozen=True):
+class RegistrationRequest(msgspec.Struct, frozen=True):
     """All that `distlog shard replace` must know about a group."""
 
-    group: Applicant
+    group: Registrant
     poll: Poll
-    lineage: Lineage
-    # Its catalogue, from `_pack`, which is decoded only for a plan.
-    catalogue: bytes
+    identity: ClusterIdentity = msgspec.field(name="lineage")
+    # Its cluster metadata, from `_pack`, which is decoded only for a plan.
+    metadata: bytes = msgspec.field(name="catalogue")
     version: Count
     # The newest partition that it has ever heard of.
     newest_id: Count
@@ -46,84 +47,84 @@ class Petition(msgspec.Struct, frozen=True):
     # Partition id -> start offset.
     starts: dict[Count, Count]
 
-    def unpack_catalogue(self) -> bytes:
-        """Return the encoded changes of the catalogue.  Raises InvalidRequest and ValueError."""
-        if not self.catalogue:
+    def unpack_metadata(self) -> bytes:
+        """Return the encoded changes of the metadata.  Raises InvalidRequest and ValueError."""
+        if not self.metadata:
             problem = (
-                f"the catalogue of shard {self.group.info.number} is too large for this command "
-                f"(over {CATALOGUE_SIZE_MAX // MIB} MiB, or {PACKED_SIZE_MAX // MIB} MiB "
+                f"the metadata of shard {self.group.info.number} is too large for this command "
+                f"(over {METADATA_SIZE_MAX // MIB} MiB, or {PACKED_SIZE_MAX // MIB} MiB "
                 "compressed): restore all shards from one backup"
             )
             raise InvalidRequest("shard", problem)
         try:
-            return zlib.decompressobj().decompress(self.catalogue, CATALOGUE_SIZE_MAX)
+            return zlib.decompressobj().decompress(self.metadata, METADATA_SIZE_MAX)
         except zlib.error as error:
             raise ValueError(str(error)) from None
 
 
-ASK_LINEAGE = Method("Lineage", type(None), Lineage)
-PETITION = Method("Petition", Petition, type(None))
+ASK_IDENTITY = Method("Lineage", type(None), ClusterIdentity)
+REGISTER = Method("Petition", RegistrationRequest, type(None))
 
 
-class Petitioner:
+class RegistrationClient:
     """Sends the calls of one group, on its leader."""
 
     def __init__(self, attachment: Attachment, writes: Writes, links: Links) -> None:
         self._attachment = attachment
         self._writes = writes
         self._links = links
-        # The packed catalogue, and the number of the last order in it.
-        self._catalogue = _pack(())
-        self._catalogue_number = 0
-        links.serve(ASK_LINEAGE, self._answer_lineage, is_open=True)
+        # The packed cluster metadata, and the number of the last metadata record in it.
+        self._metadata = _pack(())
+        self._metadata_number = 0
+        links.serve(ASK_IDENTITY, self._answer_identity, is_open=True)
 
-    async def _answer_lineage(self, _origin: Origin, _request: None) -> Lineage:
-        return self._attachment.state.shards.lineage
+    async def _answer_identity(self, _origin: Origin, _request: None) -> ClusterIdentity:
+        return self._attachment.state.shards.identity
 
-    async def ask_lineage(self, shard: int) -> Lineage:
-        """Return the lineage that another shard knows.  Retire this group if it says so."""
-        lineage = await self._links.call(shard, ASK_LINEAGE, None, CALL_TIMEOUT_S)
+    async def ask_identity(self, shard: int) -> ClusterIdentity:
+        """Return the identity that another shard knows.  Retire this group if it says so."""
+        identity = await self._links.call(shard, ASK_IDENTITY, None, CALL_TIMEOUT_S)
         own_id = self._attachment.replica.configuration.cluster_id
-        if own_id in lineage.retired_ids:
+        if own_id in identity.retired_ids:
             logger.error("this group was replaced or removed: stop its nodes group=%s", own_id)
             await self._writes.propose_as_leader(Retire(own_id))
-        return lineage
+        return identity
 
-    async def petition(self, poll: Poll) -> None:
+    async def send_request(self, poll: Poll) -> None:
         """Describe this group to shard 0, which has refused its poll.  Raises nothing."""
         # The next refusal leads to another attempt.
         with suppress(DistlogError):
-            lineage = await self.ask_lineage(0)
+            identity = await self.ask_identity(0)
             # A deposed leader would describe an old state.
             await self._attachment.replica.reads.wait()
-            # The catalogue has the keys of users, which another cluster must not get.
-            if lineage.may_continue(self._attachment.state.shards.lineage):
-                await self._links.call(0, PETITION, self._petition(poll), CALL_TIMEOUT_S)
+            # The cluster metadata has the keys of users, which another cluster must not get.
+            if identity.may_continue(self._attachment.state.shards.identity):
+                await self._links.call(0, REGISTER, self._request(poll), CALL_TIMEOUT_S)
 
-    def _petition(self, poll: Poll) -> Petition:
+    def _request(self, poll: Poll) -> RegistrationRequest:
         state = self._attachment.state
         table = state.shards
-        if table.by_number and table.obeyed != self._catalogue_number:
-            self._catalogue = _pack(image_for(state, 0).changes)
-            self._catalogue_number = table.obeyed
-        is_new = not table.binds(poll.info.number, poll.info.cluster_id)
+        if table.by_number and table.applied != self._metadata_number:
+            self._metadata = _pack(image_for(state, 0).changes)
+            self._metadata_number = table.applied
+        is_new = not table.is_registered(poll.info.number, poll.info.cluster_id)
         partitions = state.partitions() if is_new else ()
         rows = state.transactions.open_rows()
-        group = Applicant(
+        group = Registrant(
             info=poll.info,
             is_new=is_new,
-            obeyed=table.obeyed,
+            applied=table.applied,
             checksum=table.checksum,
             ends={each.partition_id: each.log.next_offset for each in partitions},
             copies=tuple(
                 (row.transactional_id, row.producer_id, row.number, row.began_ms) for row in rows
             ),
         )
-        return Petition(
+        return RegistrationRequest(
             group=group,
             poll=poll,
-            lineage=table.lineage,
-            catalogue=self._catalogue,
+            identity=table.identity,
+            metadata=self._metadata,
             version=table.version,
             newest_id=table.newest_id,
             level=state.level,
@@ -134,7 +135,7 @@ class Petitioner:
 def _pack(changes: tuple[Change, ...]) -> bytes:
     """Encode and compress the changes of an image.  Return no bytes if they are too large."""
     encoded = msgspec.msgpack.encode(changes)
-    if len(encoded) > CATALOGUE_SIZE_MAX:
+    if len(encoded) > METADATA_SIZE_MAX:
         return b""
     packed = zlib.compress(encoded, zlib.Z_BEST_SPEED)
     return packed if len(packed) <= PACKED_SIZE_MAX else b""

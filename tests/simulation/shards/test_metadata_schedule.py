@@ -1,4 +1,4 @@
-"""The copies of the catalogue follow shard 0 under faults, and do not without the rules."""
+"""The copies of the cluster metadata follow shard 0 under faults, and do not without the rules."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from distlog.errors import WrongShard
 from distlog.state import machine
 from distlog.state.kinds.appends import check_append
-from tests.simulation.shards.catalogue_schedule import run_schedule
+from tests.simulation.shards.metadata_schedule import run_schedule
 
 # An ablation must show within this many schedules.
 ATTEMPT_COUNT = 20
@@ -40,7 +40,11 @@ def run_schedules():
     ("rule", "replacement", "violation"),
     [
         ("state.kinds.shards.is_next", lambda *_: True, "a copy equals"),
-        ("cluster.shards.issuer.Issuer.obeyed", lambda *_: asyncio.sleep(0), "after a success"),
+        (
+            "cluster.shards.publisher.MetadataPublisher.confirm_applied",
+            lambda *_: asyncio.sleep(0),
+            "after a success",
+        ),
         ("cluster.writes.may_mean_done", lambda _: False, "after a success"),
     ],
     ids=["number", "wait", "wait of a retry"],

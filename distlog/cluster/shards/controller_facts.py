@@ -1,4 +1,4 @@
-"""The facts of shard 0 that are not in the catalogue, but that Kafka's tools ask any node for."""
+"""The controller's facts outside the cluster metadata, which Kafka's tools ask any node for."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ GROUP_SETTINGS = Method("GroupSettings", type(None), GroupSettings)
 QUORUM = Method("Quorum", type(None), Quorum)
 
 
-class FirstShard:
+class ControllerFacts:
     """Answers from this node's state on shard 0, and asks the leader of shard 0 elsewhere.
 
     The methods raise NoLeader.

@@ -1,6 +1,6 @@
-"""The orders that shard 0 gives to the further shards, and their encoding as MessagePack.
+"""The metadata records that the controller publishes, and their encoding as MessagePack.
 
-An order states a result, which shard 0 has checked.  A shard applies it without a check.
+A metadata record states a result, which shard 0 has checked.  A shard applies it without a check.
 The tags and the order of the fields are part of the replicated format (docs/change/formats.md).
 """
 
@@ -24,18 +24,18 @@ class Stored(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields
 
 
 class ShardInfo(Stored, frozen=True):
-    """The Raft group that a shard's number is bound to."""
+    """The Raft group that is registered under a shard's number."""
 
     number: ShardNumber
-    # After a restore: the name of the backup, until a group from that backup is bound.
+    # After a restore: the name of the backup, until a group from that backup is registered.
     cluster_id: str
     # The id and the peer address of each member.
     nodes: tuple[tuple[str, str], ...] = ()
     # The highest cluster level that all members support.
     level: Count = 0
-    # The group's term divided by TERM_JUMP.  A successor must reach a later era, because Kafka's
-    # clients see the term as the leader epoch.
-    era: Count = 0
+    # The group's term divided by TERM_JUMP.  A successor must reach a later shard epoch, because
+    # Kafka's clients see the term as the leader epoch.
+    epoch: Count = 0
 
 
 def is_backup_name(cluster_id: str) -> bool:
@@ -59,7 +59,7 @@ class PutTopic(Stored, frozen=True, tag=2):
     retention: tuple[Count, Count]
     # The topic's row in the checkpoint's section of settings.
     settings: bytes
-    # Whether a further shard may have archived segments of the topic.
+    # Whether a data shard may have archived segments of the topic.
     was_tiered: bool
 
     @property
@@ -123,7 +123,7 @@ class PutQueueTopic(Stored, frozen=True, tag=21):
 
 
 class PutCursors(Stored, frozen=True, tag=22):
-    """Start or reset a queue in partitions of the shard that gets the order."""
+    """Start or reset a queue in partitions of the shard that gets the metadata record."""
 
     name: str
     # (partition id, offset)
@@ -138,23 +138,23 @@ class DropQueue(Stored, frozen=True, tag=23):
     topic_id: Count
 
 
-class Lineage(Stored, frozen=True, tag=40):
+class ClusterIdentity(Stored, frozen=True, tag=40):
     """The identity of the cluster, which outlasts the replacement of its groups."""
 
-    # The cluster id that shard 0 had when the first further shard came.
+    # The cluster id that shard 0 had when the first data shard came.
     founder_id: str = ""
     # The cluster ids of the groups that were replaced or removed, the oldest first.
     retired_ids: tuple[str, ...] = ()
-    # The era of a new shard.  It is above those of all removed shards, so the eras of one number
-    # always tell which of two groups came later.
-    first_era: Count = 0
+    # The shard epoch of a new shard.  It is above those of all removed shards, so the shard epochs
+    # of one number always tell which of two groups came later.
+    first_epoch: Count = 0
 
-    def retiring(self, cluster_ids: Iterable[str], first_era: int = 0) -> Lineage:
+    def retiring(self, cluster_ids: Iterable[str], first_epoch: int = 0) -> ClusterIdentity:
         retired_ids = tuple(dict.fromkeys((*self.retired_ids, *cluster_ids)))
-        first_era = max(self.first_era, first_era)
-        return Lineage(self.founder_id, retired_ids[-RETIRED_COUNT_MAX:], first_era)
+        first_epoch = max(self.first_epoch, first_epoch)
+        return ClusterIdentity(self.founder_id, retired_ids[-RETIRED_COUNT_MAX:], first_epoch)
 
-    def may_continue(self, other: Lineage) -> bool:
+    def may_continue(self, other: ClusterIdentity) -> bool:
         """Tell whether both belong to one cluster, or one of them has never known a shard."""
         return not self.founder_id or other.founder_id in ("", self.founder_id)
 
@@ -165,14 +165,14 @@ class DropShard(Stored, frozen=True, tag=41):
     number: ShardNumber
 
 
-ShardChange = PutShard | DropShard | Lineage
+ShardChange = PutShard | DropShard | ClusterIdentity
 QueueChange = PutQueue | PutQueueTopic | PutCursors | DropQueue
-# The orders that change the catalogue.
+# The metadata records that change the cluster metadata.
 Change = ShardChange | PutTopic | DropTopic | ChangeRules | PutUser | PutQuota | QueueChange
 
 
 class Image(Stored, frozen=True, tag=7):
-    """Replace the copy of the catalogue, but keep every topic that has a partition here."""
+    """Replace the copy of the cluster metadata, but keep every topic that has a partition here."""
 
     # The shard that receives the image.
     shard: ShardNumber
@@ -180,10 +180,10 @@ class Image(Stored, frozen=True, tag=7):
 
 
 class Part(Stored, frozen=True, tag=8):
-    """A piece of an encoded order that is too large for one entry."""
+    """A piece of an encoded metadata record that is too large for one entry."""
 
     data: bytes
-    # The order takes effect with its last part.
+    # The metadata record takes effect with its last part.
     is_last: bool
 
 
@@ -210,19 +210,21 @@ class CloseCopy(Stored, frozen=True, tag=31):
     is_commit: bool
 
 
-Order = Change | Image | Part | OpenCopy | CloseCopy
+MetadataRecord = Change | Image | Part | OpenCopy | CloseCopy
 
-_decoder: msgspec.msgpack.Decoder[tuple[int, Order]] = msgspec.msgpack.Decoder(tuple[Count, Order])
-
-
-def encode_order(version: int, order: Order) -> bytes:
-    """Encode an order with the version that the copy has after it; 0 keeps the version."""
-    return msgspec.msgpack.encode((version, order))
+_decoder: msgspec.msgpack.Decoder[tuple[int, MetadataRecord]] = msgspec.msgpack.Decoder(
+    tuple[Count, MetadataRecord]
+)
 
 
-def decode_order(data: bytes) -> tuple[int, Order]:
-    """Return the arguments of `encode_order`.  Raises ValueError."""
+def encode_metadata(version: int, record: MetadataRecord) -> bytes:
+    """Encode a metadata record with the version that the copy has after it; 0 keeps the version."""
+    return msgspec.msgpack.encode((version, record))
+
+
+def decode_metadata(data: bytes) -> tuple[int, MetadataRecord]:
+    """Return the arguments of `encode_metadata`.  Raises ValueError."""
     try:
         return _decoder.decode(data)
     except (msgspec.MsgspecError, RecursionError) as error:
-        raise ValueError(f"a malformed order ({error})") from error
+        raise ValueError(f"a malformed metadata record ({error})") from error

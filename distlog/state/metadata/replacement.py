@@ -1,4 +1,4 @@
-"""Mends shard 0's state when a shard, or shard 0 itself, has lost a part of its history.
+"""Repairs the controller's state when a shard, or shard 0 itself, has lost a part of its history.
 
 kinds/replacing.py applies these steps in one command.  The functions that change nothing also tell
 the operator beforehand what the command will do.
@@ -9,19 +9,19 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from distlog.state.groups.stored import CommittedOffset
-from distlog.state.shards.orders import (
+from distlog.state.metadata.transaction_copies import apply_and_publish, transaction_key
+from distlog.state.shards.records import (
     CloseCopy,
     Count,
     DropTopic,
-    Order,
+    MetadataRecord,
     ShardInfo,
     Stored,
-    decode_order,
+    decode_metadata,
 )
-from distlog.state.shards.table import NEXT_IMAGE, OrderList
+from distlog.state.shards.table import NEXT_IMAGE, MetadataLog
 from distlog.state.tables import State
 from distlog.state.transaction_commands import EndTransaction
-from distlog.state.transaction_copies import apply_with_orders, transaction_key
 from distlog.state.transactions.table import Transaction, TransactionState
 
 # The generation of a consumer group rises by this much when its members are removed, so that a
@@ -29,14 +29,14 @@ from distlog.state.transactions.table import Transaction, TransactionState
 GENERATION_JUMP = 1000
 
 
-class Applicant(Stored, frozen=True):
-    """A Raft group that asks to be a further shard.  It applies no order while it waits."""
+class Registrant(Stored, frozen=True):
+    """A Raft group that asks to be a data shard.  It applies no metadata record while it waits."""
 
     info: ShardInfo
     # False if the group is that shard already, and only shard 0 is new.
     is_new: bool
-    # Its last applied order, and the checksum up to it.
-    obeyed: Count
+    # Its last applied metadata record, and the checksum up to it.
+    applied: Count
     checksum: Count
     # Partition id -> the highest committed offset that stays valid: a new group's high watermark.
     # A running group leaves out the partitions whose records the offsets have counted.
@@ -51,47 +51,47 @@ class Applicant(Stored, frozen=True):
         return self.is_new or bool(self.ends)
 
 
-# --- Orders --------------------------------------------------------------------------------------
+# --- Metadata records ----------------------------------------------------------------------------
 
 
-def is_in_step(state: State, group: Applicant) -> bool:
-    """Tell whether the shard's list continues the orders that a group has applied."""
-    orders = state.shards.lists.get(group.info.number)
-    return orders is not None and orders.checksum_at(group.obeyed) == group.checksum
+def is_in_step(state: State, group: Registrant) -> bool:
+    """Tell whether the shard's log continues the metadata records that a group has applied."""
+    log = state.shards.metadata_logs.get(group.info.number)
+    return log is not None and log.checksum_at(group.applied) == group.checksum
 
 
-def _pending_orders(state: State, shard: int) -> list[Order]:
-    orders = state.shards.lists.get(shard, OrderList())
-    return [decode_order(encoded)[1] for encoded, _ in orders.pending]
+def _pending_records(state: State, shard: int) -> list[MetadataRecord]:
+    log = state.shards.metadata_logs.get(shard, MetadataLog())
+    return [decode_metadata(encoded)[1] for encoded, _ in log.pending]
 
 
 def pending_deletions(state: State, shard: int) -> set[int]:
-    """Return the ids of the topics that a shard's pending orders delete."""
-    return {each.topic_id for each in _pending_orders(state, shard) if isinstance(each, DropTopic)}
+    """Return the ids of the topics that a shard's pending metadata records delete."""
+    return {each.topic_id for each in _pending_records(state, shard) if isinstance(each, DropTopic)}
 
 
-def restart_list(state: State, group: Applicant) -> None:
-    """Give a shard a list that continues the orders of a group, and ends its transactions.
+def restart_log(state: State, group: Registrant) -> None:
+    """Give a shard a metadata log that continues a group's records, and ends its transactions.
 
     The caller must add an image.
     """
     table = state.shards
     shard = group.info.number
-    old = table.lists.get(shard, OrderList())
+    old = table.metadata_logs.get(shard, MetadataLog())
     ends = _ends_of_copies(state, group)
-    orders = OrderList(group.obeyed, group.checksum, awaited=dict.fromkeys(old.awaited, NEXT_IMAGE))
+    log = MetadataLog(group.applied, group.checksum, awaited=dict.fromkeys(old.awaited, NEXT_IMAGE))
     if is_in_step(state, group):
-        for encoded, _ in old.pending[group.obeyed - old.forgotten :]:
-            orders.append(encoded)
-    table.lists[shard] = orders
-    for order in ends:
-        table.send(shard, order, transaction_key(order.transactional_id))
+        for encoded, _ in old.pending[group.applied - old.truncated :]:
+            log.append(encoded)
+    table.metadata_logs[shard] = log
+    for record in ends:
+        table.send(shard, record, transaction_key(record.transactional_id))
 
 
 # --- Transactions --------------------------------------------------------------------------------
 
 
-def transactions_to_abort(state: State, group: Applicant) -> list[Transaction]:
+def transactions_to_abort(state: State, group: Registrant) -> list[Transaction]:
     """Return the open transactions that write to the shard, or commit offsets of lost records."""
     table = state.transactions
     shard = group.info.number
@@ -105,13 +105,13 @@ def transactions_to_abort(state: State, group: Applicant) -> list[Transaction]:
     ]
 
 
-def abort_transactions(state: State, group: Applicant) -> None:
+def abort_transactions(state: State, group: Registrant) -> None:
     for row in transactions_to_abort(state, group):
         abort = EndTransaction(row.producer, is_commit=False, forced_number=row.number)
-        apply_with_orders(state, abort)
+        apply_and_publish(state, abort)
 
 
-def torn_transactions(state: State, group: Applicant) -> set[str]:
+def torn_transactions(state: State, group: Registrant) -> set[str]:
     """Return the ids of the transactions of which readers may see only a part."""
     if is_in_step(state, group) and not group.is_new:
         return set()
@@ -121,12 +121,12 @@ def torn_transactions(state: State, group: Applicant) -> set[str]:
     return {each.transactional_id for each in ends if (each.producer_id, each.number) not in whole}
 
 
-def _pending_ends(state: State, group: Applicant) -> list[CloseCopy]:
-    orders = _pending_orders(state, group.info.number)
-    return [each for each in orders if isinstance(each, CloseCopy)]
+def _pending_ends(state: State, group: Registrant) -> list[CloseCopy]:
+    log = _pending_records(state, group.info.number)
+    return [each for each in log if isinstance(each, CloseCopy)]
 
 
-def _ends_of_copies(state: State, group: Applicant) -> list[CloseCopy]:
+def _ends_of_copies(state: State, group: Registrant) -> list[CloseCopy]:
     """Return an end for each copy: a commit if shard 0 still knows of it, or else an abort."""
     pending = set(_pending_ends(state, group))
     ends = []
@@ -154,7 +154,7 @@ def readers_of(state: State, shard: int) -> list[str]:
     return sorted({name for name, _ in state.groups.readers(_topics_on(state, shard))})
 
 
-def lowered_offsets(state: State, name: str, group: Applicant) -> Iterator[CommittedOffset]:
+def lowered_offsets(state: State, name: str, group: Registrant) -> Iterator[CommittedOffset]:
     """Yield the new offsets of a consumer group where it has read records that are lost."""
     for each in sorted(state.groups.offsets_of(name)):
         topic = state.topic_by_id(each.topic_id)
@@ -166,7 +166,7 @@ def lowered_offsets(state: State, name: str, group: Applicant) -> Iterator[Commi
             yield each._replace(offset=end, leader_epoch=-1)
 
 
-def rewind_readers(state: State, group: Applicant) -> None:
+def rewind_readers(state: State, group: Registrant) -> None:
     """Make the consumer groups read all records that a new group will take.
 
     Members must join again, or they would read on from their own positions, and commit those.

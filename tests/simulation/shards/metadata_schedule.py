@@ -1,4 +1,4 @@
-"""A seeded schedule that changes the catalogue and writes records, on three shards under faults.
+"""A seeded schedule that changes metadata and writes records, on three shards under faults.
 
 The lists are short and the parts small, so that lists fill up, and images come in several parts.
 """
@@ -13,13 +13,13 @@ import pytest
 
 from distlog.errors import DistlogError, InvalidRequest, TopicExists, TopicNotFound, UserNotFound
 from distlog.security.policy import Permission
-from distlog.state.catalogue import image_for
-from distlog.state.commands import Append, ChangeQuota, Obey
+from distlog.state.commands import Append, ApplyMetadata, ChangeQuota
 from distlog.state.ids import shard_of
 from distlog.state.machine import StateMachine
+from distlog.state.metadata.changes import image_for
 from distlog.state.quotas import QuotaEntity
 from distlog.state.shards import table
-from distlog.state.shards.orders import PutShard, PutTopic, PutUser
+from distlog.state.shards.records import PutShard, PutTopic, PutUser
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.faults import Faults
 from tests.support.simulated_cluster import PowerCut
@@ -45,13 +45,13 @@ def run_schedule(seed: int) -> Counter[str]:
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(StateMachine, "__init__", watched)
-        patch.setattr(table, "ORDER_COUNT_MAX", 16)
+        patch.setattr(table, "PENDING_COUNT_MAX", 16)
         patch.setattr(table, "PART_SIZE_MAX", 400)
         sharded(schedule.run, 3, seed=seed)
     return schedule.counts
 
 
-def catalogue_of(state):
+def metadata_of(state):
     return {each for each in image_for(state, 0).changes if not isinstance(each, PutShard)}
 
 
@@ -59,11 +59,13 @@ class Schedule:
     def __init__(self):
         self.counts = Counter()
         self._violations = []
-        # (shard, order number) -> the catalogue of shard 0 after that order.
+        # (shard, metadata record number) -> the cluster metadata of shard 0 after that metadata
+        # record.
         self._expected = {}
-        # Shard -> the newest order that any of its nodes has applied, and the copy after it.
+        # Shard -> the newest metadata record that any of its nodes has applied, and the copy after
+        # it.
         self._copies = {}
-        # Shard -> its orders so far, by number.
+        # Shard -> its metadata records so far, by number.
         self._orders = {1: {}, 2: {}}
         # (partition id, offset) -> the acknowledged value.
         self._written = {}
@@ -91,21 +93,23 @@ class Schedule:
 
     def progressed(self, state):
         shards = state.shards
-        catalogue = catalogue_of(state)
-        for shard, orders in shards.lists.items():
-            if orders.needs_image:
+        metadata = metadata_of(state)
+        for shard, metadata_log in shards.metadata_logs.items():
+            if metadata_log.needs_image:
                 self.counts["orders left out"] += 1
             else:
-                self._expected.setdefault((shard, orders.issued), catalogue)
-            if orders.pending:
-                self._orders[shard][orders.issued], _ = orders.pending[-1]
+                self._expected.setdefault((shard, metadata_log.published), metadata)
+            if metadata_log.pending:
+                self._orders[shard][metadata_log.published], _ = metadata_log.pending[-1]
         if shards.number == 0:
             return
-        expected = self._expected.get((shards.number, shards.obeyed), catalogue)
-        self._require(catalogue == expected, "a copy equals the catalogue at its order number")
+        expected = self._expected.get((shards.number, shards.applied), metadata)
+        self._require(
+            metadata == expected, "a copy equals the cluster metadata at its metadata record number"
+        )
         self.counts["parts"] += bool(shards.parts)
-        if shards.obeyed > self._copies.get(shards.number, (0,))[0]:
-            self._copies[shards.number] = shards.obeyed, catalogue
+        if shards.applied > self._copies.get(shards.number, (0,))[0]:
+            self._copies[shards.number] = shards.applied, metadata
 
     def _require(self, holds, invariant):
         if not holds:
@@ -113,7 +117,7 @@ class Schedule:
             self._over.set()
 
     def _require_on(self, shards, kind, name, holds):
-        """Check the row with this name, or None, in the newest copy of each further shard."""
+        """Check the row with this name, or None, in the newest copy of each data shard."""
         for shard in filter(None, shards):
             _, copy = self._copies[shard]
             row = next((each for each in copy if type(each) is kind and each.name == name), None)
@@ -124,12 +128,12 @@ class Schedule:
         shards = self._shards
         await shards.ready()
         first = shards[0].leader().replica.state_machine
-        lists = first.shards.lists.values()
+        lists = first.shards.metadata_logs.values()
         await shards.wait_until(lambda: not any(each.pending for each in lists), "empty lists")
         for group in shards:
             await led(group)
             state = group.leader().replica.state_machine
-            assert catalogue_of(state) == catalogue_of(first)
+            assert metadata_of(state) == metadata_of(first)
             assert {each.shard for each in state.partitions()} <= {group.shard}
             for (partition_id, offset), value in self._written.items():
                 if partition := state.partition_by_id(partition_id):
@@ -162,9 +166,9 @@ class Schedule:
         self._over.set()
 
     async def _repeat_an_order(self):
-        """Propose an earlier order again, as a leader with a late reply would."""
+        """Propose an earlier metadata record again, as a leader with a late reply would."""
         shard = self._random.choice(list(self._orders))
-        command = Obey(*self._random.choice(list(self._orders[shard].items())))
+        command = ApplyMetadata(*self._random.choice(list(self._orders[shard].items())))
         with suppress(*FAILURES):
             await self._ask(shard, lambda log: log.writes.execute(lambda: command))
 

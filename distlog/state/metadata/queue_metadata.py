@@ -1,4 +1,4 @@
-"""Queues in the catalogue: the orders that shard 0 gives about them, and their effect.
+"""Queues in the cluster metadata: their metadata records, and the effect of these.
 
 Every shard knows each queue's settings and topics, but has positions only in its own partitions.
 The `announce_` functions do nothing in a cluster without shards.
@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from distlog.state.queues.table import Position, StoredQueue
-from distlog.state.shards.orders import (
+from distlog.state.shards.records import (
     DropQueue,
     Image,
     PutCursors,
@@ -27,7 +27,7 @@ FROM_BEGINNING = TopicStart()
 
 
 def queue_key(name: str) -> str:
-    """Return the key of a queue's settings and topics.  No order with this key is binding."""
+    """Return the key of a queue's settings and topics.  No client waits for this key."""
     return f"queue {name}"
 
 
@@ -64,14 +64,14 @@ def put_cursors(
 
 
 def announce_settings(state: State, name: str) -> None:
-    if state.shards.lists:
-        order = PutQueue(name, tuple(state.queues.by_name[name].configs.items()))
-        state.shards.announce(order, queue_key(name))
+    if state.shards.metadata_logs:
+        record = PutQueue(name, tuple(state.queues.by_name[name].configs.items()))
+        state.shards.announce(record, queue_key(name))
 
 
 def announce_topics(state: State, name: str, topics: Iterable[Topic]) -> None:
     """Announce those of the topics that a queue does not read yet.  Call this before it begins."""
-    if state.shards.lists:
+    if state.shards.metadata_logs:
         known = {each.topic_id for each in topics_of(state, state.queues.by_name[name])}
         for topic_id in sorted({each.topic_id for each in topics} - known):
             state.shards.announce(PutQueueTopic(name, topic_id, FROM_BEGINNING), queue_key(name))
@@ -80,9 +80,9 @@ def announce_topics(state: State, name: str, topics: Iterable[Topic]) -> None:
 def drop_everywhere(state: State, name: str, topic: Topic | None) -> None:
     """Delete a queue on all shards, or only its progress in a topic."""
     topics = topics_of(state, state.queues.by_name[name]) if topic is None else [topic]
-    order = DropQueue(name, 0 if topic is None else topic.topic_id)
-    state.shards.announce(order, progress_key(name), binding=shards_of(topics), is_forced=True)
-    apply_order(state, order)
+    record = DropQueue(name, 0 if topic is None else topic.topic_id)
+    state.shards.announce(record, progress_key(name), awaited_by=shards_of(topics), is_forced=True)
+    apply_record(state, record)
 
 
 def image_of_queues(state: State) -> Iterator[QueueChange]:
@@ -105,14 +105,14 @@ def prepare_for_image(state: State, image: Image) -> None:
             del state.queues.by_name[name]
 
 
-def apply_order(state: State, order: QueueChange) -> None:
-    """Apply an order.  It may name a queue or a topic that a full list has left out."""
-    if isinstance(order, PutQueue):
-        state.queues.by_name.setdefault(order.name, StoredQueue()).configs = dict(order.configs)
-    queue = state.queues.by_name.get(order.name)
+def apply_record(state: State, record: QueueChange) -> None:
+    """Apply a metadata record.  It may name a queue or a topic that a full log has left out."""
+    if isinstance(record, PutQueue):
+        state.queues.by_name.setdefault(record.name, StoredQueue()).configs = dict(record.configs)
+    queue = state.queues.by_name.get(record.name)
     if queue is None:
         return
-    match order:
+    match record:
         case PutQueueTopic(_, topic_id, start) if state.topic_by_id(topic_id):
             queue.starts[topic_id] = start
             queue.started_index = state.last_applied_index

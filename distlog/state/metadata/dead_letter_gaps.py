@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from distlog.errors import InvalidRequest
 from distlog.state.configs import GROWS_FOR_DEAD_LETTERS, TRIMS_FINISHED
-from distlog.state.queue_catalogue import shards_of, topics_of
+from distlog.state.metadata.queue_metadata import shards_of, topics_of
 from distlog.state.queues.settings import DEAD_LETTER_TOPIC
 from distlog.state.tables import State
 from distlog.state.topics import Topic

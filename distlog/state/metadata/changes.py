@@ -1,6 +1,6 @@
-"""Turns shard 0's catalogue into orders, and applies these orders on the further shards.
+"""Turns the controller's changes into metadata records, and applies them on the data shards.
 
-A command that changes the catalogue ends with one of the `announce_` functions.
+A command that changes the cluster metadata ends with one of the `announce_` functions.
 They do nothing in a cluster without shards.
 """
 
@@ -10,19 +10,19 @@ from collections.abc import Iterator, Sequence
 from typing import assert_never
 
 from distlog.security.policy import NO_POLICY, Rule
-from distlog.state import queue_catalogue
 from distlog.state.access import decode_change, decode_user, encode_change, encode_user
 from distlog.state.ids import rank_of, shard_of
+from distlog.state.metadata import queue_metadata
 from distlog.state.quotas import NO_RATES, QuotaEntity
 from distlog.state.settings import TopicConfiguration, decode_settings_rows, encode_settings_row
-from distlog.state.shards.orders import (
+from distlog.state.shards.records import (
     Change,
     ChangeRules,
+    ClusterIdentity,
     DropQueue,
     DropShard,
     DropTopic,
     Image,
-    Lineage,
     PutCursors,
     PutQueue,
     PutQueueTopic,
@@ -43,58 +43,62 @@ from distlog.storage.segment_files import SegmentLimits
 def announce_topic(state: State, topic: Topic) -> None:
     """Announce a topic that is new, or has new partitions or settings."""
     shards = state.shards
-    if not shards.lists:
+    if not shards.metadata_logs:
         return
     if any(topic.shards) and topic.settings.tiering is not None:
         shards.tiered_ids.add(topic.topic_id)
-    shards.announce(_topic_order(state, topic), topic_key(topic.name), binding=topic.shards)
+    shards.announce(_topic_record(state, topic), topic_key(topic.name), awaited_by=topic.shards)
 
 
 def announce_deletion(state: State, topic: Topic) -> None:
-    if state.shards.lists:
-        order = DropTopic(topic.topic_id)
-        state.shards.announce(order, topic_key(topic.name), binding=topic.shards, is_forced=True)
+    if state.shards.metadata_logs:
+        record = DropTopic(topic.topic_id)
+        state.shards.announce(
+            record, topic_key(topic.name), awaited_by=topic.shards, is_forced=True
+        )
         for shard in filter(None, topic.shards):
-            orders = state.shards.lists[shard]
-            orders.awaited[deleted_key(topic.topic_id)] = orders.issued
+            log = state.shards.metadata_logs[shard]
+            log.awaited[deleted_key(topic.topic_id)] = log.published
 
 
 def announce_rules(state: State, added: Sequence[Rule], removed: Sequence[Rule]) -> None:
-    if state.shards.lists:
-        order = ChangeRules(encode_change(added, removed))
-        state.shards.announce(order, RIGHTS, binding=state.shards.lists)
+    if state.shards.metadata_logs:
+        record = ChangeRules(encode_change(added, removed))
+        state.shards.announce(record, RIGHTS, awaited_by=state.shards.metadata_logs)
 
 
 def announce_user(state: State, name: str) -> None:
     """Announce a user that was added, changed or removed."""
-    if state.shards.lists:
-        state.shards.announce(_user_order(state, name), RIGHTS, binding=state.shards.lists)
+    if state.shards.metadata_logs:
+        state.shards.announce(
+            _user_record(state, name), RIGHTS, awaited_by=state.shards.metadata_logs
+        )
 
 
 def announce_quota(state: State, entity: QuotaEntity) -> None:
-    if state.shards.lists:
-        state.shards.announce(_quota_order(state, entity), QUOTAS)
+    if state.shards.metadata_logs:
+        state.shards.announce(_quota_record(state, entity), QUOTAS)
 
 
 def image_for(state: State, shard: int) -> Image:
-    """Return the whole catalogue, or this shard's copy of it, as an order for `shard`."""
+    """Return the whole cluster metadata, or this shard's copy of it, as an image for `shard`."""
     return Image(shard, tuple(_changes(state)))
 
 
 def _changes(state: State) -> Iterator[Change]:
     yield from map(PutShard, state.shards.by_number.values())
-    yield state.shards.lineage
+    yield state.shards.identity
     yield ChangeRules(encode_change(state.policy.rules, ()))
     for user in state.users.all():
-        yield _user_order(state, user.name)
+        yield _user_record(state, user.name)
     for entity in state.quotas.rates:
-        yield _quota_order(state, entity)
+        yield _quota_record(state, entity)
     for topic in state.topics():
-        yield _topic_order(state, topic)
-    yield from queue_catalogue.image_of_queues(state)
+        yield _topic_record(state, topic)
+    yield from queue_metadata.image_of_queues(state)
 
 
-def _topic_order(state: State, topic: Topic) -> PutTopic:
+def _topic_record(state: State, topic: Topic) -> PutTopic:
     return PutTopic(
         name=topic.name,
         partition_ids=tuple(each.partition_id for each in topic.partitions),
@@ -105,25 +109,25 @@ def _topic_order(state: State, topic: Topic) -> PutTopic:
     )
 
 
-def _user_order(state: State, name: str) -> PutUser:
+def _user_record(state: State, name: str) -> PutUser:
     user = state.users.find(name)
     return PutUser(name, b"" if user is None else encode_user(user))
 
 
-def _quota_order(state: State, entity: QuotaEntity) -> PutQuota:
+def _quota_record(state: State, entity: QuotaEntity) -> PutQuota:
     write_rate, read_rate, time_share = state.quotas.rates.get(entity, NO_RATES)
     return PutQuota(entity.subject, entity.client_id, (write_rate, read_rate, time_share))
 
 
-# --- The further shards --------------------------------------------------------------------------
+# --- The data shards -----------------------------------------------------------------------------
 
 
-def conflict_of(state: State, order: object) -> str:
-    """Return why an order would hide records of this shard, or "".
+def conflict_of(state: State, record: object) -> str:
+    """Return why a metadata record would hide records of this shard, or "".
 
-    Only a shard 0 that has lost a part of its history gives such an order.
+    Only a shard 0 that has lost a part of its history gives such a metadata record.
     """
-    for change in order.changes if isinstance(order, Image) else (order,):
+    for change in record.changes if isinstance(record, Image) else (record,):
         if not isinstance(change, PutTopic):
             continue
         for topic in state.topic_by_name(change.name), state.topic_by_id(change.topic_id):
@@ -132,17 +136,17 @@ def conflict_of(state: State, order: object) -> str:
     return ""
 
 
-def _continues(order: PutTopic, topic: Topic) -> bool:
-    """Tell whether an order describes this topic, with at least its partitions."""
+def _continues(record: PutTopic, topic: Topic) -> bool:
+    """Tell whether a metadata record describes this topic, with at least its partitions."""
     ids = tuple(each.partition_id for each in topic.partitions)
-    return order.name == topic.name and order.partition_ids[: len(ids)] == ids
+    return record.name == topic.name and record.partition_ids[: len(ids)] == ids
 
 
 def apply_change(state: State, change: Change) -> None:
-    """Apply an order without a conflict, and notify the listeners of the changed table."""
+    """Apply a metadata record without a conflict, and notify the listeners of the changed table."""
     _apply(state, change)
     match change:
-        case PutShard() | DropShard() | Lineage():
+        case PutShard() | DropShard() | ClusterIdentity():
             state.shards.changed.notify()
         case ChangeRules():
             state.policy_changed.notify()
@@ -158,8 +162,8 @@ def apply_image(state: State, image: Image) -> None:
     is_first = image.shard != state.shards.number
     listed = {each.topic_id: each for each in image.changes if isinstance(each, PutTopic)}
     for topic in list(state.topics()):
-        order = listed.get(topic.topic_id)
-        is_current = order is not None and _continues(order, topic)
+        record = listed.get(topic.topic_id)
+        is_current = record is not None and _continues(record, topic)
         if is_first or not (is_current or topic.own_partitions):
             state.delete_topic(topic)
     state.shards.number = image.shard
@@ -168,7 +172,7 @@ def apply_image(state: State, image: Image) -> None:
     state.quotas.rates = {}
     for user in state.users.all():
         state.users.remove(user.name, ())
-    queue_catalogue.prepare_for_image(state, image)
+    queue_metadata.prepare_for_image(state, image)
     for change in image.changes:
         _apply(state, change)
     state.policy_changed.notify()
@@ -183,8 +187,8 @@ def _apply(state: State, change: Change) -> None:
             state.shards.by_number[info.number] = info
         case DropShard(number):
             state.shards.by_number.pop(number, None)
-        case Lineage():
-            state.shards.lineage = change
+        case ClusterIdentity():
+            state.shards.identity = change
         case PutTopic():
             _put_topic(state, change)
         case DropTopic(topic_id):
@@ -200,25 +204,25 @@ def _apply(state: State, change: Change) -> None:
         case PutQuota(subject, client_id, rates):
             state.quotas.change(QuotaEntity(subject, client_id), rates)
         case PutQueue() | PutQueueTopic() | PutCursors() | DropQueue():
-            queue_catalogue.apply_order(state, change)
+            queue_metadata.apply_record(state, change)
         case _:
             assert_never(change)
 
 
-def _put_topic(state: State, order: PutTopic) -> None:
+def _put_topic(state: State, record: PutTopic) -> None:
     shards = state.shards
     table = state.topic_table
-    (settings,) = decode_settings_rows([order.settings]).values()
-    limits = SegmentLimits(*order.limits)
-    configuration = TopicConfiguration(limits, Retention(*order.retention), settings)
-    topic = state.topic_by_id(order.topic_id)
-    if topic is None and shards.number == shard_of(order.topic_id) == 0:
+    (settings,) = decode_settings_rows([record.settings]).values()
+    limits = SegmentLimits(*record.limits)
+    configuration = TopicConfiguration(limits, Retention(*record.retention), settings)
+    topic = state.topic_by_id(record.topic_id)
+    if topic is None and shards.number == shard_of(record.topic_id) == 0:
         # A recovered shard 0 regains a topic.  There, checkpoints expect files for partition 0.
-        topic = table.create(order.topic_id, order.name, limits, state.last_applied_index)
+        topic = table.create(record.topic_id, record.name, limits, state.last_applied_index)
     elif topic is None:
-        topic = table.create_empty(order.topic_id, order.name, configuration)
+        topic = table.create_empty(record.topic_id, record.name, configuration)
     table.configure(topic, configuration)
-    table.add_partitions(topic, order.partition_ids[topic.partition_count :], shards.number)
-    shards.newest_id = max(shards.newest_id, order.partition_ids[-1], key=rank_of)
-    if order.was_tiered:
-        shards.tiered_ids.add(order.topic_id)
+    table.add_partitions(topic, record.partition_ids[topic.partition_count :], shards.number)
+    shards.newest_id = max(shards.newest_id, record.partition_ids[-1], key=rank_of)
+    if record.was_tiered:
+        shards.tiered_ids.add(record.topic_id)

@@ -1,4 +1,4 @@
-"""On the leader of a further shard: fetches the orders of shard 0, and proposes them."""
+"""On the leader of a data shard: fetches the metadata records of shard 0, and proposes them."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from distlog.base.throttle import Throttle
 from distlog.cluster.maintenance.job import Job
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.links import Links
-from distlog.cluster.shards.petitions import Petitioner
-from distlog.cluster.shards.polls import FIRST_FLAGS, ORDERS, POLL_WAIT_S, Orders, Poll, own_info
+from distlog.cluster.shards.polls import FIRST_FLAGS, POLL, POLL_WAIT_S, Poll, PollReply, own_info
+from distlog.cluster.shards.registration import RegistrationClient
 from distlog.cluster.shards.usage import Usage
 from distlog.cluster.writes import Writes
 from distlog.errors import (
@@ -22,9 +22,9 @@ from distlog.errors import (
     StorageFull,
     UpgradeNeeded,
 )
-from distlog.state.commands import Obey
+from distlog.state.commands import ApplyMetadata
 from distlog.state.levels import SHARDING
-from distlog.state.shards.orders import decode_order
+from distlog.state.shards.records import decode_metadata
 
 logger = logging.getLogger("distlog.consensus.shards")
 
@@ -37,8 +37,8 @@ LOG_INTERVAL_S = 60.0
 PASSING_S = 5.0
 
 
-class Obedience:
-    """The end of the polls on a further shard."""
+class MetadataFetcher:
+    """The end of the polls on a data shard."""
 
     def __init__(
         self,
@@ -48,11 +48,11 @@ class Obedience:
         links: Links,
         clock: Clock,
         shared_settings: Callable[[], dict[str, str]],
-        petitioner: Petitioner,
+        registration: RegistrationClient,
         usage: Callable[[], Usage],
     ) -> None:
         self._usage = usage
-        self._petitioner = petitioner
+        self._registration = registration
         self._number = number
         self._attachment = attachment
         self._writes = writes
@@ -61,14 +61,14 @@ class Obedience:
         self._shared_settings = shared_settings
         self._job = Job(clock, interval_s=0.0)
         self._throttle = Throttle(LOG_INTERVAL_S)
-        # Why this leader applies no orders although shard 0 answers, or "".
+        # Why this leader applies no metadata records although shard 0 answers, or "".
         self.problem = ""
         # The bytes of all partitions, which take too long to count for each poll.
         self._size = 0
         self._size_due_at = 0.0
 
     def tick(self) -> None:
-        """Call it while this node leads a further shard."""
+        """Call it while this node leads a data shard."""
         self._job.tick(self._run)
 
     def stop(self) -> None:
@@ -82,7 +82,7 @@ class Obedience:
                 await self._poll_once()
             except (InvalidRequest, UpgradeNeeded) as error:
                 self._report(error.problem if isinstance(error, InvalidRequest) else str(error))
-                await self._petitioner.petition(self._poll())
+                await self._registration.send_request(self._poll())
                 await asyncio.sleep(REFUSED_DELAY_S)
             except (StorageFull, DescriptorsExhausted) as error:
                 is_own = self._attachment.replica.space.refuses_writes
@@ -103,17 +103,17 @@ class Obedience:
             await level.await_reports(level.lacking(SHARDING.level))
         self._attachment.require_leadership()
         poll = self._poll()
-        reply = await self._links.call(0, ORDERS, poll, POLL_TIMEOUT_S)
-        lineage = self._attachment.state.shards.lineage
-        is_foreign = lineage.founder_id not in ("", reply.founder_id)
-        if is_foreign or reply.cluster_id in lineage.retired_ids:
+        reply = await self._links.call(0, POLL, poll, POLL_TIMEOUT_S)
+        identity = self._attachment.state.shards.identity
+        is_foreign = identity.founder_id not in ("", reply.founder_id)
+        if is_foreign or reply.cluster_id in identity.retired_ids:
             problem = (
                 f"the group {reply.cluster_id} is not this shard's shard 0: check --first-shard"
             )
             raise InvalidRequest("shard", problem)
         if self._attachment.leading_term() < reply.term_min:
             self._attachment.replica.jump_to(reply.term_min)
-        elif reply.orders is None:
+        elif reply.records is None:
             await self._confirm_difference(poll)
         else:
             await self._propose(_commands(poll, reply))
@@ -126,7 +126,7 @@ class Obedience:
             self._size_due_at = now + POLL_WAIT_S
             self._size = sum(each.size for each in state.partitions())
         has_data = (
-            state.shards.obeyed > 0
+            state.shards.applied > 0
             or len(state.topics()) > 1
             or state.has_access_control
             or any(each.log.next_offset for each in state.partitions())
@@ -135,7 +135,7 @@ class Obedience:
         return Poll(
             info=own_info(self._number, replica, self._links),
             term=replica.raft.term,
-            obeyed=state.shards.obeyed,
+            applied=state.shards.applied,
             checksum=state.shards.checksum,
             size=self._size,
             has_data=has_data,
@@ -150,14 +150,14 @@ class Obedience:
     async def _confirm_difference(self, poll: Poll) -> None:
         """Raise InvalidRequest, unless the poll was only out of date."""
         await self._attachment.replica.reads.wait()
-        if self._attachment.state.shards.obeyed == poll.obeyed:
+        if self._attachment.state.shards.applied == poll.applied:
             problem = (
-                f"shard {self._number} has applied other orders than shard 0 lists, so one of the "
-                "two was set back: see `distlog shard list`"
+                f"shard {self._number} has applied other metadata than shard 0 has published, so "
+                "one of the two was rolled back: see `distlog shard list`"
             )
             raise InvalidRequest("shard", problem)
 
-    async def _propose(self, commands: list[Obey]) -> None:
+    async def _propose(self, commands: list[ApplyMetadata]) -> None:
         """Propose the commands together, and raise the first error."""
         proposed = []
         try:
@@ -174,7 +174,7 @@ class Obedience:
         is_reached = not self._links.problem(0)
         if is_reached and self._throttle.allows(self._clock.monotonic(), error.reason):
             logger.warning(
-                "this shard waits for orders from shard 0: see the problem shard=%d problem=%s",
+                "this shard waits for cluster metadata: see the problem shard=%d problem=%s",
                 self._number,
                 error,
             )
@@ -183,18 +183,21 @@ class Obedience:
         self.problem = problem
         if self._throttle.allows(self._clock.monotonic(), problem):
             logger.error(
-                "this shard gets no orders from shard 0: see the problem shard=%d problem=%s",
+                "this shard gets no cluster metadata: see the problem shard=%d problem=%s",
                 self._number,
                 problem,
             )
 
 
-def _commands(poll: Poll, reply: Orders) -> list[Obey]:
+def _commands(poll: Poll, reply: PollReply) -> list[ApplyMetadata]:
     """Return the commands for a reply.  Raises InvalidRequest if they would stop the nodes."""
-    orders = reply.orders or []
+    records = reply.records or []
     try:
-        for order in orders:
-            decode_order(order)
+        for record in records:
+            decode_metadata(record)
     except ValueError as error:
-        raise InvalidRequest("order", f"shard 0 has sent {error}: upgrade this shard") from None
-    return [Obey(number, each, reply.level) for number, each in enumerate(orders, poll.obeyed + 1)]
+        raise InvalidRequest("metadata", f"shard 0 has sent {error}: upgrade this shard") from None
+    return [
+        ApplyMetadata(number, each, reply.level)
+        for number, each in enumerate(records, poll.applied + 1)
+    ]

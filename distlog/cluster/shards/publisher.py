@@ -1,4 +1,4 @@
-"""On the leader of shard 0: registers shards, hands out their orders, and waits for them."""
+"""On the leader of shard 0: registers shards, publishes metadata, and waits for it."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from distlog.base.runtime import Clock
 from distlog.cluster.maintenance.job import Job
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.links import Links, Origin
-from distlog.cluster.shards.polls import POLL_WAIT_S, Orders, Poll, Progress, own_info
+from distlog.cluster.shards.polls import POLL_WAIT_S, Poll, PollReply, Progress, own_info
 from distlog.cluster.shards.usage import Usage
 from distlog.cluster.writes import Writes
 from distlog.errors import DistlogError, InvalidRequest, OutcomeUnknown, UpgradeNeeded
-from distlog.state.commands import ForgetOrders, RegisterShards
+from distlog.state.commands import RegisterShards, TruncateMetadata
 from distlog.state.kinds.shards import check_register
 from distlog.state.levels import SHARDING
-from distlog.state.shards.orders import is_backup_name
-from distlog.state.shards.table import RIGHTS, OrderList
+from distlog.state.shards.records import is_backup_name
+from distlog.state.shards.table import RIGHTS, MetadataLog
 from distlog.state.tables import TERM_JUMP
 
 logger = logging.getLogger("distlog.consensus.shards")
@@ -39,16 +39,16 @@ REPLY_SIZE_TARGET = 1 << 20
 
 
 class ShardReport(NamedTuple):
-    """A further shard, as the leader of shard 0 knows it."""
+    """A data shard, as the leader of shard 0 knows it."""
 
-    orders_behind: int
+    metadata_lag: int
     is_silent: bool
-    # Why the shard applies no orders, or "".
+    # Why the shard applies no metadata records, or "".
     problem: str
     # The bytes of its partitions; None until it has reported them to this leader.
     size: int | None
     usage: Usage
-    is_list_full: bool
+    is_log_full: bool
     # Whether a change of users or rules has not reached the shard.
     lacks_rights: bool
     # The flags that should be the same as on shard 0, but differ.
@@ -57,19 +57,19 @@ class ShardReport(NamedTuple):
 
 @dataclass(slots=True)
 class _Contact:
-    """This leader's memory of the polls for one list."""
+    """This leader's memory of the polls for one log."""
 
-    orders: OrderList
+    log: MetadataLog
     heard_at: float
-    # A lower bound of the orders that the shard has applied.
-    obeyed: int
+    # A lower bound of the metadata records that the shard has applied.
+    applied: int
     # The newest poll.
     poll: Poll | None = None
-    # Whether the shard has applied an order that the list has never had.
+    # Whether the shard has applied a metadata record that the log has never had.
     is_ahead: bool = False
 
 
-class Issuer:
+class MetadataPublisher:
     """The end of the polls on shard 0."""
 
     def __init__(
@@ -100,53 +100,53 @@ class Issuer:
         self._contacts.clear()
 
     @property
-    def _lists(self) -> dict[int, OrderList]:
-        return self._attachment.state.shards.lists
+    def _logs(self) -> dict[int, MetadataLog]:
+        return self._attachment.state.shards.metadata_logs
 
     def _contact(self, shard: int) -> _Contact:
-        orders = self._lists[shard]
+        log = self._logs[shard]
         contact = self._contacts.get(shard)
-        # The acknowledgements of an earlier group do not count for the list of its successor.
-        if contact is None or contact.orders is not orders:
-            contact = _Contact(orders, self._clock.monotonic(), orders.forgotten)
+        # The acknowledgements of an earlier group do not count for the log of its successor.
+        if contact is None or contact.log is not log:
+            contact = _Contact(log, self._clock.monotonic(), log.truncated)
             self._contacts[shard] = contact
         return contact
 
     # --- Polls -----------------------------------------------------------------------------------
 
-    async def answer(self, origin: Origin, poll: Poll) -> Orders:
-        """Register the caller if it is new, note its progress, and return its next orders."""
+    async def answer(self, origin: Origin, poll: Poll) -> PollReply:
+        """Register the caller if it is new, note its progress, and return its next metadata."""
         self._check_caller(origin, poll)
-        if origin.shard not in self._lists:
+        if origin.shard not in self._logs:
             await self._register(poll)
         elif self._is_from_own_backup(origin):
-            await self._bind(poll, are_restored=True)
-        era = self._attachment.state.shards.by_number[origin.shard].era
-        if poll.info.era < era:
-            return self._reply([], term_min=era * TERM_JUMP)
+            await self._store_registration(poll, are_restored=True)
+        epoch = self._attachment.state.shards.by_number[origin.shard].epoch
+        if poll.info.epoch < epoch:
+            return self._reply([], term_min=epoch * TERM_JUMP)
         contact = self._contact(origin.shard)
-        orders = contact.orders
+        log = contact.log
         self._note(contact, poll)
-        if poll.obeyed == orders.issued:
+        if poll.applied == log.published:
             await self._progress.until(
-                lambda: orders.issued > poll.obeyed or not self._attachment.is_leader, POLL_WAIT_S
+                lambda: log.published > poll.applied or not self._attachment.is_leader, POLL_WAIT_S
             )
-        if not continues(orders, poll):
+        if not continues(log, poll):
             # A deposed leader lacks the orders of its successor.
             await self._attachment.replica.reads.wait()
         self._attachment.require_leadership()
-        if continues(orders, poll):
-            return self._reply(_after(orders, poll.obeyed))
-        if poll.obeyed >= orders.forgotten:
+        if continues(log, poll):
+            return self._reply(_after(log, poll.applied))
+        if poll.applied >= log.truncated:
             contact.is_ahead = True
         return self._reply(None)
 
-    def _reply(self, orders: list[bytes] | None, term_min: int = 0) -> Orders:
-        return Orders(
+    def _reply(self, records: list[bytes] | None, term_min: int = 0) -> PollReply:
+        return PollReply(
             cluster_id=self._attachment.replica.configuration.cluster_id,
             level=self._attachment.state.level,
-            orders=orders,
-            founder_id=self._attachment.state.shards.lineage.founder_id,
+            records=records,
+            founder_id=self._attachment.state.shards.identity.founder_id,
             term_min=term_min,
         )
 
@@ -155,25 +155,28 @@ class Issuer:
         own = own_info(0, self._attachment.replica, self._links)
         is_itself = (poll.info.number, poll.info.cluster_id) == (origin.shard, origin.cluster_id)
         if origin.shard == 0 or not is_itself:
-            raise InvalidRequest("shard", "a further shard can ask only for its own orders")
-        binding = RegisterShards((own, poll.info), are_restored=self._is_from_own_backup(origin))
-        if refused := check_register(self._attachment.state, binding):
+            raise InvalidRequest("shard", "a data shard can ask only for its own metadata")
+        awaited_by = RegisterShards((own, poll.info), are_restored=self._is_from_own_backup(origin))
+        if refused := check_register(self._attachment.state, awaited_by):
             raise refused
         table = self._attachment.state.shards
-        if origin.cluster_id in table.lineage.retired_ids:
+        if origin.cluster_id in table.identity.retired_ids:
             raise InvalidRequest("shard", f"the group {origin.cluster_id} was removed")
-        # A bound group learns of a new shard 0 only by its orders.
-        if origin.shard not in table.lists and origin.first_cluster_id not in ("", own.cluster_id):
+        # A registered group learns of a new shard 0 only by its metadata records.
+        if origin.shard not in table.metadata_logs and origin.controller_id not in (
+            "",
+            own.cluster_id,
+        ):
             problem = (
-                f"shard {origin.shard} belongs to cluster {origin.first_cluster_id}, not to "
+                f"shard {origin.shard} belongs to cluster {origin.controller_id}, not to "
                 f"{own.cluster_id}: check --first-shard"
             )
             raise InvalidRequest("shard", problem)
 
     def _is_from_own_backup(self, origin: Origin) -> bool:
-        """Tell whether a group was restored from this shard's backup, and its number is unbound."""
+        """Tell whether a group was restored from this shard's backup, and its number is free."""
         info = self._attachment.state.shards.by_number.get(origin.shard)
-        backup = origin.first_cluster_id
+        backup = origin.controller_id
         return info is not None and info.cluster_id == backup and is_backup_name(backup)
 
     async def _register(self, poll: Poll) -> None:
@@ -187,13 +190,13 @@ class Issuer:
                 "data directories, or, if shard 0 has lost its history, see `distlog shard list`"
             )
             raise InvalidRequest("shard", problem)
-        await self._bind(poll, are_restored=False)
+        await self._store_registration(poll, are_restored=False)
 
-    async def _bind(self, poll: Poll, *, are_restored: bool) -> None:
+    async def _store_registration(self, poll: Poll, *, are_restored: bool) -> None:
         self.require_alike(poll)
         own = own_info(0, self._attachment.replica, self._links)
-        era = max(poll.info.era, self._attachment.state.shards.lineage.first_era)
-        info = poll.info if are_restored else replace(poll.info, era=era)
+        epoch = max(poll.info.epoch, self._attachment.state.shards.identity.first_epoch)
+        info = poll.info if are_restored else replace(poll.info, epoch=epoch)
         command = RegisterShards((own, info), may_add=not are_restored, are_restored=are_restored)
         await self._writes.execute(lambda: command)
         logger.info("registered a shard shard=%d group=%s", poll.info.number, poll.info.cluster_id)
@@ -215,20 +218,20 @@ class Issuer:
         # A shard that was rolled back has a lower term, and must still be heard.
         if contact.poll is None or poll.term >= contact.poll.term or poll.problem:
             contact.poll = poll
-        if poll.obeyed > contact.obeyed and continues(contact.orders, poll):
-            contact.obeyed = poll.obeyed
+        if poll.applied > contact.applied and continues(contact.log, poll):
+            contact.applied = poll.applied
             self._progress.notify()
 
     async def _store_reports(self) -> None:
-        """Drop the applied orders, and store the members that have changed."""
+        """Drop the applied metadata records, and store the members that have changed."""
         # The next round tries again.
         with suppress(DistlogError):
-            contacts = {shard: self._contact(shard) for shard in self._lists}
+            contacts = {shard: self._contact(shard) for shard in self._logs}
             for shard, contact in contacts.items():
-                checksum = contact.orders.checksum_at(contact.obeyed)
-                if checksum is not None and contact.obeyed > contact.orders.forgotten:
-                    forget = ForgetOrders(shard, contact.obeyed, checksum)
-                    await self._writes.propose_as_leader(forget)
+                checksum = contact.log.checksum_at(contact.applied)
+                if checksum is not None and contact.applied > contact.log.truncated:
+                    truncate = TruncateMetadata(shard, contact.applied, checksum)
+                    await self._writes.propose_as_leader(truncate)
             infos = [own_info(0, self._attachment.replica, self._links)]
             infos += [each.poll.info for each in contacts.values() if each.poll]
             stored = self._attachment.state.shards.by_number
@@ -238,21 +241,21 @@ class Issuer:
     # --- Progress --------------------------------------------------------------------------------
 
     def awaited(self, key: str) -> list[int]:
-        """Return the shards that may not have applied a binding order with this key."""
+        """Return the shards that may not have applied an awaited metadata record with this key."""
         return [
             shard
-            for shard, orders in self._lists.items()
-            if orders.awaited.get(key, 0) > self._contact(shard).obeyed
+            for shard, log in self._logs.items()
+            if log.awaited.get(key, 0) > self._contact(shard).applied
         ]
 
-    async def obeyed(self, key: str, timeout_s: float) -> None:
+    async def confirm_applied(self, key: str, timeout_s: float) -> None:
         """Wait until no shard is `awaited`.  Raises OutcomeUnknown, which names the shards."""
-        # Later orders with the same key do not prolong the wait.
-        needed = {shard: self._lists[shard].awaited[key] for shard in self.awaited(key)}
+        # Later metadata records with the same key do not prolong the wait.
+        needed = {shard: self._logs[shard].awaited[key] for shard in self.awaited(key)}
 
         def missing() -> list[int]:
             awaited = self.awaited(key)
-            return [each for each in awaited if self._contact(each).obeyed < needed.get(each, 0)]
+            return [each for each in awaited if self._contact(each).applied < needed.get(each, 0)]
 
         if not needed:
             return
@@ -265,78 +268,78 @@ class Issuer:
             raise _not_applied(key, shards)
 
     async def spread(self) -> None:
-        """Give the shards that are in reach a moment to apply all orders so far."""
+        """Give the shards that are in reach a moment to apply all metadata records so far."""
         needed = [
-            (self._contact(shard), orders.issued)
-            for shard, orders in self._lists.items()
+            (self._contact(shard), log.published)
+            for shard, log in self._logs.items()
             if not self.is_silent(shard) and self._links.view(shard).leader_id
         ]
         await self._progress.until(
-            lambda: all(contact.obeyed >= number for contact, number in needed), SPREAD_WAIT_S
+            lambda: all(contact.applied >= number for contact, number in needed), SPREAD_WAIT_S
         )
 
     def is_silent(self, shard: int) -> bool:
-        """Tell whether a further shard has stopped polling, or obeying."""
-        if shard not in self._lists or not self._attachment.is_leader:
+        """Tell whether a data shard has stopped polling, or applying metadata records."""
+        if shard not in self._logs or not self._attachment.is_leader:
             return False
         contact = self._contact(shard)
         is_stuck = contact.poll is not None and bool(contact.poll.problem)
         return is_stuck or self._is_unheard(contact)
 
     @property
-    def is_set_back(self) -> bool:
-        """Tell whether a poll has shown that shard 0 has lost orders."""
-        return any(self._contact(shard).is_ahead for shard in self._lists)
+    def is_rolled_back(self) -> bool:
+        """Tell whether a poll has shown that shard 0 has lost metadata records."""
+        return any(self._contact(shard).is_ahead for shard in self._logs)
 
-    def has_fallen_back(self, shard: int) -> bool:
-        """Tell whether a further shard has lost orders that it had applied."""
+    def has_rolled_back(self, shard: int) -> bool:
+        """Tell whether a data shard has lost metadata records that it had applied."""
         contact = self._contact(shard)
         poll = contact.poll
         if poll is None or not poll.problem or self._is_unheard(contact):
             return False
-        return poll.obeyed < contact.orders.forgotten
+        return poll.applied < contact.log.truncated
 
     def _is_unheard(self, contact: _Contact) -> bool:
         return self._clock.monotonic() - contact.heard_at > SILENCE_S
 
     def usage(self, shard: int) -> Usage:
-        """Return the last report of a further shard's space and writes, unless it is outdated."""
-        if shard not in self._lists or not self._attachment.is_leader:
+        """Return the last report of a data shard's space and writes, unless it is outdated."""
+        if shard not in self._logs or not self._attachment.is_leader:
             return Usage()
         contact = self._contact(shard)
         return Usage() if contact.poll is None or self._is_unheard(contact) else contact.poll.usage
 
     def reports(self) -> dict[int, ShardReport]:
-        """Describe each further shard.  The result is empty unless this node leads shard 0."""
+        """Describe each data shard.  The result is empty unless this node leads shard 0."""
         if not self._attachment.is_leader:
             return {}
-        return {shard: self._report(shard) for shard in sorted(self._lists)}
+        return {shard: self._report(shard) for shard in sorted(self._logs)}
 
     def _report(self, shard: int) -> ShardReport:
         contact = self._contact(shard)
         poll = contact.poll
         return ShardReport(
-            orders_behind=contact.orders.issued - contact.obeyed,
+            metadata_lag=contact.log.published - contact.applied,
             is_silent=self._is_unheard(contact),
             problem=poll.problem if poll else "",
             size=poll.size if poll else None,
             usage=self.usage(shard),
-            is_list_full=contact.orders.is_full,
+            is_log_full=contact.log.is_full,
             lacks_rights=shard in self.awaited(RIGHTS),
             differing_flags=self._differing_flags(poll) if poll else (),
         )
 
 
-def continues(orders: OrderList, poll: Poll) -> bool:
-    """Tell whether a list continues the orders that its shard has applied."""
-    return orders.checksum_at(poll.obeyed) == poll.checksum
+def continues(log: MetadataLog, poll: Poll) -> bool:
+    """Tell whether a log continues the metadata records that its shard has applied."""
+    return log.checksum_at(poll.applied) == poll.checksum
 
 
-def _after(orders: OrderList, number: int) -> list[bytes]:
-    first = number - orders.forgotten
+def _after(log: MetadataLog, number: int) -> list[bytes]:
+    first = number - log.truncated
     found = []
     size = 0
-    for encoded, _ in orders.pending[first : first + REPLY_COUNT_MAX]:
+    for encoded, _ in log.pending[first : first + REPLY_COUNT_MAX]:
         found.append(encoded)
         size += len(encoded)
         if size >= REPLY_SIZE_TARGET:
