@@ -15,6 +15,7 @@ import msgspec
 from distlog.backup.manifest import Manifest, state_key
 from distlog.backup.repository import Contents, Repository
 from distlog.base.object_store.interface import is_damage
+from distlog.base.shard_roles import CONTROLLER
 from distlog.errors import ObjectStoreFailed
 from distlog.state.commands import Entry
 from distlog.state.kinds.shards import ApplyMetadata
@@ -32,7 +33,7 @@ def metadata_log_for(
     """
     manifest = contents.manifest
     table = ShardTable()
-    if contents.shard and 0 in manifest.saved:
+    if contents.shard != CONTROLLER and 0 in manifest.saved:
         try:
             table.restore(
                 (), repository.contents(manifest, 0).image.sections.get(METADATA_LOGS, ())

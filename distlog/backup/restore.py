@@ -27,6 +27,7 @@ from distlog.backup.selection import selected, with_marks, with_replacements
 from distlog.base.disk import Disk
 from distlog.base.display import size_text
 from distlog.base.object_store.interface import Chunks, ObjectStore, is_damage
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.snapshot.new_history import begin_history
 from distlog.errors import DataDirectoryUnusable, InvalidRequest, ObjectStoreFailed
 from distlog.state.archive import Archive, encode_archives
@@ -162,7 +163,9 @@ def restore(
                 local_size=sum(each.size for each in local),
                 archived_size=sum(each.size for each in archived),
                 # Only shard 0 aborts; its metadata records do the rest.
-                aborted_count=0 if contents.shard else machine.transactions.open_count,
+                aborted_count=0
+                if contents.shard != CONTROLLER
+                else machine.transactions.open_count,
                 tiered_topics=tuple(each.name for each in topics if each.settings.tiering),
                 expiring_topics=tuple(
                     each.name

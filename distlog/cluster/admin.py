@@ -7,6 +7,7 @@ from contextlib import suppress
 
 import msgspec
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.peers import Peers
 from distlog.cluster.raft.messages import DELEGATED_SIZE_MAX
 from distlog.cluster.raft.read_index import no_leader
@@ -221,10 +222,10 @@ class ClusterAdmin:
 
         Raises the errors of `create_topic`, and OutcomeUnknown if the leader changes.
         """
-        if self._shards.number == 0:
+        if self._shards.is_controller:
             await self._by_leader(CreateDefaultTopic(name))
             return
-        await self._shards.links.call(0, CREATE_DEFAULT_TOPIC, name, FORWARD_TIMEOUT_S)
+        await self._shards.links.call(CONTROLLER, CREATE_DEFAULT_TOPIC, name, FORWARD_TIMEOUT_S)
         await self._see_change()
 
     async def open_producer_by_leader(self) -> int:

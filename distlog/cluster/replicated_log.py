@@ -24,6 +24,7 @@ from typing import Any
 
 from distlog.base.listeners import Listeners
 from distlog.base.runtime import Clock, Worker
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.admin import ClusterAdmin
 from distlog.cluster.coordinators.access import ReplicatedPolicy, ReplicatedUsers
 from distlog.cluster.coordinators.group_coordinator import GroupCoordinator
@@ -211,7 +212,9 @@ class ReplicatedLog:
     def _make_coordinators(self) -> tuple[GroupCoordinator, TransactionCoordinator]:
         attachment = self._attachment
         writes = self.writes
-        leading_term = self._controller_term if self.shards.number else attachment.leading_term
+        leading_term = (
+            self._controller_term if self.shards.is_data_shard else attachment.leading_term
+        )
         groups = GroupCoordinator(
             clock=self.clock,
             propose=writes.propose,
@@ -340,7 +343,7 @@ class ReplicatedLog:
             self.shards.meter.tick()
             if self.shards.is_sharded:
                 self.shards.tick()
-            if self.shards.number == 0:
+            if self.shards.is_controller:
                 self.groups.tick()
                 self.transactions.tick()
             else:
@@ -462,7 +465,7 @@ class ReplicatedLog:
         """
         found = {self.shards.number: self.nodes()}
         is_lost = self.is_cut_off or self.links.is_silent(0)
-        has_lost_first = is_lost and not self.links.view(0).leader_id
+        has_lost_first = is_lost and not self.links.view(CONTROLLER).leader_id
         for shard in self._attachment.state.shards.by_number.keys() - found.keys():
             view = self.links.last_led_view(shard) if has_lost_first else self.links.view(shard)
             members = tuple(
@@ -514,7 +517,11 @@ class ReplicatedLog:
         )
         closed_because = self.shards.closed_because
         if closed_because and readiness.is_ready:
-            cause = (self.links.problem(0) or self.shards.problem) if self.shards.number else ""
+            cause = (
+                (self.links.problem(CONTROLLER) or self.shards.problem)
+                if self.shards.is_data_shard
+                else ""
+            )
             problem = f"{closed_because}; shard 0: {cause}" if cause else closed_because
             return Readiness("forming", False, problem)
         return readiness

@@ -76,7 +76,7 @@ class ConsolePort:
             node_id, log, gate, services, node.relay, is_read_only=config.console_read_only
         )
         scanner = Scanner(log, interfaces.worker, services.limits.read_timeout_s)
-        if log.shards.number:
+        if log.shards.is_data_shard:
             ReadsForController(log).serve()
         admits_anonymous = config.tls_cert is None or config.client_certificates != REQUIRED
         sessions = Sessions(node_id, gate, clock, limits, admits_anonymous=admits_anonymous)

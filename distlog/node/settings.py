@@ -11,6 +11,7 @@ from distlog.base.disk import Disk
 from distlog.base.object_store.interface import ObjectStore
 from distlog.base.programs import Programs
 from distlog.base.runtime import Clock, Network, Worker
+from distlog.base.shard_roles import CONTROLLER
 from distlog.base.tracing.spans import NO_TRACER, Tracer
 from distlog.cluster.discovery.backend import Backend
 from distlog.cluster.discovery.dns import AskNode, Resolve
@@ -176,9 +177,13 @@ def stored_configuration(settings: NodeSettings, directory: DataDirectory) -> Co
     """
     voters = directory.voters
     cluster_id = directory.cluster_id
-    has_shard = cluster_id is not None or directory.shard != 0
+    has_shard = cluster_id is not None or directory.shard != CONTROLLER
     if has_shard and directory.shard != settings.shard:
-        flags = f"with --shard {directory.shard}" if directory.shard else "without --shard"
+        flags = (
+            f"with --shard {directory.shard}"
+            if directory.shard != CONTROLLER
+            else "without --shard"
+        )
         raise ConfigurationInvalid(
             key="--shard",
             problem=(

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from distlog.base.disk import Disk
+from distlog.base.shard_roles import CONTROLLER
 from distlog.errors import (
     CorruptCheckpoint,
     DataDirectoryUnusable,
@@ -117,7 +118,9 @@ class DirectorySurvey:
 
     @property
     def is_sharded(self) -> bool:
-        return bool(self.shard or self.shards.metadata_logs or any(self.placement.values()))
+        return bool(
+            self.shard != CONTROLLER or self.shards.metadata_logs or any(self.placement.values())
+        )
 
     def all_faults(self) -> list[Fault]:
         journal = self.journal.faults if self.journal else []

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import NamedTuple
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.records.partitions import TopicPartition
 from distlog.security.policy import NO_POLICY, Policy
 from distlog.state.configuration import Configuration
@@ -42,7 +43,7 @@ class PartitionImage(NamedTuple):
         """
         if self.mark != EMPTY_MARK:
             return True
-        return self.name.partition == 0 and shard_of(self.partition_id) == 0
+        return self.name.partition == 0 and shard_of(self.partition_id) == CONTROLLER
 
 
 class ForeignImage(NamedTuple):

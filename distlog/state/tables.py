@@ -182,7 +182,7 @@ class State:
 
     def new_ids(self, count: int) -> Sequence[int]:
         """Return ids for `count` new logs (ids.py)."""
-        base = self.last_applied_index + (LOCAL_ID if self.shards.number else 0)
+        base = self.last_applied_index + (LOCAL_ID if self.shards.is_data_shard else 0)
         first = self._id_count
         self._id_count += count
         return [base + (number << PARTITION_ID_SHIFT) for number in range(first, first + count)]

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import timedelta
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.errors import InvalidRequest
 from distlog.state.ids import SHARD_COUNT_MAX
 from distlog.testing.supervisor import Supervisor
@@ -232,7 +233,7 @@ class Cluster:
         elif len(self.shards) > 1:
             # Otherwise a single node does not open its peer port.
             own["bootstrap"] = "true"
-        if shard:
+        if shard != CONTROLLER:
             first = (self._address(each, "peer_listen") for each in self.shards[0])
             own["shard"] = str(shard)
             own["first_shard"] = ",".join(first)
@@ -284,7 +285,7 @@ def cluster(node_count: int = 3, *, shards: int = 1, **settings: Setting) -> Ite
 
 
 def _names(shard: int, node_count: int) -> tuple[str, ...]:
-    prefix = f"s{shard}" if shard else ""
+    prefix = f"s{shard}" if shard != CONTROLLER else ""
     return tuple(f"{prefix}n{number}" for number in range(1, node_count + 1))
 
 

@@ -16,6 +16,7 @@ from grpc.aio import AioRpcError
 from distlog.api.log.v1 import log_pb2
 from distlog.base.addresses import address_text, host_and_port
 from distlog.base.runtime import resolve
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cli.common.arguments import server_addresses
 from distlog.cli.common.connecting import tls_credentials_of
 from distlog.client import Client
@@ -95,7 +96,7 @@ async def _ask_hosts(routing: Routing, address: str) -> list[tuple[str, str]]:
         finally:
             await node.close()
         # A data shard names the old shard 0 until `distlog shard replace 0`.
-        return place, "" if answer.shard else answer.cluster_id
+        return place, "" if answer.shard != CONTROLLER else answer.cluster_id
 
     return await asyncio.gather(*map(ask, places))
 

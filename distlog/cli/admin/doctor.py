@@ -14,6 +14,7 @@ import json
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cli.common.arguments import add_server_argument, server_addresses
 from distlog.cli.common.connecting import connected
 from distlog.errors import (
@@ -149,7 +150,7 @@ async def examine_nodes(routing: Routing, first: list[str]) -> list[Finding]:
         for address, result in results.items()
         if isinstance(result, TokenKeyMissing)
     )
-    if routing.shard:
+    if routing.shard != CONTROLLER:
         return [*keyless, *examine_shard(routing.shard, survey, problems)]
     leader_address = addresses.get(survey.status.leader_id)
     groups, queues = await groups_and_queues(routing, leader_address)

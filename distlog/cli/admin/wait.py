@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from distlog.base.addresses import DEFAULT_SERVERS, SERVER_VARIABLE, tls_variable
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cli.common.arguments import TLS_FILES, add_timeout_argument, count, server_addresses
 from distlog.cli.common.connecting import WaitNotice, identity_of
 from distlog.errors import DistlogError, NoLeader, ShardUnavailable
@@ -99,7 +100,9 @@ async def wait_for_leader(
                 for member in status.members
                 if member.address
             )
-            agreeing = voting(agreement([each for each in statuses if each.is_ready or not shard]))
+            agreeing = voting(
+                agreement([each for each in statuses if each.is_ready or shard == CONTROLLER])
+            )
             if agreeing and len(agreeing) >= (expected or voter_count(agreeing[0])):
                 leader = agreeing[0]
                 # Wait for the same result twice, so that it is final.
@@ -113,7 +116,7 @@ async def wait_for_leader(
                 answers = answers or f"no node at --server knows the nodes of shard {shard}"
                 problem = NoLeader(problem=answers, retry_delay_s=1.0)
                 if time.monotonic() >= deadline:
-                    raise ShardUnavailable(answers, 1.0, shard) if shard else problem
+                    raise ShardUnavailable(answers, 1.0, shard) if shard != CONTROLLER else problem
                 waiting.failed(problem)
             await asyncio.sleep(PAUSE_S)
 

@@ -31,6 +31,7 @@ from distlog.base.disk import RealDisk
 from distlog.base.display import count_text, printable, size_text
 from distlog.base.object_store.interface import is_damage
 from distlog.base.object_store.urls import open_store
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cli.backup.command import (
     add_backup_argument,
     fields_of,
@@ -131,7 +132,7 @@ def run(namespace: argparse.Namespace) -> int:
     start = [*start_command(config), "--bootstrap"]
     if config.object_store:
         start += ["--object-store", config.object_store]
-    if shard:
+    if shard != CONTROLLER:
         start += ["--shard", str(shard), "--first-shard", "PEER_ADDRESS_OF_RESTORED_SHARD_0"]
     fields = {"backup": fields_of(manifest), **asdict(restored)}
     what = f"backup {manifest.name} ({summary_of(manifest)})"

@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 from random import Random
 from typing import TYPE_CHECKING, Any
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cli.common.arguments import server_addresses
 from distlog.cli.common.terminal import print_note, print_waiting
 from distlog.errors import ConfigurationInvalid, DistlogError, NoLeader, Unreachable
@@ -73,14 +74,15 @@ async def connected_to_shard(
 
         known = routing_of(client).shards
         shard = namespace.shard
-        if shard and shard not in known.by_number:
+        is_data_shard = shard not in (None, CONTROLLER)
+        if is_data_shard and shard not in known.by_number:
             problem = f"there is no shard {shard}: see `distlog shard list`"
             raise ConfigurationInvalid("--shard", problem)
         given = {known.at[each] for each in server_addresses(namespace) if each in known.at}
         if shard is None and changes_members and given and 0 not in given:
             problem = f"is required, because --server names nodes of shard {min(given)}"
             raise ConfigurationInvalid("--shard", problem)
-        yield at_shard(client, shard) if shard else client
+        yield at_shard(client, shard) if is_data_shard else client
 
 
 async def print_action(

@@ -10,6 +10,7 @@ import shlex
 from random import SystemRandom
 
 from distlog.base.display import count_text
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cli.common.terminal import add_yes_argument, is_confirmed
 from distlog.cli.offline.move_journal import add_journal_dir_argument
 from distlog.cli.offline.rejoin import moment
@@ -85,7 +86,8 @@ def run(namespace: argparse.Namespace) -> int:
             print("\n".join(lines))
     print(f"the replaced files of cluster {done.old_cluster_id} are in {done.backup_path}")
     journal = f" --journal-dir {shlex.quote(done.journal_dir)}" if done.journal_dir else ""
-    shard = f" --shard {done.shard} --first-shard HOST:PORT" if done.shard else ""
+    is_data_shard = done.shard not in (None, CONTROLLER)
+    shard = f" --shard {done.shard} --first-shard HOST:PORT" if is_data_shard else ""
     print(
         f"start it with: distlog serve --node-id {done.node_id} --data-dir {path}{journal} "
         f"--bootstrap{shard}"

@@ -13,6 +13,7 @@ from random import SystemRandom
 from typing import TYPE_CHECKING
 
 from distlog.base.display import count_text
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cli.common.terminal import ProgressBar, add_yes_argument, is_confirmed
 from distlog.cli.offline.move_journal import add_journal_dir_argument
 
@@ -98,7 +99,7 @@ def report(path: str, done: Rejoining) -> list[str]:
             "mounted disk, or without the flag"
         )
     # Without the flag, the command would remove the node of that name from shard 0.
-    member = f"{done.node_id} --shard {done.shard}" if done.shard else done.node_id
+    member = f"{done.node_id} --shard {done.shard}" if done.shard != CONTROLLER else done.node_id
     return [
         *lines,
         f"the replaced files are in {done.backup_path}: remove them when the node has caught up",

@@ -35,6 +35,7 @@ from typing import Any
 import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
+from distlog.base.shard_roles import CONTROLLER
 from distlog.client.consuming.job import (
     ACCEPT,
     ACCEPTED,
@@ -595,7 +596,7 @@ class QueueSession:
 
     def _gives_up(self, stream: QueueStream, error: DistlogError, outage_s: float) -> bool:
         """Tell whether the error of one stream ends the worker."""
-        if stream.shard and stream.shard not in self._job_shards:
+        if stream.shard != CONTROLLER and stream.shard not in self._job_shards:
             # The topic was deleted, so the shard may have been removed.
             return False
         if not (is_retried(error) or isinstance(error, GroupMemberUnknown)):
@@ -751,7 +752,7 @@ class QueueSession:
                 configs=settings.queue_configs(),
                 is_rejoin=stream.has_joined,
                 held=_ids(stream.held),
-                reports_empty=settings.until_empty and stream.shard == 0,
+                reports_empty=settings.until_empty and stream.shard == CONTROLLER,
                 reports_starts=True,
                 shard=stream.shard,
                 priorities=self._priorities,

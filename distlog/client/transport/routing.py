@@ -27,6 +27,7 @@ import grpc
 import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
+from distlog.base.shard_roles import CONTROLLER
 from distlog.client.responses import leader_of, normalized_address, servers_of
 from distlog.client.transport.attempts import (
     OnRetry,
@@ -163,7 +164,7 @@ class Routing:
     def of_shard(self, shard: int) -> Routing:
         """Return the routing of a shard.  It is closed with the routing of shard 0."""
         first = self._first or self
-        if shard == 0:
+        if shard == CONTROLLER:
             return first
         if shard not in first._further:
             routing = Routing(
@@ -192,7 +193,7 @@ class Routing:
     @property
     def addresses(self) -> tuple[str, ...]:
         """Every known address, the given ones first.  A data shard has only its own."""
-        if self.shard:
+        if self.shard != CONTROLLER:
             return tuple(dict.fromkeys((*self._announced, *self.shards.addresses(self.shard))))
         return tuple(dict.fromkeys((*self._given, *self._announced)))
 
@@ -596,7 +597,7 @@ class Routing:
                 self._silent_at[address] = now()
             raise read_error(error, node.title) from None
         assert isinstance(response, log_pb2.GetServersResponse)
-        return self._own_view(address, response) if self.shard else response
+        return self._own_view(address, response) if self.shard != CONTROLLER else response
 
     def _own_view(
         self, address: str, response: log_pb2.GetServersResponse
@@ -620,10 +621,10 @@ class Routing:
         # send one.
         self.cluster_id = self.cluster_id or response.cluster_id
         if response.cluster_id not in ("", self.cluster_id):
-            if self.shard and is_authoritative(response):
+            if self.shard != CONTROLLER and is_authoritative(response):
                 raise self._replaced()
             self._reject_foreign(address, response.cluster_id)
-        if not self.shard and (response.shards or self.shards.by_number):
+        if self.shard == CONTROLLER and (response.shards or self.shards.by_number):
             self._learn_shards(address, response)
         self._foreign.pop(address, None)
         self._verified[address] = asyncio.get_running_loop().time()
@@ -668,7 +669,7 @@ class Routing:
             f"{self.cluster_id}"
         )
         if all(each in self._foreign for each in self.addresses):
-            if self.shard:
+            if self.shard != CONTROLLER:
                 raise self._replaced()
             raise InvalidRequest("addresses", f"{problem}: name nodes of one cluster")
         if is_new:

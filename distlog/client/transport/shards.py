@@ -11,6 +11,7 @@ from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from distlog.api.log.v1 import log_pb2
+from distlog.base.shard_roles import CONTROLLER
 from distlog.client.responses import normalized_address
 
 
@@ -83,17 +84,17 @@ class KnownShards:
 
 def is_authoritative(response: log_pb2.GetServersResponse) -> bool:
     """Return whether a ready node of shard 0 has answered.  Other nodes may have an old list."""
-    return response.shard == 0 and not response.problem
+    return response.shard == CONTROLLER and not response.problem
 
 
 def is_unaccepted(response: log_pb2.GetServersResponse) -> bool:
     """Return whether the node is in a data shard's group that is new, refused or retired."""
-    return response.shard != 0 and not response.cluster_id
+    return response.shard != CONTROLLER and not response.cluster_id
 
 
 def view_of(response: log_pb2.GetServersResponse, shard: int) -> log_pb2.GetServersResponse:
     """Return a response with the servers and the cluster id of `shard`, in place of shard 0's."""
-    if shard == 0:
+    if shard == CONTROLLER:
         return response
     view = log_pb2.GetServersResponse(
         shard=response.shard, problem=response.problem, record_size_max=response.record_size_max

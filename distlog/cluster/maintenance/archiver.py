@@ -42,6 +42,7 @@ from distlog.base.object_store.interface import (
     read_chunks,
 )
 from distlog.base.runtime import Worker
+from distlog.base.shard_roles import CONTROLLER
 from distlog.base.throttle import Throttle
 from distlog.cluster.maintenance.inventory import LostSegment, lost_segments
 from distlog.cluster.maintenance.job import Job, Round, paced
@@ -134,7 +135,7 @@ class Horizon(NamedTuple):
         if partition_id in self.start_offsets:
             return next_offset <= self.start_offsets[partition_id]
         # The partition was deleted, unless a later entry has created it.
-        if shard_of(partition_id):
+        if shard_of(partition_id) != CONTROLLER:
             # The index in the id is from the journal of shard 0.
             return rank_of(partition_id) <= rank_of(self.newest_id)
         return index_of(partition_id) <= self.raft_index

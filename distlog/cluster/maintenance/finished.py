@@ -71,7 +71,7 @@ class FinishedTrimmer:
             await asyncio.sleep(0)
 
     async def _trim(self, state: StateMachine, partitions: Sequence[Partition]) -> None:
-        if state.shards.number:
+        if state.shards.is_data_shard:
             if limits := await self._find_limits(partitions):
                 await self._propose(TrimFinishedUpTo(tuple(limits.items())))
         elif ends := finished_ends(state, partitions):

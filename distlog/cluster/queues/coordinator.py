@@ -218,7 +218,7 @@ class QueueCoordinator:
                 f"needs an id of 1 to {ID_LENGTH_MAX} characters, and at most {TOPIC_COUNT_MAX} "
                 "topics",
             )
-        if self._shards.number:
+        if self._shards.is_data_shard:
             # A member goes on after one of its topics was deleted.
             admitted = [self.admits(name, each.name) for each in self.find_topics(topics)]
             if not (admitted and all(admitted)):

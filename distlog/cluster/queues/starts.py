@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_left
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.queues.capacity import CLOCK_SKEW_MS
 from distlog.cluster.queues.changes import (
     CheckNewTopic,
@@ -62,7 +63,7 @@ class Starts:
         """Add a topic to a queue if this is shard 0, and store this shard's missing cursors."""
         if topic.topic_id in queue.starts:
             await self._fill(name, queue, topic, check)
-        elif self._attachment.state.shards.number:
+        elif self._attachment.state.shards.is_data_shard:
             return
         elif any(each.partition_id in queue.positions for each in topic.own_partitions):
             await self._fill(name, queue, topic, check)
@@ -95,7 +96,9 @@ class Starts:
         self, name: str, settings: QueueSettings, topic: Topic, check: CheckNewTopic
     ) -> None:
         start = self._start_in(topic, settings)
-        foreign = {each.partition_id: each.name for each in topic.partitions if each.shard}
+        foreign = {
+            each.partition_id: each.name for each in topic.partitions if each.shard != CONTROLLER
+        }
         committed = settings.reads_committed
         cursors = []
         for each in list(topic.own_partitions):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple, TypeVar
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.coordinators.group_coordinator import GroupCoordinator
 from distlog.cluster.reads.status import NodeReport
 from distlog.cluster.replica.attachment import Attachment
@@ -67,7 +68,7 @@ class ControllerFacts:
         shards.links.serve(QUORUM, lambda _origin, _request: self.quorum())
 
     async def group_settings(self) -> GroupSettings:
-        if self._shards.number:
+        if self._shards.is_data_shard:
             return await self._ask(GROUP_SETTINGS)
         return GroupSettings(self._groups.lifetime.get(), self._groups.timings.by_name)
 
@@ -76,7 +77,7 @@ class ControllerFacts:
         return await self.group_settings()
 
     async def quorum(self) -> Quorum:
-        if self._shards.number:
+        if self._shards.is_data_shard:
             return await self._ask(QUORUM)
         # Read the commit index first.  Otherwise a member could seem to lag only because its match
         # index was read earlier.
@@ -96,6 +97,6 @@ class ControllerFacts:
 
     async def _ask(self, method: Method[None, Answer]) -> Answer:
         try:
-            return await self._shards.links.call(0, method, None, CATCH_UP_S)
+            return await self._shards.links.call(CONTROLLER, method, None, CATCH_UP_S)
         except OutcomeUnknown as error:
-            raise ShardUnavailable(error.cause, RETRY_DELAY_S, shard=0) from None
+            raise ShardUnavailable(error.cause, RETRY_DELAY_S, shard=CONTROLLER) from None

@@ -7,6 +7,7 @@ import logging
 from collections.abc import Callable
 
 from distlog.base.runtime import Clock
+from distlog.base.shard_roles import CONTROLLER
 from distlog.base.throttle import Throttle
 from distlog.cluster.maintenance.job import Job
 from distlog.cluster.replica.attachment import Attachment
@@ -103,7 +104,7 @@ class MetadataFetcher:
             await level.await_reports(level.lacking(SHARDING.level))
         self._attachment.require_leadership()
         poll = self._poll()
-        reply = await self._links.call(0, POLL, poll, POLL_TIMEOUT_S)
+        reply = await self._links.call(CONTROLLER, POLL, poll, POLL_TIMEOUT_S)
         identity = self._attachment.state.shards.identity
         is_foreign = identity.founder_id not in ("", reply.founder_id)
         if is_foreign or reply.cluster_id in identity.retired_ids:
@@ -171,7 +172,7 @@ class MetadataFetcher:
 
     def _warn(self, error: DistlogError) -> None:
         # The links log by themselves why they cannot reach shard 0.
-        is_reached = not self._links.problem(0)
+        is_reached = not self._links.problem(CONTROLLER)
         if is_reached and self._throttle.allows(self._clock.monotonic(), error.reason):
             logger.warning(
                 "this shard waits for cluster metadata: see the problem shard=%d problem=%s",

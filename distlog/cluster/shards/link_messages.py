@@ -3,8 +3,8 @@
     the calling node                     the called node, at its peer port
     OPENING                           ->
                                       <- Heartbeat with a view; or Refused, and close
-    Heartbeat                          ->
-    Request(number, method, body)      ->
+    Heartbeat                         ->
+    Request(number, method, body)     ->
                                       <- Reply(number, response or error)
 
 Both ends repeat their Heartbeat when it changes, and once a second.  Messages are msgpack arrays on

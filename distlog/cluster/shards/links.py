@@ -24,6 +24,7 @@ import msgspec
 
 from distlog.base.listeners import Listeners
 from distlog.base.runtime import Network
+from distlog.base.shard_roles import CONTROLLER
 from distlog.base.throttle import Throttle
 from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.relay import OTHER_METHODS, CallHandler, RelayedCall
@@ -149,7 +150,7 @@ class Links:
 
     def refresh(self) -> None:
         """Handle a change of the metadata, a link or the own view, in the loop's next step."""
-        is_used = self._shard or self._incoming or self._remotes or self._metadata
+        is_used = self._shard != CONTROLLER or self._incoming or self._remotes or self._metadata
         if is_used and not self._is_update_due:
             self._is_update_due = True
             self._loop.call_soon(self._update)
@@ -188,7 +189,7 @@ class Links:
     def _update_remotes(self) -> None:
         metadata = self._metadata
         now_s = self._loop.time()
-        numbers = {0, *metadata}
+        numbers = {CONTROLLER, *metadata}
         for number in sorted(self._remotes.keys() - numbers - {self._shard}):
             self._remotes.pop(number).close()
         for number in sorted(numbers - {self._shard}):
@@ -197,7 +198,7 @@ class Links:
                 now_s,
                 cluster_id=info.cluster_id if info else None,
                 members=info.nodes if info else (),
-                seeds=self._first_shard if number == 0 else (),
+                seeds=self._first_shard if number == CONTROLLER else (),
                 term_min=info.epoch * TERM_JUMP if info else 0,
             )
         if own := self._remotes.get(self._shard):
@@ -250,10 +251,10 @@ class Links:
     def _origin(self) -> Origin:
         assert self._replica is not None, "only a member of a group has links"
         cluster_id = self._replica.configuration.cluster_id
-        if first := self._metadata.get(0):
+        if first := self._metadata.get(CONTROLLER):
             controller_id = first.cluster_id
         else:
-            controller_id = "" if self._shard else cluster_id
+            controller_id = "" if self._shard != CONTROLLER else cluster_id
         return Origin(self._shard, cluster_id, self._node_id, controller_id)
 
     def _unregistered_because(self, origin: Origin) -> str:
@@ -338,7 +339,7 @@ class Links:
             return f"the cluster has no shard {shard}: see `distlog shard list`"
         if remote.leader() is not None:
             return ""
-        if self._shard and not self._metadata and not remote.view.nodes:
+        if self._shard != CONTROLLER and not self._metadata and not remote.view.nodes:
             return f"{remote.problem()} ({FIRST_SHARD_REMEDY})"
         return remote.problem()
 

@@ -10,6 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from distlog.base.display import count_text
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.shards.merging import (
     ClusterMetadata,
     WaitingGroup,
@@ -88,7 +89,7 @@ def plan_controller(state: State, info: ShardInfo, waiting: Sequence[WaitingGrou
     }
     # An empty group with another number registers later.
     groups = [each for each in waiting if each.number in numbers or each.copy.shards]
-    for number in sorted(numbers - {0, *(each.number for each in groups)}):
+    for number in sorted(numbers - {CONTROLLER, *(each.number for each in groups)}):
         raise no_group_waits(number)
     _require_new_history(state, info, groups)
     merged = merge(state, own, newest, groups)
@@ -100,7 +101,7 @@ def plan_controller(state: State, info: ShardInfo, waiting: Sequence[WaitingGrou
 
 
 def _own_metadata(state: State) -> ClusterMetadata:
-    return ClusterMetadata(image_for(state, 0).changes, state.shards.version)
+    return ClusterMetadata(image_for(state, CONTROLLER).changes, state.shards.version)
 
 
 def _require_new_history(state: State, info: ShardInfo, groups: Sequence[WaitingGroup]) -> None:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from distlog.base.flags import differing_flags
 from distlog.base.runtime import Clock
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.maintenance.job import Job
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.links import Links, Origin
@@ -152,9 +153,9 @@ class MetadataPublisher:
 
     def _check_caller(self, origin: Origin, poll: Poll) -> None:
         """Raise InvalidRequest unless the caller is the group of its shard, or may become that."""
-        own = own_info(0, self._attachment.replica, self._links)
+        own = own_info(CONTROLLER, self._attachment.replica, self._links)
         is_itself = (poll.info.number, poll.info.cluster_id) == (origin.shard, origin.cluster_id)
-        if origin.shard == 0 or not is_itself:
+        if origin.shard == CONTROLLER or not is_itself:
             raise InvalidRequest("shard", "a data shard can ask only for its own metadata")
         awaited_by = RegisterShards((own, poll.info), are_restored=self._is_from_own_backup(origin))
         if refused := check_register(self._attachment.state, awaited_by):
@@ -194,7 +195,7 @@ class MetadataPublisher:
 
     async def _store_registration(self, poll: Poll, *, are_restored: bool) -> None:
         self.require_alike(poll)
-        own = own_info(0, self._attachment.replica, self._links)
+        own = own_info(CONTROLLER, self._attachment.replica, self._links)
         epoch = max(poll.info.epoch, self._attachment.state.shards.identity.first_epoch)
         info = poll.info if are_restored else replace(poll.info, epoch=epoch)
         command = RegisterShards((own, info), may_add=not are_restored, are_restored=are_restored)
@@ -232,7 +233,7 @@ class MetadataPublisher:
                 if checksum is not None and contact.applied > contact.log.truncated:
                     truncate = TruncateMetadata(shard, contact.applied, checksum)
                     await self._writes.propose_as_leader(truncate)
-            infos = [own_info(0, self._attachment.replica, self._links)]
+            infos = [own_info(CONTROLLER, self._attachment.replica, self._links)]
             infos += [each.poll.info for each in contacts.values() if each.poll]
             stored = self._attachment.state.shards.by_number
             if changed := tuple(each for each in infos if stored.get(each.number, each) != each):

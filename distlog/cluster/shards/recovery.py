@@ -18,6 +18,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from distlog.base.runtime import Clock
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.maintenance.job import Job
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.links import Links, Origin, ShardView
@@ -125,8 +126,8 @@ class ShardRecovery:
         if not self._attachment.is_leader:
             return []
         table = self._attachment.state.shards
-        if table.number and self._links.problem(0):
-            return sorted(table.by_number.keys() - {0, table.number})
+        if table.is_data_shard and self._links.problem(CONTROLLER):
+            return sorted(table.by_number.keys() - {CONTROLLER, table.number})
         reports = self._publisher.reports().items()
         return [shard for shard, report in reports if report.is_silent or report.size is None]
 
@@ -137,7 +138,7 @@ class ShardRecovery:
         is_itself = (info.number, info.cluster_id) == (origin.shard, origin.cluster_id)
         is_related = self._attachment.state.shards.identity.may_continue(request.identity)
         has_foreign_data = request.poll.has_data and not request.group.applied
-        if not (info.number and is_itself and is_related) or has_foreign_data:
+        if not (info.number != CONTROLLER and is_itself and is_related) or has_foreign_data:
             raise InvalidRequest("shard", "this group cannot become a shard of this cluster")
         self._expire()
         if info.cluster_id not in self._requests and len(self._requests) >= REQUEST_COUNT_MAX:
@@ -177,12 +178,14 @@ class ShardRecovery:
         if not table.by_number:
             # The state is empty, or older than the first shard.
             return any(each.identity.founder_id for each in self._current_requests())
-        return not table.is_registered(0, self._attachment.replica.configuration.cluster_id)
+        return not table.is_registered(
+            CONTROLLER, self._attachment.replica.configuration.cluster_id
+        )
 
     @property
     def _awaited_backup(self) -> str:
         """The backup that shard 0 was restored from, while no other shard calls; otherwise ""."""
-        own = self._attachment.state.shards.by_number.get(0)
+        own = self._attachment.state.shards.by_number.get(CONTROLLER)
         if own is None or not is_backup_name(own.cluster_id) or self._current_requests():
             return ""
         return own.cluster_id
@@ -233,7 +236,7 @@ class ShardRecovery:
             0,
             self._attachment.replica.configuration.cluster_id,
             *self._own_condition(),
-            view=self._links.view(0),
+            view=self._links.view(CONTROLLER),
             partition_count=counts[0],
             size=sum(each.size for each in state.partitions()),
             usage=self._own_usage(),
@@ -284,7 +287,7 @@ class ShardRecovery:
         """Remove a shard without partitions, and tell whether it existed."""
         self._attachment.require_leadership()
         has_existed = number in self._attachment.state.shards.metadata_logs
-        if has_existed or number == 0:
+        if has_existed or number == CONTROLLER:
             await self._writes.execute(lambda: RemoveShard(number))
             logger.info("removed a shard shard=%d", number)
             await self._publisher.spread()
@@ -295,7 +298,11 @@ class ShardRecovery:
 
         Raises InvalidRequest, ShardUnavailable, and the errors of a write.
         """
-        if number and self._attachment.is_leader and self._links.view(number).leader_id:
+        if (
+            number != CONTROLLER
+            and self._attachment.is_leader
+            and self._links.view(number).leader_id
+        ):
             # The view may still show a leader that has just died.
             try:
                 await self._registration.ask_identity(number)
@@ -303,9 +310,11 @@ class ShardRecovery:
                 raise ShardUnavailable(error.cause, RETRY_DELAY_S, shard=number) from None
         self._attachment.require_leadership()
         own_id = self._attachment.replica.configuration.cluster_id
-        plan = self._plan_data_shard(number) if number else self._plan_controller()
+        plan = self._plan_data_shard(number) if number != CONTROLLER else self._plan_controller()
         if plan is not None and not plan_id:
-            cluster_id = plan.replacement.groups[0].info.cluster_id if number else own_id
+            cluster_id = (
+                plan.replacement.groups[0].info.cluster_id if number != CONTROLLER else own_id
+            )
             return ReplaceResult(cluster_id, False, plan)
         if plan is not None:
             if plan_id != plan.plan_id:
@@ -313,8 +322,8 @@ class ShardRecovery:
             await self._writes.execute(lambda: ReplaceShards(plan.replacement))
             logger.info("replaced a shard shard=%d effects=%r", number, " ".join(plan.effects))
         table = self._attachment.state.shards
-        cluster_id = table.by_number[number].cluster_id if number else own_id
-        for shard in [number] if number else list(table.metadata_logs):
+        cluster_id = table.by_number[number].cluster_id if number != CONTROLLER else own_id
+        for shard in [number] if number != CONTROLLER else list(table.metadata_logs):
             await self._publisher.confirm_applied(replaced_key(shard), ACCEPTANCE_WAIT_S)
         await self._publisher.spread()
         return ReplaceResult(cluster_id, True, plan)
@@ -323,12 +332,12 @@ class ShardRecovery:
         """Return None if this group is shard 0 already."""
         state = self._attachment.state
         if self.is_unaccepted:
-            info = own_info(0, self._attachment.replica, self._links)
+            info = own_info(CONTROLLER, self._attachment.replica, self._links)
             return plan_controller(state, info, self._checked(self._current_requests()))
         self._require_sound()
         if not state.shards.by_number:
             problem = "no data shard has called it: check --first-shard on their nodes"
-            raise ShardUnavailable(problem, RETRY_DELAY_S, shard=0)
+            raise ShardUnavailable(problem, RETRY_DELAY_S, shard=CONTROLLER)
         for shard, report in self._publisher.reports().items():
             # Only a poll shows that shard 0 was not rolled back.
             if report.size is None and not report.is_silent:

@@ -12,6 +12,7 @@ from contextlib import suppress
 
 import msgspec
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.links import Links, Method, Origin
 from distlog.cluster.shards.polls import Poll
@@ -94,18 +95,18 @@ class RegistrationClient:
         """Describe this group to shard 0, which has refused its poll.  Raises nothing."""
         # The next refusal leads to another attempt.
         with suppress(DistlogError):
-            identity = await self.ask_identity(0)
+            identity = await self.ask_identity(CONTROLLER)
             # A deposed leader would describe an old state.
             await self._attachment.replica.reads.wait()
             # The cluster metadata has the keys of users, which another cluster must not get.
             if identity.may_continue(self._attachment.state.shards.identity):
-                await self._links.call(0, REGISTER, self._request(poll), CALL_TIMEOUT_S)
+                await self._links.call(CONTROLLER, REGISTER, self._request(poll), CALL_TIMEOUT_S)
 
     def _request(self, poll: Poll) -> RegistrationRequest:
         state = self._attachment.state
         table = state.shards
         if table.by_number and table.applied != self._metadata_number:
-            self._metadata = _pack(image_for(state, 0).changes)
+            self._metadata = _pack(image_for(state, CONTROLLER).changes)
             self._metadata_number = table.applied
         is_new = not table.is_registered(poll.info.number, poll.info.cluster_id)
         partitions = state.partitions() if is_new else ()

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from distlog.base.listeners import Listeners
 from distlog.base.runtime import Clock
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.reads.topic_reads import TopicReads
 from distlog.cluster.replica.attachment import Attachment
@@ -74,11 +75,13 @@ class Shards:
         self._reads = reads
         self.links = links
         self.number = settings.shard
-        self.is_sharded = self.number != 0
+        self.is_controller = self.number == CONTROLLER
+        self.is_data_shard = not self.is_controller
+        self.is_sharded = self.is_data_shard
         # Why this node must take no clients, or "".
-        self.closed_because = _lacks_metadata(self.number) if self.number else ""
+        self.closed_because = _lacks_metadata(self.number) if self.is_data_shard else ""
         # False while the cluster metadata may be outdated, so that the group must not delete by it.
-        self.is_accepted = self.number == 0
+        self.is_accepted = self.is_controller
         # Notified when one of the last three attributes may have changed.
         self.changed: Listeners[[]] = Listeners()
         self.progress = Progress()
@@ -121,7 +124,7 @@ class Shards:
 
     def _update(self) -> None:
         was_sharded = self.is_sharded
-        self.is_sharded = bool(self.number or self._attachment.state.shards.by_number)
+        self.is_sharded = self.is_data_shard or bool(self._attachment.state.shards.by_number)
         self._writes.shards = self if self.is_sharded else None
         own_id = self._attachment.replica.configuration.cluster_id
         is_registered = not self.is_sharded or self._attachment.state.shards.is_registered(
@@ -143,7 +146,7 @@ class Shards:
             return (
                 f"these nodes were shard {self.number} until it was replaced or removed: stop them"
             )
-        if self.number == 0 or is_registered:
+        if self.is_controller or is_registered:
             return ""
         info = self._attachment.state.shards.by_number.get(self.number)
         if info is None:
@@ -164,7 +167,7 @@ class Shards:
         if self._is_retired:
             self.stop()
             return
-        if self.number:
+        if self.is_data_shard:
             self._fetcher.tick()
         else:
             self.publisher.tick()
@@ -184,9 +187,9 @@ class Shards:
     def cluster_id(self) -> str:
         """The id that clients see, which is that of shard 0.  Raises NoLeader if unknown."""
         replica = self._attachment.replica
-        if self.number == 0:
+        if self.is_controller:
             return replica.configuration.cluster_id
-        first = replica.state_machine.shards.by_number.get(0)
+        first = replica.state_machine.shards.by_number.get(CONTROLLER)
         if first is None:
             raise no_leader(_lacks_metadata(self.number))
         return first.cluster_id
@@ -200,7 +203,7 @@ class Shards:
     @property
     def data_shards(self) -> list[int]:
         """The numbers of all shards but shard 0; none while this node has no state."""
-        return sorted(self.cluster_ids().keys() - {0})
+        return sorted(self.cluster_ids().keys() - {CONTROLLER})
 
     @property
     def problem(self) -> str:
@@ -212,23 +215,23 @@ class Shards:
 
     def require_controller(self) -> None:
         """On a data shard, raise NotLeader with the leader of shard 0, or ShardUnavailable."""
-        if self.number == 0:
+        if self.is_controller:
             return
-        leader = self.links.view(0).leader
+        leader = self.links.view(CONTROLLER).leader
         if leader is not None and leader.client_address:
             raise NotLeader(leader_id=leader.node_id, leader_address=leader.client_address)
-        raise _controller_unavailable(self.links.problem(0) or "it has no leader")
+        raise _controller_unavailable(self.links.problem(CONTROLLER) or "it has no leader")
 
     async def catch_up(self) -> None:
         """Wait until this node has each change that shard 0 had acknowledged before the call.
 
         Raises NoLeader.  On shard 0, the caller must set a timeout.
         """
-        if self.number == 0:
+        if self.is_controller:
             await self._reads.confirm()
             return
         try:
-            number = await self.links.call(0, LAST_RECORD, None, CATCH_UP_S)
+            number = await self.links.call(CONTROLLER, LAST_RECORD, None, CATCH_UP_S)
         except OutcomeUnknown as error:
             raise _controller_unavailable(error.cause) from None
         await self.until_applied(number)
@@ -253,11 +256,11 @@ class Shards:
             return
         left_s = time_left_s()
         wait_s = APPLY_WAIT_S if left_s is None else min(max(left_s, RETRY_DELAY_S), APPLY_WAIT_S)
-        if self.number == 0 and self._attachment.is_leader:
+        if self.is_controller and self._attachment.is_leader:
             await self.publisher.confirm_applied(key, wait_s)
             return
         try:
-            await self.links.call(0, AWAIT_RECORDS, (key, wait_s), wait_s + ROUND_TRIP_S)
+            await self.links.call(CONTROLLER, AWAIT_RECORDS, (key, wait_s), wait_s + ROUND_TRIP_S)
         except ShardUnavailable as error:
             raise OutcomeUnknown(f"shard 0 has not confirmed it: {error.problem}") from None
 
@@ -271,7 +274,7 @@ class Shards:
         if isinstance(command, TrimFinishedUpTo) and self.problem:
             # A shard 0 that was rolled back has forgotten some readers.
             raise ShardUnavailable(self.problem, RETRY_DELAY_S, shard=self.number)
-        changes_metadata = self.number == 0 and _changes_metadata(command)
+        changes_metadata = self.is_controller and _changes_metadata(command)
         if changes_metadata and (problem := self.recovery.frozen_because):
             raise InvalidRequest("shard", problem)
         if kind.is_central or kind.metadata_key is not None:
@@ -301,7 +304,7 @@ class Shards:
     # --- Calls from other nodes ------------------------------------------------------------------
 
     async def _answer_poll(self, origin: Origin, poll: Poll) -> PollReply:
-        if self.number:
+        if self.is_data_shard:
             problem = f"this is shard {self.number}: --first-shard must name the nodes of shard 0"
             raise InvalidRequest("shard", problem)
         if self._may_have_had(origin):
@@ -344,4 +347,4 @@ def _lacks_metadata(number: int) -> str:
 
 
 def _controller_unavailable(problem: str) -> ShardUnavailable:
-    return ShardUnavailable(problem, RETRY_DELAY_S, shard=0)
+    return ShardUnavailable(problem, RETRY_DELAY_S, shard=CONTROLLER)

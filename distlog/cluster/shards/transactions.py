@@ -13,6 +13,7 @@ from collections import defaultdict
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.coordinators.transaction_coordinator import HeldBack, TransactionCoordinator
 from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.relay import COUNT_MAX
@@ -113,10 +114,10 @@ class ShardTransactions:
             raise Overloaded("transactions that wait for shard 0", JOIN_COUNT_MAX)
         self._join_count += 1
         try:
-            await self._shards.links.call(0, JOIN, join, JOIN_TIMEOUT_S)
+            await self._shards.links.call(CONTROLLER, JOIN, join, JOIN_TIMEOUT_S)
         except OutcomeUnknown as error:
             # The batches are not written, whatever shard 0 has done.
-            raise ShardUnavailable(error.cause, RETRY_DELAY_S, shard=0) from None
+            raise ShardUnavailable(error.cause, RETRY_DELAY_S, shard=CONTROLLER) from None
         finally:
             self._join_count -= 1
         if not self._has_own_epoch(join.producer):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.links import Method, Origin
 from distlog.cluster.shards.shards import Shards
@@ -38,7 +39,7 @@ class TrimLimits:
         ends_of_queues = finished_ends(state, partitions)
         await self._shards.catch_up()
         request = {each.partition_id: each.log.next_offset for each in ends}
-        needed = await self._shards.links.call(0, NEEDED, request, ANSWER_AGE_MAX_S)
+        needed = await self._shards.links.call(CONTROLLER, NEEDED, request, ANSWER_AGE_MAX_S)
         limits = {}
         for partition, end in ends.items():
             # Without a group, the queues decide.  A topic without any reader keeps everything.

@@ -58,14 +58,14 @@ def begin_history(
     machine.last_applied_index += INDEX_JUMP + salt
     raft_index = machine.last_applied_index
     term = machine.last_applied_term + TERM_JUMP
-    is_coordinator = machine.shards.number == 0
+    is_controller = machine.shards.is_controller
     aborts = [
         EndTransaction(row.producer, is_commit=False, forced_number=row.number)
         for row in machine.transactions.open_rows()
-        if is_coordinator
+        if is_controller
     ]
     machine.apply(raft_index + 1, term, Entry(machine.now_ms, (*aborts, *commands)))
-    if is_coordinator:
+    if is_controller:
         machine.transactions.fence_all()
     # Another shard may know an epoch from an earlier jump.  If this shard gave out that epoch
     # again, the other shard would acknowledge new blocks as repeats, and not write them.

@@ -20,6 +20,7 @@ from dataclasses import dataclass, replace
 from random import Random
 
 from distlog.base.disk import Disk
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.replica.checkpoints import Recovered, begin_anew_unless_fit
 from distlog.cluster.snapshot.install import open_state, settle_install
 from distlog.cluster.snapshot.new_history import begin_history
@@ -364,8 +365,8 @@ def force_new_cluster(
         )
         with closing(recovered.state_machine) as machine:
             _apply_journal(directory, recovered)
-            aborted_count = 0 if identity.shard else machine.transactions.open_count
-            is_shard = bool(identity.shard or machine.shards.by_number)
+            aborted_count = 0 if identity.shard != CONTROLLER else machine.transactions.open_count
+            is_shard = identity.shard != CONTROLLER or bool(machine.shards.by_number)
             begin_history(machine, disk, directory, configuration)
         backups = _backups_since_identity(disk, path)
         directory.become(

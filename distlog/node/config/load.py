@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from distlog.base.addresses import is_safe_url
+from distlog.base.shard_roles import CONTROLLER
 from distlog.base.texts import decode_text
 from distlog.cluster.discovery.backend import Backend
 from distlog.errors import ConfigurationInvalid
@@ -298,7 +299,9 @@ def _check_beginning(config: ServeConfig, given: Iterable[str]) -> None:
         problem = "has no effect with --peers, which has the address of each node"
         raise ConfigurationInvalid("--peer-advertise", problem)
     is_nowhere = config.peer_listen.is_wildcard and config.peer_advertise is None
-    if is_nowhere and (config.bootstrap or joins or (config.shard and not config.peers)):
+    if is_nowhere and (
+        config.bootstrap or joins or (config.shard != CONTROLLER and not config.peers)
+    ):
         problem = f"is required because nodes cannot connect to --peer-listen {config.peer_listen}"
         raise ConfigurationInvalid("--peer-advertise", problem)
 
@@ -306,10 +309,10 @@ def _check_beginning(config: ServeConfig, given: Iterable[str]) -> None:
 def _check_shard(config: ServeConfig) -> None:
     """Raise ConfigurationInvalid unless exactly the data shards name shard 0."""
     shard = config.shard
-    if shard and config.first_shard is None:
+    if shard != CONTROLLER and config.first_shard is None:
         problem = f"is required with --shard {shard}: give the peer addresses of shard 0"
         raise ConfigurationInvalid("--first-shard", problem)
-    if not shard and config.first_shard is not None:
+    if shard == CONTROLLER and config.first_shard is not None:
         problem = (
             "is only for data shards, and this node belongs to shard 0: add --shard with the "
             "number of its shard, or leave the flag out"

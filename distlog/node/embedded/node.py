@@ -17,6 +17,7 @@ from random import Random
 from distlog.base.disk import RealDisk
 from distlog.base.reserve import Reserve
 from distlog.base.runtime import SystemClock, ThreadWorker
+from distlog.base.shard_roles import CONTROLLER
 from distlog.errors import DataDirectoryInUse, DataDirectoryUnusable, DistlogError
 from distlog.node.config import ServeConfig
 from distlog.node.embedded.address import ADDRESS
@@ -162,7 +163,7 @@ def prepare(settings: NodeSettings) -> NodeSettings:
                 settings = replace(settings, node_id=identity.node_id, peers=peers)
     directory = DataDirectory.open(disk, path, settings.node_id, random)
     try:
-        if directory.shard:
+        if directory.shard != CONTROLLER:
             raise belongs_to_shard(path, directory.shard)
         if directory.voters is not None and directory.voters.keys() != {settings.node_id}:
             raise belongs_to_others(path)

@@ -27,6 +27,7 @@ from random import Random
 from typing import Any
 
 from distlog.base.addresses import address_text, host_and_port
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.discovery.dns import AskNode
 from distlog.cluster.discovery.view import Liveness, NodeDescription
 from distlog.cluster.transport.network import PeerNetwork
@@ -303,7 +304,11 @@ class JoinProcess:
     def _join(
         self, addresses: Callable[[], Sequence[tuple[str, int]]]
     ) -> Coroutine[Any, Any, None]:
-        ask = self._ask_own_shard if self._settings.shard else self._interfaces.ask_members
+        ask = (
+            self._ask_own_shard
+            if self._settings.shard != CONTROLLER
+            else self._interfaces.ask_members
+        )
         random = self._interfaces.random
         peers = self._known_peers.peers
         knows_all = self._known_peers.knows_all

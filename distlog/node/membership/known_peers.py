@@ -17,6 +17,7 @@ from collections.abc import Callable, Mapping
 import msgspec
 
 from distlog.base.addresses import address_text, host_and_port
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.discovery.backend import Backend
 from distlog.cluster.discovery.view import NodeDescription
 from distlog.cluster.peers import LOST_LISTED_S
@@ -273,7 +274,7 @@ class KnownPeers:
         replica = self._replica()
         return replica is not None and (
             bool(replica.raft.replicas.others)
-            or bool(self._settings.shard or replica.state_machine.shards.by_number)
+            or bool(self._settings.shard != CONTROLLER or replica.state_machine.shards.by_number)
             or self._settings.node_id not in replica.configuration.members
         )
 

@@ -16,6 +16,7 @@ from dataclasses import replace
 
 from distlog.base.addresses import address_text, host_and_port
 from distlog.base.listeners import Listeners
+from distlog.base.shard_roles import CONTROLLER
 from distlog.base.version import __version__
 from distlog.cluster.discovery.backend import Backend
 from distlog.cluster.discovery.dns import DnsDiscovery
@@ -270,7 +271,7 @@ class NodeDiscovery:
     def itself(self) -> DiscoveredNode | None:
         """Return this node as discovery shows it; None before the start."""
         own = self.members().get(self._settings.node_id)
-        if own is None or not self._settings.shard:
+        if own is None or self._settings.shard == CONTROLLER:
             return own
         return replace(own, description=replace(own.description, shard=self._settings.shard))
 

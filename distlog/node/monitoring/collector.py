@@ -22,6 +22,7 @@ from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
 
 from distlog.base.histogram import Histogram
+from distlog.base.shard_roles import CONTROLLER
 from distlog.base.tracing.spans import SpanCounts
 from distlog.base.version import __version__
 from distlog.cluster.coordinators.group_coordinator import GroupCoordinator
@@ -223,7 +224,7 @@ class NodeCollector(Collector):
         if replica is not None:
             _records(samples, replica.state_machine)
             self._topics.put(samples, list(replica.state_machine.topics()))
-            if shards.number:
+            if shards.is_data_shard:
                 for name, lag in Counter(self._shard_lags.scrape()).most_common(LAG_COUNT_MAX):
                     samples.put("group_lag_records", lag, name)
             else:
@@ -599,8 +600,8 @@ def _peers(samples: MetricSamples, node: Node) -> None:
 def _shards(samples: MetricSamples, log: ReplicatedLog, replica: Replica) -> None:
     shards = log.shards
     samples.put("shard_accepted", shards.is_accepted)
-    if shards.number and log.is_leader:
-        samples.put("shard_obeying", not shards.problem and not shards.links.problem(0))
+    if shards.is_data_shard and log.is_leader:
+        samples.put("shard_obeying", not shards.problem and not shards.links.problem(CONTROLLER))
     for number, report in shards.reports().items():
         samples.put("shard_silent", report.is_silent, str(number))
         samples.put("shard_orders_behind", report.metadata_lag, str(number))
@@ -757,7 +758,7 @@ class QueueTotals:
             return
         count, fullness, queues = self._found
         # Only shard 0 knows all queues and workers.
-        is_first = log.shards.number == 0
+        is_first = log.shards.is_controller
         if is_first:
             samples.put("queues", count)
         samples.put("queue_table_fill_ratio", fullness)

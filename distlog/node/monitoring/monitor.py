@@ -13,6 +13,7 @@ from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.registry import Collector
 
 from distlog.base.runtime import Network
+from distlog.base.shard_roles import CONTROLLER
 from distlog.base.tracing.spans import SpanCounts
 from distlog.base.version import __version__
 from distlog.cluster.reads.status import NodeReport, Readiness, TopicDescription, describe
@@ -78,7 +79,7 @@ class Monitor:
             collectors.append(ProcessCollector(namespace="distlog", registry=None))
         shard = self._node.replicated_log.shards.number
         for each in collectors:
-            self.registry.register(ShardLabel(each, shard) if shard else each)
+            self.registry.register(ShardLabel(each, shard) if shard != CONTROLLER else each)
         pages = pages_of(self, self.exposition)
         self._app = MonitoringApp(pages, process.clock, () if is_open else GUARDED)
         self._server = HttpServer(self._app, limits)

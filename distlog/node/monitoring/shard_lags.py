@@ -11,6 +11,7 @@ import contextlib
 
 import msgspec
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.coordinators.group_progress import ForeignProgress, progress_in
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.cluster.shards.links import Method, Origin
@@ -60,7 +61,7 @@ class ShardLags:
     async def _fetch(self) -> None:
         links = self._log.shards.links
         try:
-            page = await links.call(0, GROUP_OFFSETS, self._next_group, FETCH_TIMEOUT_S)
+            page = await links.call(CONTROLLER, GROUP_OFFSETS, self._next_group, FETCH_TIMEOUT_S)
             for group, offsets in page.by_group.items():
                 self._adding[group] = self._lag(offsets)
         except DistlogError:

@@ -101,7 +101,7 @@ class RefusalConfirmer:
 
     async def confirmed(self, refusal: DistlogError) -> DistlogError:
         """As `confirmed_refusal`."""
-        if self._log.shards.number and isinstance(refusal, TopicNotFound):
+        if self._log.shards.is_data_shard and isinstance(refusal, TopicNotFound):
             # The client then asks for metadata, for which the node consults shard 0.
             problem = f"shard {self._log.shards.number} does not know the partition"
             return NoLeader(problem=problem, retry_delay_s=RETRY_DELAY_S)

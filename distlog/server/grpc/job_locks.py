@@ -107,7 +107,7 @@ class JobLocks:
 
     async def _join(self, taking: Taking, check: CheckNewTopic) -> Member:
         queues = self._log.queues
-        if self._log.shards.number and not queues.admits(taking.queue, taking.topic):
+        if self._log.shards.is_data_shard and not queues.admits(taking.queue, taking.topic):
             await self._log.shards.catch_up()
         return await queues.join(
             taking.queue,

@@ -108,7 +108,7 @@ class LogService:
         )
         first = listed.pop(0, log_pb2.ShardServers())
         # A restored or retired group may know an old id, which would outvote shard 0 at a client.
-        is_outdated = shards.number != 0 and not shards.is_accepted
+        is_outdated = shards.is_data_shard and not shards.is_accepted
         response.cluster_id = "" if is_outdated else first.cluster_id
         del response.servers[:]
         response.servers.extend(first.servers)

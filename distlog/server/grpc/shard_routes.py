@@ -111,7 +111,7 @@ class ShardRoutes:
                 await confirm(self._log, self._timeout_s)
             if shard := max(reads.shards(name.topic), default=0):
                 raise _needs_upgrade(name.topic, shard)
-        elif self.shards.number and reads.shard_of(name) != self.shards.number:
+        elif self.shards.is_data_shard and reads.shard_of(name) != self.shards.number:
             await confirm(self._log, self._timeout_s)
             if reads.shard_of(name) != self.shards.number:
                 await self.shards.catch_up()

@@ -38,7 +38,7 @@ class TopicDescriptions:
         """Describe a topic with everything that was acknowledged before the call."""
         check_topic(request.topic)
         shards = self._log.shards
-        if shards.number:
+        if shards.is_data_shard:
             await self._routes.confirm_topic(request.topic)
             topic = self._log.reads.topic(request.topic)
         else:

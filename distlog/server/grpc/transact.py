@@ -34,7 +34,7 @@ class TransactCall:
     ) -> log_pb2.TransactResponse:
         """Write all parts or none; answer when they are acknowledged."""
         _check_counts(request)
-        if self._log.shards.number and request.commit.offsets:
+        if self._log.shards.is_data_shard and request.commit.offsets:
             raise InvalidRequest("commit", "only a transaction on shard 0 can commit offsets")
         appends = []
         for count, each in enumerate(request.appends, 1):

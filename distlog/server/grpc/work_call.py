@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.queues.coordinator import TOPIC_COUNT_MAX, Action, Outcome
 from distlog.cluster.queues.dispatch import Delivery, Member
 from distlog.cluster.queues.record_cache import size_of
@@ -167,13 +168,13 @@ class WorkCall:
         log = self._log
         self._knows_shards = join.HasField("shard")
         if join.shard != log.shards.number:
-            if join.shard == 0:
+            if join.shard == CONTROLLER:
                 log.shards.require_controller()
             problem = f"this node is of shard {log.shards.number}, not of {join.shard}"
             raise NoLeader(problem, RETRY_DELAY_S)
         await confirm_leadership(log, self._limits.read_timeout_s)
         offers_configs = False
-        if join.shard == 0:
+        if join.shard == CONTROLLER:
             for each in topics:
                 # Raises TopicNotFound.
                 log.reads.partition_count(each)
@@ -322,7 +323,7 @@ class WorkCall:
             response.confirmation.lock_ms = int(self._lock_s * 1000)
             response.confirmation.warning = self._warning
             self._warning = ""
-            if self._shards and not self._log.shards.number:
+            if self._shards and self._log.shards.is_controller:
                 response.confirmation.shards.extend(self._shards)
             for partition_id, offset, *_ in (*lost, *self._unlocked):
                 response.confirmation.lost.add(partition_id=partition_id, offsets=[offset])

@@ -28,6 +28,7 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import Message, Receive, Scope, Send
 
 from distlog.api.status import CODES
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.replica.attachment import STOP_RETRY_DELAY_S
 from distlog.errors import (
     DistlogError,
@@ -121,7 +122,7 @@ class ConsoleApp:
             try:
                 if problem := host_problem(request.headers.get("host", ""), self._host_names):
                     raise HttpRefusal(421, "Host", problem)
-                if self._gateway.log.shards.number and scope["path"] not in STYLE_FILES:
+                if self._gateway.log.shards.is_data_shard and scope["path"] not in STYLE_FILES:
                     response = self._misdirected(request)
                 elif is_api:
                     response = await self._api(request, held)
@@ -143,7 +144,9 @@ class ConsoleApp:
         A browser gets a page with links, and a program gets JSON.
         """
         shards = self._gateway.log.shards
-        urls = [each.console_url for each in shards.links.view(0).nodes if each.console_url]
+        urls = [
+            each.console_url for each in shards.links.view(CONTROLLER).nodes if each.console_url
+        ]
         if request.method == "GET" and "text/html" in request.headers.get("accept", ""):
             page = Template(self._elsewhere()).substitute(
                 shard=shards.number, links=_links(urls, request.scope)

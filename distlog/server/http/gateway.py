@@ -21,6 +21,7 @@ from distlog.api.client_id import CLIENT_ID
 from distlog.api.log.v1 import log_pb2
 from distlog.api.shards import KNOWS_SHARDS
 from distlog.api.status import error_from_status
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.relay import OTHER_METHODS, Relay, RelayedCall
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import (
@@ -228,13 +229,13 @@ class Gateway:
         while True:
             caller.check_current()
             try:
-                if shard:
+                if shard != CONTROLLER:
                     call = self._relayed(caller, method, request)
                     return await self.log.shards.links.relay(shard, call, REPLY_TIMEOUT_S)
                 return await self._try_at_leader(caller, method, request)
             except ShardUnavailable:
                 # The links have waited for a leader already, but a service at shard 0 has not.
-                if shard or loop.time() >= gives_up_at_s:
+                if shard != CONTROLLER or loop.time() >= gives_up_at_s:
                     raise
             except (NotLeader, NoLeader) as error:
                 if loop.time() >= gives_up_at_s:
@@ -261,7 +262,7 @@ class Gateway:
     async def _confirm_login(self, caller: Caller) -> None:
         """Check a login against the current users.  Raises NotAuthenticated and NoLeader."""
         await catch_up(self.log, LEADER_WAIT_S)
-        if self.log.shards.number and not caller.is_current():
+        if self.log.shards.is_data_shard and not caller.is_current():
             # Shard 0 may have a newer password.
             await self.log.shards.catch_up()
         caller.check_current()

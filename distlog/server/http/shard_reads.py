@@ -15,6 +15,7 @@ from typing import Annotated, TypeVar
 
 import msgspec
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.reads.status import Consistency, LogExtent, OffsetAtTime
 from distlog.cluster.replica.attachment import not_found
 from distlog.cluster.replicated_log import ReplicatedLog
@@ -99,7 +100,7 @@ class ShardReads:
                 raise TopicNotFound(f"{self._topic} with id {self._topic_id}")
             shares: dict[int, dict[int, int]] = {}
             for number, partition_id in enumerate(ids):
-                if shard_of(partition_id) and self._partition in (None, number):
+                if shard_of(partition_id) != CONTROLLER and self._partition in (None, number):
                     shares.setdefault(shard_of(partition_id), {})[number] = partition_id
             answers = await asyncio.gather(*(self._refresh_at(*each) for each in shares.items()))
             if all(answers):

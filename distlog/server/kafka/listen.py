@@ -132,7 +132,7 @@ class KafkaListener:
     def _role_changed(self) -> None:
         self._context.role_changed()
         log = self._context.log
-        if log.is_elected and not log.shards.number and len(log.transactions.table):
+        if log.is_elected and log.shards.is_controller and len(log.transactions.table):
             for connection in tuple(self._connections.open):
                 connection.end_if_outdated()
 

@@ -229,7 +229,7 @@ def _check_producer(
         expected=expected,
         name=name,
     )
-    if state.shards.number and stamp.is_transactional and isinstance(found, int):
+    if state.shards.is_data_shard and stamp.is_transactional and isinstance(found, int):
         # Between transactions, a data shard has no row that keeps other writers from using the
         # producer's id.  So a batch repeats another only if that is in the open transaction.
         written = state.transactions.partitions.written_by(stamp.producer_id)

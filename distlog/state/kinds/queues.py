@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.errors import (
     DistlogError,
     GroupNotFound,
@@ -160,7 +161,7 @@ def check_start(state: State, command: StartQueue) -> DistlogError | None:
     for partition_id, cursor in command.cursors:
         if (partition := state.partition_by_id(partition_id)) is None:
             return state.not_found(partition_id)
-        if state.shards.number and partition.topic.topic_id not in queue.starts:
+        if state.shards.is_data_shard and partition.topic.topic_id not in queue.starts:
             # Only shard 0 adds a topic to a queue.  It has removed this topic meanwhile.
             return GroupNotFound(command.queue)
         if cursor > partition.log.next_offset:
@@ -268,7 +269,7 @@ def apply_on_shards(state: State, command: StartOnShards) -> None:
     # The cursors come first: a shard that knows a topic finds its missing cursors by itself.
     for shard, cursors in by_shard.items():
         record = PutCursors(name, tuple(cursors), command.is_reset)
-        if shard == 0:
+        if shard == CONTROLLER:
             queue_metadata.apply_record(state, record)
         else:
             state.shards.send(shard, record, queue_metadata.progress_key(name))

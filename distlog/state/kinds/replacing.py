@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 import msgspec
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.errors import DistlogError, InvalidRequest
 from distlog.state.entry import Command
 from distlog.state.kinds.kind import Codec
@@ -174,7 +175,7 @@ class RemoveShard(Command):
 
 
 def check_remove(state: State, command: RemoveShard) -> DistlogError | None:
-    if command.number == 0:
+    if command.number == CONTROLLER:
         return InvalidRequest("shard", "shard 0 cannot be removed")
     names = sorted(topic.name for topic in state.topics() if command.number in topic.shards)
     if not names:

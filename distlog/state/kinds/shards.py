@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 from dataclasses import dataclass
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.errors import DistlogError, InvalidRequest
 from distlog.state.entry import Command
 from distlog.state.kinds.kind import Codec
@@ -91,7 +92,7 @@ def apply_register(state: State, command: RegisterShards) -> Done:
         if stored == info or (stored is None and not command.may_add):
             continue
         table.announce(PutShard(info), SHARDS)
-        is_new = info.number != 0 and info.number not in table.metadata_logs
+        is_new = info.number != CONTROLLER and info.number not in table.metadata_logs
         table.put(info)
         if is_new:
             table.metadata_logs[info.number] = MetadataLog()

@@ -7,6 +7,7 @@ import struct
 from dataclasses import dataclass, replace
 from itertools import cycle
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.errors import (
     DistlogError,
     InvalidRequest,
@@ -295,7 +296,7 @@ def apply_create(state: State, command: CreateTopic) -> TopicCreated:
     ids = _new_ids(state, command.partition_count, command.shards)
     topic_id = ids[0]
     table = state.topic_table
-    if shard_of(topic_id):
+    if shard_of(topic_id) != CONTROLLER:
         configuration = TopicConfiguration(command.limits, command.retention, command.settings)
         topic = table.create_empty(topic_id, command.name, configuration)
     else:

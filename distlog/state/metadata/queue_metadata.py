@@ -40,7 +40,7 @@ def topics_of(state: State, queue: StoredQueue) -> list[Topic]:
     """Return the topics in which a queue has begun, on any shard, sorted by name."""
     table = state.topic_table
     ids = set(queue.starts)
-    if not state.shards.number:
+    if state.shards.is_controller:
         ids.update([table.partitions[each].topic.topic_id for each in queue.positions])
     return sorted([table.by_id[each] for each in ids], key=lambda topic: topic.name)
 

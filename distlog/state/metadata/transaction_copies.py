@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.errors import DistlogError, ShardUnavailable
 from distlog.records.partitions import TopicPartition
 from distlog.state.results import Result
@@ -65,7 +66,7 @@ def by_data_shard(state: State, added: Iterable[Participant]) -> dict[int, list[
     for each in added:
         if each.partition != GROUP:
             partition = state.partition_by_name(TopicPartition(*each))
-            if partition is not None and partition.shard:
+            if partition is not None and partition.shard != CONTROLLER:
                 found.setdefault(partition.shard, []).append(each)
     return found
 

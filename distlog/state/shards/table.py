@@ -9,6 +9,7 @@ import google_crc32c
 import msgspec
 
 from distlog.base.listeners import Listeners
+from distlog.base.shard_roles import CONTROLLER
 from distlog.errors import InvalidRequest
 from distlog.state.shards.records import (
     ClusterIdentity,
@@ -149,8 +150,16 @@ class ShardTable:
         # Notified whenever a log changes, or this shard applies a metadata record.
         self.progressed: Listeners[[]] = Listeners()
 
+    @property
+    def is_controller(self) -> bool:
+        return self.number == CONTROLLER
+
+    @property
+    def is_data_shard(self) -> bool:
+        return self.number != CONTROLLER
+
     def put(self, info: ShardInfo) -> None:
-        if info.number == 0 and not self.identity.founder_id:
+        if info.number == CONTROLLER and not self.identity.founder_id:
             self.identity = ClusterIdentity(info.cluster_id)
         self.by_number[info.number] = info
         self.changed.notify()

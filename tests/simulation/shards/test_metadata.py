@@ -81,7 +81,7 @@ async def test_deleted_name_stays_taken_until_its_shard_knows(shards):
     with pytest.raises(ShardUnavailable, match="earlier topic"):
         await create(log, "a")
     shards.heal()
-    await shards.wait_until(lambda: not log.shards.reports()[1].orders_behind, "the deletion")
+    await shards.wait_until(lambda: not log.shards.reports()[1].metadata_lag, "the deletion")
     assert await create(log, "a") == [0]
 
 
@@ -103,7 +103,7 @@ async def test_full_list_keeps_deletions_and_revocations(shards, *, monkeypatch)
     report = log.shards.reports()[1]
     assert report.is_log_full
     assert report.lacks_rights
-    assert report.orders_behind <= 9
+    assert report.metadata_lag <= 9
 
     await shards.restart_all()
     await shards.wait_until(lambda: not log.shards.reports()[1].lacks_rights, "the image")

@@ -315,7 +315,7 @@ async def test_restored_controller_asks_for_the_other_shards(shards):
 async def test_oversized_metadata_is_named(shards, *, limit, monkeypatch):
     monkeypatch.setattr(registration, limit, 10)
     await recover(shards[0])
-    with pytest.raises(InvalidRequest, match="cluster metadata of shard 1 is too large"):
+    with pytest.raises(InvalidRequest, match="metadata of shard 1 is too large"):
         await replace(shards, 0)
 
 

@@ -44,7 +44,7 @@ async def add_again(shards):
 
 
 async def recover_again(shards, saved):
-    """Replace shard 0 by a snapshot from before its last recovery, whose era it must pass."""
+    """Replace shard 0 by a snapshot from before its last recovery, whose epoch it must pass."""
     await recover(shards[0], saved)
     await recover(shards[0])
     await replace(shards, 0)

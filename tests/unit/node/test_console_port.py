@@ -25,7 +25,9 @@ def started(settings: dict[str, str], *, is_taken: bool = False) -> str:
         return SimpleNamespace(sockets=[SimpleNamespace(getsockname=lambda: (host, port))])
 
     log = SimpleNamespace(
-        on_role_change=lambda _callback: None, reads=None, shards=SimpleNamespace(number=0)
+        on_role_change=lambda _callback: None,
+        reads=None,
+        shards=SimpleNamespace(number=0, is_data_shard=False, is_controller=True),
     )
     parts: Any = SimpleNamespace(
         replicated_log=log,

@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.discovery.view import NodeDescription
 from distlog.errors import InvalidRequest
 
@@ -67,7 +68,7 @@ def tags_of(node: TaggedNode) -> dict[str, str]:
         str(own.expect) if own.expect else "",
         own.version,
         node.state.value,
-        str(own.shard) if own.shard else "",
+        str(own.shard) if own.shard != CONTROLLER else "",
     )
     tags = {name: value for name, value in zip(ALL_TAGS, values, strict=True) if value}
     # Reserve room for the state, so that it can always be added.

@@ -16,6 +16,7 @@ import msgspec
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.runtime import Clock, Network
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.relay import RelayedCall
 from distlog.errors import DistlogError, InvalidRequest, QuotaExceeded
 from distlog.security.operations import Operation
@@ -204,7 +205,7 @@ class ClusterRoutes:
 
     async def transfer_leadership(self, call: Call, body: schemas.LeaderChange) -> schemas.Leader:
         """Make another node the leader of its shard."""
-        if body.shard:
+        if body.shard != CONTROLLER:
             # That shard checks the right too, but it may have old rules.
             operation = OPERATIONS["log.v1.Cluster.TransferLeadership"]
             self._gateway.access(call.caller, call.method, operation).check_cluster()

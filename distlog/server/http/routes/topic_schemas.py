@@ -12,6 +12,7 @@ from collections.abc import Iterable
 
 from msgspec import UNSET
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.schemas.decoder import Decoded
 from distlog.errors import DistlogError
 from distlog.records.kafka import KafkaRecord
@@ -96,7 +97,7 @@ class TopicSchemaRoutes:
             # writing.
             with contextlib.suppress(DistlogError):
                 scanner = self._scanner
-                if each.shard:
+                if each.shard != CONTROLLER:
                     scanner = await scanner.across_shards(call, topic, each.partition)
                 offsets = scanner.readable(name)
                 scan = await scanner.scan(name, offsets, EVERYTHING, budget, is_backward=True)

@@ -258,7 +258,7 @@ class WriteRoutes:
         shards = self._log.shards
         if shards.closed_because:
             raise ShardUnavailable(shards.closed_because, RETRY_DELAY_S, shards.number)
-        if shards.number and self._is_outdated(request.topic, call):
+        if shards.is_data_shard and self._is_outdated(request.topic, call):
             await shards.catch_up()
         access = self._gateway.access(caller, call.method, Operation.WRITE_RECORDS)
         access.check(request.topic)

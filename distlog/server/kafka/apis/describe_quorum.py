@@ -41,7 +41,7 @@ async def describe_quorum(
     log = context.log
     timeout_s = context.limits.read_timeout_s
     try:
-        if log.shards.number:
+        if log.shards.is_data_shard:
             # The answer comes from shard 0, so its present rules decide.
             await confirm_metadata(context)
         await request.caller.catch_up(catch_up(log, timeout_s))

@@ -48,7 +48,7 @@ async def list_config_resources(
 
 async def _groups(context: KafkaContext, request: Request) -> list[str]:
     try:
-        if context.log.shards.number:
+        if context.log.shards.is_data_shard:
             # Some names come from shard 0, so its present rules decide.
             await request.caller.catch_up(confirm_metadata(context))
         access = request.access(Operation.LIST_GROUPS)

@@ -393,7 +393,7 @@ def _read(
 ) -> Produce:
     produce = Produce(context, request, frame, is_kept=is_kept, is_short=is_short)
     if produce.transactional_id is not None:
-        produce.needs_copy = context.log.shards.number != 0
+        produce.needs_copy = context.log.shards.is_data_shard
     if request.meter is not None:
         request.meter.worked(PARTITION_S * sum(len(batches) for _, _, batches in produce.topics))
     timeout_s = min(produce.timeout_s, context.limits.write_timeout_s)

@@ -221,7 +221,7 @@ class ShareRequest:
         body = self._body
         session = self._session
         await self._resolve()
-        if self._context.log.shards.number:
+        if self._context.log.shards.is_data_shard:
             await self._admit()
         member = self._member()
         is_released = self._acknowledge(member)

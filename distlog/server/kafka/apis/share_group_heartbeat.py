@@ -109,7 +109,7 @@ def _check(body: ShareGroupHeartbeatRequest) -> None:
 async def _heartbeat(
     context: KafkaContext, request: Request, body: ShareGroupHeartbeatRequest, access: Access | None
 ) -> ShareGroupHeartbeatResponse:
-    if context.log.shards.number:
+    if context.log.shards.is_data_shard:
         context.log.shards.require_controller()
     queues = context.log.queues
     subject = request.caller.subject

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.queues.queue_admin import PartitionView
 from distlog.cluster.reads.status import PartitionDescription
 from distlog.errors import DistlogError, OffsetOutOfRange
@@ -164,7 +165,7 @@ async def _foreign_partitions(
         each.name
         for found in context.log.queues.find_topics([topic.topic_name])
         for each in found.partitions
-        if each.shard and each.name.partition in numbers
+        if each.shard != CONTROLLER and each.name.partition in numbers
     )
 
 

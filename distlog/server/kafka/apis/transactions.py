@@ -58,7 +58,7 @@ async def add_partitions(
     )
     access = request.access()
     code = permission_code(access, producer.transactional_id)
-    if context.log.shards.number:
+    if context.log.shards.is_data_shard:
         code = code or Code.NOT_COORDINATOR
     named = merged((each.name, each.partitions) for each in body.v3_and_below_topics)
     # The error of each partition, by topic.
@@ -169,7 +169,7 @@ async def _end_in_epoch(
     while True:
         ended = context.log.transactions.end(producer, caller.connection_number, commit=commit)
         code, _ = await coordinated(context, request, ended)
-        if code not in PASSING or not caller.may_be_kafkajs or context.log.shards.number:
+        if code not in PASSING or not caller.may_be_kafkajs or context.log.shards.is_data_shard:
             return code
         if (command := _numbered_end(context, caller, producer, commit=commit)) is not None:
             passed, _ = await coordinated(context, request, _pass_on(context, request, command))

@@ -124,7 +124,7 @@ class ShareSessions:
             expire_now(session.wait)
         if (member := session.member) is not None:
             # A data shard gets no heartbeats, so its members end with their sessions.
-            leaves = member.epoch == LEAVING or self._log.shards.number > 0
+            leaves = member.epoch == LEAVING or self._log.shards.is_data_shard
             end = self._log.queues.leave if leaves else self._log.queues.release
             end(member, is_lost=is_lost)
 

@@ -130,7 +130,7 @@ async def _repeat(
         except DistlogError as error:
             # After an unknown outcome, any other error would tell the client that nothing changed.
             raise unknown or error from None
-    if not context.log.is_leader or context.log.shards.number:
+    if not context.log.is_leader or context.log.shards.is_data_shard:
         # The client's next request to this node must see the change.
         await refresh_metadata(context)
 
@@ -147,7 +147,7 @@ async def require_level(context: KafkaContext, need: Need) -> None:
 async def _catch_up(context: KafkaContext, request: Request) -> None:
     while True:
         try:
-            if context.log.shards.number:
+            if context.log.shards.is_data_shard:
                 await confirm_metadata(context)
             return await catch_up(context.log, context.limits.read_timeout_s)
         except NoLeader:

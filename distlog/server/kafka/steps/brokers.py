@@ -199,7 +199,7 @@ def ids_by_shard(shards: Mapping[int, ClusterNodes]) -> dict[int, dict[str, int]
 def own_ids(context: KafkaContext) -> dict[str, int]:
     """Return the broker ids of this node's shard.  Raises NoLeader while the node has no state."""
     log = context.log
-    if log.shards.number:
+    if log.shards.is_data_shard:
         return ids_by_shard(log.nodes_by_shard())[log.shards.number]
     return broker_ids(each.node_id for each in log.nodes().members)
 

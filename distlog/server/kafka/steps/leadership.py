@@ -38,14 +38,14 @@ async def leader_code(context: KafkaContext) -> int:
 
 async def confirm_coordinator(context: KafkaContext) -> None:
     """Return if this node leads shard 0, and is up to date.  Raises NotLeader and NoLeader."""
-    if context.log.shards.number:
+    if context.log.shards.is_data_shard:
         context.log.shards.require_controller()
     await confirm_leadership(context.log, context.limits.read_timeout_s)
 
 
 async def confirm_metadata(context: KafkaContext) -> None:
     """Return when this node has the current topics, rules, users and quotas.  Raises NoLeader."""
-    if context.log.shards.number:
+    if context.log.shards.is_data_shard:
         async with read_deadline(context.limits.read_timeout_s):
             await context.log.shards.catch_up()
     else:

@@ -74,7 +74,7 @@ def resolve(log: ReplicatedLog, topic: str | bytes, access: Access | None) -> tu
         name = None
     if name is None:
         # A follower or a data shard may not have applied the creation yet.
-        is_certain = log.is_leader and not log.shards.number
+        is_certain = log.is_leader and log.shards.is_controller
         return "", Code.UNKNOWN_TOPIC_ID if is_certain else Code.NOT_LEADER_OR_FOLLOWER
     return name, topic_code(name, access)
 

@@ -26,7 +26,12 @@ async def status_at(address: str, host: str | None, path: str = "/livez") -> int
         sockets = [SimpleNamespace(getsockname=lambda: name)]
         return SimpleNamespace(sockets=sockets, close=server.close)
 
-    shards = SimpleNamespace(number=0, links=SimpleNamespace(serve=lambda *_: None))
+    shards = SimpleNamespace(
+        number=0,
+        is_data_shard=False,
+        is_controller=True,
+        links=SimpleNamespace(serve=lambda *_: None),
+    )
     log = SimpleNamespace(shards=shards)
     parts: Any = SimpleNamespace(failed=asyncio.Future(), listen=listen, replicated_log=log)
     monitor = Monitor(ProcessFacts(parts, SystemClock(), LogMemory()), parts, with_process=False)
