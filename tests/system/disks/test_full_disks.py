@@ -287,8 +287,12 @@ def test_operator_frees_disks_of_different_sizes(
         assert deleted.status == 0, deleted
         async with Client(cluster.addresses) as client:
             assert await client.produce(b"again") == 1
-        assert "distlog cluster rejoin" in cluster["n1"].says()
 
+        async def advises_rejoin() -> bool:
+            return "distlog cluster rejoin" in cluster["n1"].says()
+
+        # The node gives this advice only after REFUSAL_WARNING_DELAY_S.
+        await until(advises_rejoin, "the advice to rejoin", describe=cluster.describe)
         await cluster.terminate("n1")
         node = cluster["n1"]
         rejoined = await run("cluster", "rejoin", "--data-dir", str(node.data_dir), "--yes")
