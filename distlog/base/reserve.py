@@ -11,7 +11,8 @@ When an operation is refused, `ReservedDisk` frees part of a reserve, and repeat
   segments are closed, then a spare.
 
 The file also holds the *allowance*, which pays for commits and other changes without records while
-the disk is full (cluster/raft/space.py).
+the disk is full (cluster/raft/space.py).  To refill it, a full node takes even the last free byte.
+So each write that a full node cannot do without must go through `ReservedDisk`.
 
 Some file systems allocate no space before a file is written; ZFS is one.
 There the reserve stands for free space, for which other programs compete.

@@ -159,6 +159,8 @@ class Node:
         if self.journal_reserve is not None:
             self._reserves = ReservePair(self.reserve, self.journal_reserve)
         self._reserved_disk = ReservedDisk(self._interfaces.disk, self._reserves, self._spares)
+        # A reserve may have taken all free space, and the node must still be able to join.
+        self._directory.write_through(self._reserved_disk)
 
     def _make_links(self) -> Links:
         settings = self.settings
@@ -395,7 +397,7 @@ class Node:
         # A node must start and stop on a full disk too.
         # The checkpoint then still reveals most older copies.
         with suppress(StorageFull, DescriptorsExhausted):
-            self._directory.begin_generation(journal.durable_sequence, self._reserved_disk)
+            self._directory.begin_generation(journal.durable_sequence)
 
     def _begin(self, configuration: Configuration, recovered: Recovered) -> None:
         """Create the replica with the opened state."""
@@ -530,6 +532,7 @@ class Node:
                 copied.image,
                 copied.listings,
                 durable_sequence=replica.journal.durable_sequence,
+                disk=self._reserved_disk,
             )
         except (SnapshotIncomplete, StorageFull) as error:
             logger.warning(

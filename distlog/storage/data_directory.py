@@ -59,6 +59,7 @@ from distlog.storage.whole_files import (
     LOCK_NAME,
     RESERVE_NAME,
     TEMPORARY,
+    empty_reserve,
     json_checksum,
     move,
     read_small,
@@ -370,6 +371,16 @@ class DataDirectory:
         """
         return f"{self.topics_path}/{partition_id:020d}"
 
+    def write_through(self, disk: Disk) -> None:
+        """Use `disk` from now on: a running node passes the disk that draws on its reserves."""
+        self._disk = disk
+
+    def empty_reserves(self) -> None:
+        """Free the space of a stopped node's reserves.  Its next start refills them.  Blocks."""
+        empty_reserve(self._disk, self.path)
+        if self.journal_directory is not None:
+            empty_reserve(self._disk, self.journal_directory.path)
+
     def form(self, cluster_id: str, voters: Mapping[str, str], shard: int = 0) -> None:
         """Write the id and the voters of the cluster that this node belongs to, once and durably.
 
@@ -545,7 +556,7 @@ class DataDirectory:
             hint = f"if {pair} is an older copy, mount the latest one instead"
             raise replace(error, problem=f"{error.problem}; {hint}") from error
 
-    def begin_generation(self, sequence: int = 0, disk: Disk | None = None) -> None:
+    def begin_generation(self, sequence: int = 0) -> None:
         """Increase the generation of a split directory, so that older journal copies are refused.
 
         Blocks.  Raises StorageFull and DescriptorsExhausted, and then both directories still fit.
@@ -553,10 +564,9 @@ class DataDirectory:
 
         Args:
             sequence: The journal's last durable operation, if known.
-            disk: A disk to write through, which may use the reserves.
         """
         journal = self.journal_directory
-        disk = disk or self._disk
+        disk = self._disk
         if journal is None:
             return
         own = self._pairing()

@@ -35,6 +35,7 @@ from distlog.storage.whole_files import (
     RESERVE_NAME,
     TEMPORARY,
     copy_file,
+    empty_reserve,
     json_checksum,
     move,
     read_small,
@@ -237,6 +238,7 @@ class JournalDirectory:
         The directory then counts as empty.  Blocks.
         """
         backup = f"{self.path}/{backup_name}"
+        empty_reserve(self._disk, self.path)
         self._disk.make_directory(backup)
         for name in (FILES_NAME, PAIRING_NAME):
             move(self._disk, f"{self.path}/{name}", f"{backup}/{name}")

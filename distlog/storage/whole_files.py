@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from contextlib import closing
 
 from distlog.base.disk import Disk
 from distlog.records.block import crc32c
@@ -56,6 +57,17 @@ def json_checksum(values: Mapping[str, object]) -> str:
     """
     text = json.dumps(values, sort_keys=True, separators=(",", ":"))
     return f"{crc32c(text.encode()):08x}"
+
+
+def empty_reserve(disk: Disk, directory: str) -> None:
+    """Free the space of a directory's reserve, which may have taken the last byte of the disk.
+
+    The file stays, because a node that cannot create it does not start.
+    """
+    path = f"{directory}/{RESERVE_NAME}"
+    if disk.exists(path):
+        with closing(disk.open(path)) as file:
+            file.truncate(0)
 
 
 def copy_file(disk: Disk, old: str, new: str, *, start: int = 0) -> None:

@@ -58,6 +58,7 @@ def put_in_place(
     listings: Listings,
     *,
     durable_sequence: int,
+    disk: Disk,
 ) -> None:
     """Make a transferred checkpoint the current checkpoint.
 
@@ -66,11 +67,12 @@ def put_in_place(
     Args:
         listings: The segments of each changed partition, staged or in this node's own log.
         durable_sequence: The durable sequence of this node's own journal.
+        disk: The disk to which the replica writes.  Its reserve pays on a full node, for which the
+            new state may be the only way to get rid of deleted records.
 
     Raises SnapshotIncomplete, StorageFull and DiskFailed.  After SnapshotIncomplete nothing has
     changed.
     """
-    disk = incoming.disk
     for partition_id, segments in listings.items():
         _require_all(incoming, partition_id, segments)
     for log_id in image.marks():

@@ -10,6 +10,8 @@
 `rejoin` and `force_new_cluster` keep replaced files in a backup below the data directory.
 node.json is missing while these two commands work, so no node starts meanwhile.  An interrupted
 command can be repeated.
+
+A full node leaves no space beside its reserve, so these commands use the space of the reserve.
 """
 
 from __future__ import annotations
@@ -101,7 +103,7 @@ def rejoin(
                 "--node-id"
             )
             raise DataDirectoryUnusable(path=path, problem=problem)
-        backup = _new_backup(disk, path, now)
+        backup = _new_backup(disk, directory, now)
         was_split = directory.is_split
         # Moving the files needs no space.
         # node.json goes first, so that no node starts before the command has finished.
@@ -150,6 +152,7 @@ def move_journal(
             )
             raise JournalDirectoryUnusable(target, problem)
         else:
+            directory.empty_reserves()
             directory.move_journal_to(target, random)
 
 
@@ -185,10 +188,12 @@ def _backups(disk: Disk, path: str) -> list[str]:
     return [f"{path}/{name}" for name in sorted(names, reverse=True)]
 
 
-def _new_backup(disk: Disk, path: str, now: str) -> str:
+def _new_backup(disk: Disk, directory: DataDirectory, now: str) -> str:
+    path = directory.path
     backup = f"{path}/{BACKUP_PREFIX}{now}"
     if disk.exists(backup):
         raise DataDirectoryUnusable(path=path, problem=f"{backup} is there already: try again")
+    directory.empty_reserves()
     disk.make_directory(backup)
     return backup
 
@@ -397,7 +402,7 @@ def _back_up(disk: Disk, directory: DataDirectory, now: str, *, with_journal: bo
 
     Remove node.json, so that no node starts before the command ends.
     """
-    backup = _new_backup(disk, directory.path, now)
+    backup = _new_backup(disk, directory, now)
     # node.json is missing if an interrupted command has moved it to its own backup.
     identity = f"{directory.path}/{IDENTITY_NAME}"
     copy_file(disk, identity, f"{backup}/{IDENTITY_NAME}")

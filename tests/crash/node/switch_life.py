@@ -171,8 +171,8 @@ class SwitchLife:
         recovered.state_machine.close()
         recovered.journal.close()
         self.may_switch = True
-        durable_sequence = recovered.journal.durable_sequence
-        self.put(incoming, node.checkpoint, image, listings, durable_sequence=durable_sequence)
+        sequence = recovered.journal.durable_sequence
+        self.put(incoming, node.checkpoint, image, listings, durable_sequence=sequence, disk=disk)
         self.has_switched = True
         recovered = node.open(disk)
         recovered.state_machine.close()

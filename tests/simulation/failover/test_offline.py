@@ -188,7 +188,7 @@ async def test_damaged_segment_is_set_aside_not_deleted(cluster: SimulatedCluste
     _, _, damaged = again(disk)
     assert damaged == (store,)
     after = set(files_of(disk, PATH).values())
-    kept = {path: data for path, data in before.items() if "/LOCK" not in path}
+    kept = {path: data for path, data in before.items() if not path.endswith(("LOCK", "reserve"))}
     assert all(data in after for data in kept.values() if len(data) > 0)
     # Repeat the command.  The directory no longer belongs to a member, and stays that way.
     node_id, _, damaged = again(disk, now="20260131T120001Z")

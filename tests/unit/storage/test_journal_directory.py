@@ -366,6 +366,21 @@ def test_release_refuses_until_journal_is_back(version: str) -> None:
     released.open(disk, PATH, "n1", Random(1)).close()
 
 
+@pytest.mark.parametrize("command", [come_back, recover_alone, recover_without_journal, move_out])
+def test_offline_command_uses_the_reserves(command: Any) -> None:
+    disk = stopped_node()
+    directories = [PATH, JOURNAL_DIR]
+    if command is move_out:
+        move_back(disk, Random(1))
+        directories = [PATH]
+    for path in directories:
+        Reserve(disk, f"{path}/reserve", 1 << 20).close()
+        disk.disk_of(path).capacity = disk.disk_of(path).used
+    command(disk, Random(1))
+    journal_dir = None if command is recover_without_journal else JOURNAL_DIR
+    DataDirectory.open(disk, PATH, "n1", Random(1), journal_dir).close()
+
+
 @pytest.mark.parametrize("full", [PATH, JOURNAL_DIR])
 def test_reserve_of_the_full_disk_pays(full: str) -> None:
     disk = new_node("n1")
