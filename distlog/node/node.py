@@ -269,7 +269,7 @@ class Node:
         has_others = self._known_peers.has_others
         if len(settings.peers) > 1 or settings.bootstrap or settings.joins or has_others:
             await self._known_peers.listen()
-        await self.discovery.start()
+        await self.discovery.start(self.reserve.give_up)
         self._joining.start()
 
     async def hand_over(self, timeout_s: float) -> None:

@@ -53,6 +53,7 @@ def make_discovery(
     run: int,
     connected: Callable[[], Sequence[str]],
     send: Send,
+    draw_on_reserve: Callable[[int], bool],
 ) -> Discovery:
     """Return the backend that the settings name, not yet started.
 
@@ -63,6 +64,7 @@ def make_discovery(
         run: The number of this node's run.
         connected: Returns the peers that take part in gossip.
         send: Sends a frame of gossip to one of these peers.
+        draw_on_reserve: Frees bytes of the disk reserve, for the files of a Serf agent.
     """
     chosen = settings.discovery
     clock = interfaces.clock
@@ -87,13 +89,18 @@ def make_discovery(
             peers = {node_id: address_text(*address) for node_id, address in settings.peers.items()}
             return StaticDiscovery(own, peers, clock=clock, run=run)
         case Backend.SERF:
-            agent = _agent(settings, interfaces, gossip_name(own.node_id, run))
+            agent = _agent(settings, interfaces, gossip_name(own.node_id, run), draw_on_reserve)
             return SerfDiscovery(
                 own, agent, join=chosen.serf.join, network=interfaces.network, clock=clock, run=run
             )
 
 
-def _agent(settings: NodeSettings, interfaces: NodeInterfaces, name: str) -> Agent:
+def _agent(
+    settings: NodeSettings,
+    interfaces: NodeInterfaces,
+    name: str,
+    draw_on_reserve: Callable[[int], bool],
+) -> Agent:
     """Return the Serf agent: an external one, or one that this node starts under `name`."""
     chosen = settings.discovery
     options = settings.discovery.serf
@@ -119,6 +126,7 @@ def _agent(settings: NodeSettings, interfaces: NodeInterfaces, name: str) -> Age
         clock=interfaces.clock,
         random=interfaces.random,
         random_bytes=interfaces.random_bytes,
+        draw_on_reserve=draw_on_reserve,
     )
 
 
@@ -157,7 +165,7 @@ class NodeDiscovery:
 
     # --- Life ----------------------------------------------------------------------------------
 
-    async def start(self) -> None:
+    async def start(self, draw_on_reserve: Callable[[int], bool]) -> None:
         """Start discovery after this node listens.
 
         Raises InvalidRequest, and the errors of the backend.
@@ -170,6 +178,7 @@ class NodeDiscovery:
             run=self._interfaces.clock.wall_ms(),
             connected=self._gossiping,
             send=self._send,
+            draw_on_reserve=draw_on_reserve,
         )
         self._discovered.backend = backend
         backend.changed.append(self._changed)

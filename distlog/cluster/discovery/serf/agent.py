@@ -15,6 +15,7 @@ even with exit status 0: an agent exits with that status if its name is taken.
 from __future__ import annotations
 
 import asyncio
+import errno
 import json
 import logging
 from collections.abc import Callable, Mapping, Sequence
@@ -206,8 +207,14 @@ class ManagedAgent:
         clock: Clock,
         random: Random,
         random_bytes: Callable[[int], bytes],
+        draw_on_reserve: Callable[[int], bool] = lambda size: False,
     ) -> None:
-        """Prepare the agent.  `random_bytes` makes keys, so it must be cryptographically secure."""
+        """Prepare the agent.
+
+        Args:
+            random_bytes: Makes keys, so it must be cryptographically secure.
+            draw_on_reserve: Frees bytes of the node's disk reserve.  Returns False if it is empty.
+        """
         self.changed: Listeners[[]] = Listeners()
         self._settings = settings
         self._programs = programs
@@ -215,6 +222,7 @@ class ManagedAgent:
         self._clock = clock
         self._random = random
         self._random_bytes = random_bytes
+        self._draw_on_reserve = draw_on_reserve
         self._path = ""
         self._tags: dict[str, str] = {}
         # The last known addresses of other agents.  The agent's own snapshot does not help: under
@@ -413,7 +421,14 @@ class ManagedAgent:
         if settings.encrypt_key:
             content["encrypt_key"] = settings.encrypt_key
         text = json.dumps(content, indent=2) + "\n"
-        self._programs.write_secret(self._configuration_path, text.encode())
+        try:
+            self._programs.write_secret(self._configuration_path, text.encode())
+        except OSError as error:
+            # Without this file the node cannot start, and it must start on a full disk too.
+            is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
+            if not is_full or not self._draw_on_reserve(FILE_SIZE_MAX):
+                raise
+            self._programs.write_secret(self._configuration_path, text.encode())
 
     # --- Watching ---------------------------------------------------------------------------------
 

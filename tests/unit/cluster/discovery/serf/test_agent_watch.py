@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import json
 from collections.abc import Awaitable, Callable, Sequence
 from itertools import pairwise
@@ -57,8 +58,15 @@ class FakeMachine:
         # The lifetime of each started agent; None means forever.
         self.lifetime_s: float | None = None
         self.answers = True
+        self.is_disk_full = False
+        self.has_reserve = True
         # Ports where a foreign agent answers, which does not know our key.
         self.strangers: set[int] = set()
+
+    def draw_on_reserve(self, size: int) -> bool:
+        if self.has_reserve:
+            self.is_disk_full = False
+        return self.has_reserve
 
     # Programs
 
@@ -76,6 +84,8 @@ class FakeMachine:
         return program
 
     def write_secret(self, path: str, content: bytes) -> None:
+        if self.is_disk_full:
+            raise OSError(errno.ENOSPC, "No space left on device")
         self.files[path] = content
 
     def read(self, path: str, size_max: int) -> bytes:
@@ -150,6 +160,7 @@ def with_agent(story: Callable[[FakeMachine, ManagedAgent], Awaitable[None]]) ->
                           "data/serf", KEY),
             programs=machine, network=machine, clock=VirtualClock(loop), random=Random(1),
             random_bytes=lambda size: machine.ports.to_bytes(size, "big"),
+            draw_on_reserve=machine.draw_on_reserve,
         )  # fmt: skip
         await story(machine, agent)
         await agent.close()
@@ -162,6 +173,19 @@ def starts_of(machine: FakeMachine) -> list[float]:
     """Return the pauses between the starts."""
     times = [at for at, _ in machine.started]
     return [after - before for before, after in pairwise(times)]
+
+
+@run_by(with_agent)
+async def test_reserve_pays_for_the_start_on_a_full_disk(
+    machine: FakeMachine, agent: ManagedAgent
+) -> None:
+    machine.is_disk_full = True
+    machine.has_reserve = False
+    with pytest.raises(AgentFailed, match="No space left"):
+        await agent.start({})
+    machine.has_reserve = True
+    await agent.start({})
+    assert len(machine.started) == 1
 
 
 @run_by(with_agent)
