@@ -89,12 +89,26 @@ class CommandParser(argparse.ArgumentParser):
         for argument in unknown:
             flag = argument.partition("=")[0]
             if flag.startswith("-") and flag != "-":
-                hint = nearest(flag, self.flags()) or f"; see {self.prog} --help"
-                raise ConfigurationInvalid(flag, f"there is no such flag{hint}")
+                raise self._chosen(namespace)._unknown_flag(flag)
         if unknown:
             problem = f"one argument too many: {unknown[0]!r}; see {self.prog} --help"
             raise ConfigurationInvalid(self.prog, problem)
         return namespace
+
+    def _chosen(self, namespace: argparse.Namespace) -> CommandParser:
+        """Return the parser of the action that the command line names, or else this parser."""
+        for action in self._actions:
+            if isinstance(action, argparse._SubParsersAction):
+                parser: CommandParser = action.choices[getattr(namespace, action.dest)]
+                return parser._chosen(namespace)
+        return self
+
+    def _unknown_flag(self, flag: str) -> ConfigurationInvalid:
+        flags = self.flags()
+        if flag in flags:
+            return ConfigurationInvalid(flag, f"must come after `{self.prog}`")
+        hint = nearest(flag, flags) or f"; see {self.prog} --help"
+        return ConfigurationInvalid(flag, f"there is no such flag{hint}")
 
     def _first_words(self) -> list[str]:
         """Return the command's own flags, and the names of its actions."""

@@ -243,6 +243,12 @@ def test_version_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
         ),
         (["cluster", "status", "--jsn"], "--jsn: there is no such flag; did you mean --json?"),
         (
+            ["topic", "delete", "a", "--partitions=2"],
+            "--partitions: there is no such flag; see distlog topic delete --help",
+        ),
+        (["topic", "rm", "a", "--ys"], "--ys: there is no such flag; did you mean --yes?"),
+        (["topic", "--yes", "delete", "a"], "--yes: must come after `distlog topic delete`"),
+        (
             ["cluster"],
             "distlog cluster: the following arguments are required: ACTION; see distlog cluster "
             "--help",
