@@ -76,6 +76,8 @@ class Reserve:
         self.path = path
         # Bytes of an intact reserve, with the allowance.
         self.size = size + allowance_size
+        # Its two parts.
+        self.base_size = size
         self.allowance_size = allowance_size
         self._directory = path.rpartition("/")[0] or "."
         # A lock: holds one item while no thread changes the file.
@@ -182,7 +184,7 @@ class Reserve:
         """Return the error for a write that arrives while the reserve is not intact."""
         if self._lacks_descriptors:
             return DescriptorsExhausted(path=self._directory)
-        pays_for_deletion = self.held > (self.size - self.allowance_size) // KEPT_PART
+        pays_for_deletion = self.held > self.base_size // KEPT_PART
         return StorageFull(self.path, self.cause, DELETE_RECORDS if pays_for_deletion else "")
 
     def pays_for(self, size: int) -> bool:
@@ -223,7 +225,7 @@ class Reserve:
         held = self._file.size()
         # The margin keeps a nearly full node from accepting writes and running out of space again
         # every second.
-        margin = (self.size - self.allowance_size) // 4
+        margin = self.base_size // 4
         if not self.is_allocated:
             self._file.truncate(max(0, min(self.size, self._unclaimed() - margin)))
             return
@@ -232,7 +234,7 @@ class Reserve:
         if self.allowance_size:
             # The allowance must get back what a checkpoint frees, even if that is less than the
             # margin.  The reserve does not become intact this way.
-            target = max(target, min(available, self.size - self.allowance_size))
+            target = max(target, min(available, self.base_size))
         if target > held:
             # A partial reserve is useful too: it pays for trims and for applying committed entries.
             try:
@@ -262,6 +264,7 @@ class ReservePair:
         self.data = data
         self.journal = journal
         self.size = data.size
+        self.base_size = data.base_size
         self.allowance_size = data.allowance_size
         self.spares = data.spares
         self._journal_prefix = journal.path.rpartition("/")[0] + "/"

@@ -92,7 +92,7 @@ class Space:
         self._partitions = partitions
         self.allowance_size = reserve.allowance_size
         # The reserve without the allowance.
-        self._size = reserve.size - reserve.allowance_size
+        self._size = reserve.base_size
         # The bytes of the last checkpoint.
         self._checkpoint_size = 0
         # The bytes of the entries that this node took while it was full, and that the last

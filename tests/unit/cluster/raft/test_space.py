@@ -45,6 +45,10 @@ class Held:
     allowance_size: int = 0
 
     @property
+    def base_size(self) -> int:
+        return self.size - self.allowance_size
+
+    @property
     def is_intact(self) -> bool:
         return self.held >= self.size
 
