@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 # The first release supports only level 1.
 FIRST_LEVEL = 1
-HIGHEST_LEVEL = 6
+HIGHEST_LEVEL = 7
 # From this level on, committed offsets have a replicated lifetime, and a full table of consumer
 # groups evicts idle groups.
 GROUP_LIFETIME_LEVEL = 4
@@ -25,6 +25,8 @@ TOPIC_CONFIGS_LEVEL = 4
 PARTICIPANTS_LEVEL = 5
 # From this level on, a trim that reaches into the active segment seals that segment.
 SEALING_LEVEL = 5
+# A cluster with data shards rises to this level as soon as all its nodes support it.
+FENCING_LEVEL = 7
 
 
 class Need(NamedTuple):

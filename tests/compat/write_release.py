@@ -73,7 +73,15 @@ from tests.support.node_files import NodeFiles
 from tests.support.paths import DATA
 
 # The cluster level of each directory.  Its name begins with the version that first wrote it.
-LEVELS = {"0.1.0": 1, "0.2.0": 2, "0.2.0-level-3": 3, "0.3.0": 4, "0.4.0": 5, "0.5.0": 6}
+LEVELS = {
+    "0.1.0": 1,
+    "0.2.0": 2,
+    "0.2.0-level-3": 3,
+    "0.3.0": 4,
+    "0.4.0": 5,
+    "0.5.0": 6,
+    "0.6.0": 7,
+}
 RELEASES = DATA / "releases"
 BEGIN_MS = 1_700_000_000_000
 SMALL = SegmentLimits(store_size_max=4096, row_count_max=16)
@@ -316,6 +324,8 @@ def write(path: Path, name: str) -> dict[str, Any]:
     if level >= 6:
         writer.commit(RaiseLevel(6))
         write_level_6(writer, 40)
+    if level >= 7:
+        writer.commit(RaiseLevel(7))
     # Another leader wins, and two uncommitted entries are truncated.
     block = Block.from_records([b"never committed"])
     for _ in range(2):

@@ -20,9 +20,9 @@ from distlog.cluster.shards.polls import POLL_WAIT_S, Poll, PollReply, Progress,
 from distlog.cluster.shards.usage import Usage
 from distlog.cluster.writes import Writes
 from distlog.errors import DistlogError, InvalidRequest, OutcomeUnknown, UpgradeNeeded
-from distlog.state.commands import RegisterShards, TruncateMetadata
+from distlog.state.commands import RaiseLevel, RegisterShards, TruncateMetadata
 from distlog.state.kinds.shards import check_register
-from distlog.state.levels import SHARDING
+from distlog.state.levels import FENCING_LEVEL, SHARDING
 from distlog.state.shards.records import is_backup_name
 from distlog.state.shards.table import RIGHTS, MetadataLog
 from distlog.state.tables import TERM_JUMP
@@ -238,6 +238,9 @@ class MetadataPublisher:
             stored = self._attachment.state.shards.by_number
             if changed := tuple(each for each in infos if stored.get(each.number, each) != each):
                 await self._writes.propose_as_leader(RegisterShards(changed, may_add=False))
+            level = self._attachment.replica.level
+            if self._logs and level.reached < FENCING_LEVEL and not level.lacking(FENCING_LEVEL):
+                await self._writes.propose_as_leader(RaiseLevel(FENCING_LEVEL))
 
     # --- Progress --------------------------------------------------------------------------------
 
