@@ -280,7 +280,7 @@ INTENDED = (
     ),
     Difference(
         "ACLs that deny, or name a host, get `INVALID_REQUEST`",
-        "[rules](../operate/permissions.md#kafkas-acls) only allow, and hold for all hosts",
+        "[rules](../operate/security-reference.md#kafkas-acls) only allow, and hold for all hosts",
         {"CreateAcls": r"(deny|one host) .*: 0 -> 42$"},
     ),
     Difference(

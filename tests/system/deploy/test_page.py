@@ -1,4 +1,4 @@
-"""The deployment page has valid commands, values and links."""
+"""The pages about deployment have valid commands, values and links."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.system.deploy.containers import DEPLOY
 
 PAGE = DEPLOY.parent / "docs" / "operate" / "deploy.md"
 ENGINES = Path(__file__).with_name("engines")
-TEXT = PAGE.read_text("utf-8")
+TEXT = PAGE.read_text("utf-8") + PAGE.with_name("kubernetes.md").read_text("utf-8")
 BLOCKS = "\n".join(re.findall(r"^```\n(.*?)^```$", TEXT, re.M | re.S))
 # Commands in code blocks, and complete commands in the text.
 COMMANDS = [
@@ -55,8 +55,8 @@ def test_files_and_links_exist() -> None:
 
 
 def test_engines_run_the_manuals_commands() -> None:
-    sources = (PAGE, PAGE.with_name("backup.md"), DEPLOY / "docker" / "compose.yaml")
-    manual = "".join(each.read_text("utf-8") for each in sources)
+    sources = (PAGE.with_name("backup.md"), DEPLOY / "docker" / "compose.yaml")
+    manual = TEXT + "".join(each.read_text("utf-8") for each in sources)
     scripts = "".join(each.read_text("utf-8") for each in ENGINES.rglob("*.sh"))
     quoted = re.findall(r"""^[^#\n]*\bmanual ('[^']*'|"(?:\\.|[^"])*")""", scripts, re.M)
     commands = [shlex.split(each)[0].replace("$VERSION", __version__) for each in quoted]

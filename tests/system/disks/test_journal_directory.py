@@ -13,15 +13,18 @@ from tests.system.commands import run
 from tests.system.conftest import MakeCluster
 from tests.system.file_systems import MIB, FileSystems
 
-PAGE = (ROOT / "docs/operate/journal-disk.md").read_text("utf-8")
+PAGES = "".join(
+    (ROOT / "docs/operate" / name).read_text("utf-8")
+    for name in ("journal-disk.md", "cluster-reference.md")
+)
 # A journal so short that an absent node needs a snapshot.
 SETTINGS = ("--journal-size-max", "1MiB", "--checkpoint-journal-size", "256KiB")
 
 
 async def as_written(ending: str, node: NodeProcess, journal: Path) -> None:
-    """Run the page's command that has this text, on the node's paths."""
+    """Run the manual's command that has this text, on the node's paths."""
     (line,) = {
-        each for each in re.findall(r"(?:^|`)distlog ([^`\n]+)", PAGE, re.M) if ending in each
+        each for each in re.findall(r"(?:^\$ |`)distlog ([^`\n]+)", PAGES, re.M) if ending in each
     }
     paths = {
         "/var/lib/distlog/n1": node.data_dir,

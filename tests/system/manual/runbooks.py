@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import cache
 from pathlib import Path
 
+from tests.repo.pages import BLOCK, without_output
 from tests.support.paths import ROOT
 from tests.support.process_cluster import DISTLOG, TIMEOUT_S, ProcessCluster, environment
 from tests.system.commands import Finished, run, without_waiting
@@ -22,9 +23,8 @@ from tests.system.conftest import MakeCluster
 from tests.system.member_changes import all_vote, come_by
 
 OPERATE = ROOT / "docs" / "operate"
-PAGES = (OPERATE / "clusters.md", OPERATE / "runbooks.md")
+PAGES = (OPERATE / "clusters.md", OPERATE / "nodes.md", OPERATE / "runbooks.md")
 HEADING = re.compile(r"^#+ (.*)$", re.M)
-BLOCK = re.compile(r"^```\n(.*?)^```$", re.M | re.S)
 # Matches a placeholder that was not filled in.
 PLACEHOLDER = re.compile(r"[A-Z_]{3,}|\.\.\.|\[,")
 # A section, and the index among its blocks that have commands.
@@ -38,7 +38,7 @@ def books() -> Mapping[Place, Sequence[str]]:
     """Return the distlog commands of each block that has any."""
     found: dict[Place, Sequence[str]] = {}
     for page in PAGES:
-        of_page = _books(page.read_text("utf-8"))
+        of_page = _books(without_output(page.read_text("utf-8")))
         assert not found.keys() & of_page.keys(), "two sections have one name"
         found |= of_page
     return found

@@ -24,7 +24,6 @@ ELSEWHERE = {
     "Shard 0 is lost": "shards/drills.py",
     "History is lost": "topics/test_tiered.py",
     "An fsync failed": "disks/test_failing_disks.py",
-    "The file system is read-only": "disks/test_failing_disks.py",
 }
 RECORD_COUNT = 50
 

@@ -15,6 +15,7 @@ import pytest
 from distlog.client import Client
 from distlog.client.tls import tls_credentials
 from distlog.errors import DistlogError
+from tests.repo.pages import without_output
 from tests.support import prepared
 from tests.support.kafka_clients import KCAT, NO_KCAT
 from tests.support.paths import ROOT
@@ -24,7 +25,7 @@ from tests.system.kafka_tools import needs_java, tool
 
 PAGES = [
     ROOT / "docs" / "operate" / f"{name}.md"
-    for name in ("security", "certificates", "passwords", "permissions")
+    for name in ("security", "certificates", "passwords", "permissions", "security-reference")
 ]
 BLOCK_OR_HEADING = re.compile(r"^```(\w*)\n(.*?)^```$|^#+ ([^\n]*)$", re.M | re.S)
 RESCUE = "If you have locked yourself out"
@@ -39,10 +40,10 @@ def sections() -> Iterator[tuple[str, list[tuple[str, str]]]]:
     """Yield the heading of each section that has code, and its blocks with their languages."""
     heading = ""
     blocks = []
-    text = "".join(page.read_text("utf-8") for page in PAGES)
+    text = "".join(without_output(page.read_text("utf-8")) for page in PAGES)
     for language, code, next_heading in BLOCK_OR_HEADING.findall(text + "\n# End"):
         if not next_heading:
-            blocks += [(language, code)] if language != "json" else []
+            blocks += [(language, code)] if language not in ("json", "text") else []
             continue
         if blocks:
             yield heading, blocks
@@ -153,7 +154,10 @@ def test_page_runs_from_top_to_bottom(
     make_cluster: MakeCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reader = Reader(make_cluster(["n1"])["n1"])
-    checks = {"Passwords": reader.check_passwords, "A policy file": reader.check_policy_file}
+    checks = {
+        "Log in with passwords": reader.check_passwords,
+        "A policy file": reader.check_policy_file,
+    }
     monkeypatch.chdir(tmp_path)
 
     async def story() -> None:

@@ -409,9 +409,9 @@ async def test_read_that_meets_the_first_rule_returns_nothing(ports: Ports) -> N
 
 
 def test_manual_has_the_table() -> None:
-    page = (ROOT / "docs/operate/permissions.md").read_text()
-    missing = [row for row in map(manual_row, Operation) if row not in page]
-    assert not missing, "put these rows into docs/operate/permissions.md:\n" + "\n".join(missing)
+    page = ROOT / "docs/operate/security-reference.md"
+    missing = [row for row in map(manual_row, Operation) if row not in page.read_text()]
+    assert not missing, f"put these rows into {page}:\n" + "\n".join(missing)
 
 
 def manual_row(operation: Operation) -> str:

@@ -1,4 +1,4 @@
-"""/livez and /readyz in every state: one test for each row in docs/operate/monitoring.md."""
+"""/livez and /readyz in every state: one test for each row in the manual's table."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.replica_nodes import NodeCluster
 from tests.support.running import run_by
 from tests.unit.node.monitoring.nodes import Monitored, monitored
 
-PAGE = ROOT / "docs" / "operate" / "monitoring.md"
+PAGE = ROOT / "docs" / "operate" / "monitoring-reference.md"
 ALIVE = (200, "alive")
 MIB = 1 << 20
 
