@@ -10,7 +10,7 @@ from . import log_pb2 as log_dot_v1_dot_log__pb2
 
 
 class LogStub:
-    """Reading and writing records.
+    """Writes and reads records.
     """
 
     def __init__(self, channel):
@@ -72,78 +72,113 @@ class LogStub:
 
 
 class LogServicer:
-    """Reading and writing records.
+    """Writes and reads records.
     """
 
     def Produce(self, request, context):
-        """Append one record; the answer means that a majority of disks holds it.
+        """Appends one record to a partition, and returns its offset once the record is committed. Send it
+        to the leader.
+
+        It fails with RECORD_TOO_LARGE above the topic's limit, which is 1 MiB by default, and with
+        PARTITION_NOT_FOUND. If the request names a producer, it can also fail with OUT_OF_SEQUENCE,
+        PRODUCER_FENCED or PRODUCER_UNKNOWN. A delayed job can fail with TOO_MANY_DELAYED_JOBS.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Consume(self, request, context):
-        """Read the record at one offset.  OUT_OF_RANGE only when the node has proof that there is none.  Compaction and aborted transactions
-        leave gaps: there the call fails with NOT_FOUND, and the reason OFFSET_IN_GAP names the next offset.
+        """Returns the record at one offset. Any node serves it.
+
+        It fails with OFFSET_OUT_OF_RANGE if the record was trimmed or does not exist yet. In a gap it
+        fails with OFFSET_IN_GAP: continue at that error's `next_offset`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ProduceStream(self, request_iterator, context):
-        """Append records in the order sent, pipelined; the answers come in the same order.  The stream ends with the error of the
-        first refused request, after the answers of all earlier ones; no later request of that stream is written.
+        """Appends records in the order of the requests. You may send requests without waiting for their
+        responses, which come in the same order. The node stops reading while 16 requests or 32 MiB are
+        unanswered.
+
+        The errors are those of Produce. The first refused request ends the stream, after the responses
+        to all earlier requests. If the node refuses a request on arrival, it writes no later one. But
+        it may detect OFFSET_MISMATCH only at the commit, so later requests without a condition or a
+        producer can still be written after that error.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ConsumeStream(self, request, context):
-        """Read from an offset on, then wait for what is appended; the stream ends only with an error (or the caller's cancel).  It skips gaps.
+        """Sends all records from an offset on, and then each new record once it is committed. It skips
+        gaps. Any node serves it. The stream ends only with an error, or when you cancel it.
+
+        It fails with OFFSET_OUT_OF_RANGE if the next record was trimmed, or if the first offset is
+        above the high watermark. It fails with TOPIC_NOT_FOUND when the topic is deleted. A node that
+        has had no leader for 3 s ends the stream at the end of the log with NO_LEADER: continue at
+        another node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ProduceBatch(self, request_iterator, context):
-        """Append blocks in the order sent, pipelined: each is written as a whole or not at all, and the answers come in the same order.
-        A block that is refused is answered with an error, and the stream goes on: later blocks of the same producer are out of
-        sequence until it has been sent again, blocks without a producer are written.
+        """Appends batches of records, which is much faster than ProduceStream. The node writes each batch
+        completely or not at all. Responses come in the order of the requests. The node stops reading
+        while 16 requests or 32 MiB are unanswered.
+
+        A refused batch does not end the stream: its response has `error` set, so check that field.
+        Later batches of the same producer and partition then fail with OUT_OF_SEQUENCE until you send
+        the refused batch again. Later batches without a producer are written.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ConsumeBatch(self, request, context):
-        """As ConsumeStream, in whole batches as they are stored; the first may begin before the offset asked for.
+        """Works like ConsumeStream, but sends whole batches as the node stores them. The first batch may
+        begin before the requested offset.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetServers(self, request, context):
-        """The nodes of the cluster as this node sees them.
+        """Returns the nodes of the cluster and its leader, as the answering node knows them. It needs no
+        permission, and works on every shard and without a leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def OffsetForTime(self, request, context):
-        """The offset of the first record whose time is at or after the one asked for.  "None" only with proof, as for Consume.
+        """Returns the offset of the first record whose timestamp is at or after a given time. Any node
+        serves it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def OpenProducer(self, request, context):
-        """Get a producer id for exactly-once appends, or the next epoch of one: older instances of it are then fenced off.
+        """Opens an idempotent producer, whose writes you can repeat without storing them twice. Send it
+        to the leader. A producer expires after 7 days without a write.
+
+        With an existing id, the call starts a new epoch of that producer, and writes of older epochs
+        then fail with PRODUCER_FENCED. It fails with PRODUCER_UNKNOWN if that id has expired.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Transact(self, request, context):
-        """Append to several partitions and commit the offsets of a group: all of it, or nothing.  Needs cluster level 4.
+        """Appends records to several partitions, and optionally commits the offsets of a consumer group.
+        Either all of this happens, or nothing. Send it to the leader. It needs cluster level 4, and
+        has the errors of Produce and CommitOffsets.
+
+        With shards, all its partitions must be on one shard, whose leader serves the call. Only a
+        transaction on the controller can commit offsets.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -211,7 +246,7 @@ def add_LogServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Log:
-    """Reading and writing records.
+    """Writes and reads records.
     """
 
     @staticmethod
@@ -486,7 +521,8 @@ class Log:
 
 
 class ClusterStub:
-    """Looking after the cluster.
+    """Manages topics, members, permissions, users, quotas, Kafka's transactions, backups and shards.
+    Send calls that change something to the leader.
     """
 
     def __init__(self, channel):
@@ -653,223 +689,256 @@ class ClusterStub:
 
 
 class ClusterServicer:
-    """Looking after the cluster.
+    """Manages topics, members, permissions, users, quotas, Kafka's transactions, backups and shards.
+    Send calls that change something to the leader.
     """
 
     def Status(self, request, context):
-        """What the answering node knows, without asking anybody: also while there is no leader.
+        """Describes the answering node. The node asks no other node, so the call also works without a
+        leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DescribeTopic(self, request, context):
-        """The readable range of a topic, confirmed with the leader.
+        """Returns the settings of a topic and the offsets of its partitions. The response includes every
+        write that was acknowledged before the call. Any node of any shard serves it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def WatchTopic(self, request, context):
-        """Like a DescribeTopic at once and then at least every 4 s, but cheaper.  Ends with the first error.  Since version 0.6.
+        """Describes a topic at once, and then at least every 4 s. This costs the node less than repeated
+        calls of DescribeTopic. The stream ends at the first error. Nodes before 0.6.0 lack this call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListTopics(self, request, context):
-        """The topics that the caller may describe, by name; all, if it may describe the cluster.
+        """Describes the topics that the caller may describe, sorted by name. A caller who may describe
+        the cluster gets all topics.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CreateTopic(self, request, context):
-        """Make an empty topic; the answer means that a majority of disks knows it.
+        """Creates an empty topic. It fails with TOPIC_EXISTS if the name is taken.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ConfigureTopic(self, request, context):
-        """Change how much of a topic is kept.
+        """Changes the settings of a topic, and can add partitions.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def TrimTopic(self, request, context):
-        """Forget the records before an offset.  Their files go later, in whole segments.
+        """Deletes the records of one partition before an offset. Readers lose them at once, and the nodes
+        free the disk space later, in whole segments. It fails with OFFSET_OUT_OF_RANGE if the offset
+        is above the high watermark.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def AddPartitions(self, request, context):
-        """Give a topic more partitions.  The answer means that a majority of disks knows them.
+        """Adds empty partitions to a topic. Existing records stay in their partitions.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteTopic(self, request, context):
-        """Delete a topic with everything in it.
+        """Deletes a topic and all its records.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def TransferLeadership(self, request, context):
-        """Have another node lead, which takes a moment and fails no write.  The answer means that it leads.
+        """Makes another voter the leader, and returns once that node leads. Writes that arrive meanwhile
+        wait, and then fail with NOT_LEADER, which names the new leader. The call fails with
+        LEADERSHIP_NOT_TRANSFERRED if the other node does not take over.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Members(self, request, context):
-        """Who the members are, as the answering node knows it, without asking anybody.
+        """Returns the members of the cluster, as the answering node knows them. It needs no permission,
+        and works without a leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def AddMember(self, request, context):
-        """Have the leader greet a node that waits to join, at its address for peers.  It becomes a learner, and a voter when it has caught up.
+        """Tells the leader to connect to a node that waits to join. The call returns before the node has
+        joined. The node becomes a learner, and then a voter once it has caught up: watch that with
+        Members. The call fails with MEMBER_EXISTS if the node id is taken.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RemoveMember(self, request, context):
-        """Remove a member, up or down.  The answer means that a majority of disks knows it; its data directory never comes back.
+        """Removes a member, whether it is running or not. Its data directory can never join again. To
+        remove itself, the leader first transfers leadership and fails with NOT_LEADER: repeat the call
+        at the new leader.
+
+        Other errors are MEMBER_NOT_FOUND, MEMBERSHIP_CHANGE_REFUSED if the removal would harm the
+        cluster, and MEMBERSHIP_CHANGE_UNDER_WAY, after which you can repeat the call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetTarget(self, request, context):
-        """How many voters there are meant to be: further members learn, and take the place of one that is dead.
+        """Sets how many voters the cluster should have. Further members stay learners, and replace voters
+        that have died. It can fail with MEMBERSHIP_CHANGE_UNDER_WAY: repeat it then.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Leave(self, request, context):
-        """Have the answering node leave the cluster for good.  The answer means that it is no member any more; then it stops.
+        """Makes the answering node leave the cluster permanently. The call returns once the node is no
+        longer a member, and the node then stops.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetPolicy(self, request, context):
-        """The rules of the policy that the cluster has agreed on, as the answering node has them.
+        """Returns the rules of the access policy. It fails with INVALID_REQUEST if the node reads its
+        policy from a file.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ChangePolicy(self, request, context):
-        """Add rules to the policy and take others away, all together.  The answer means that a majority of disks knows it; each node acts
-        on it as soon as it has applied it.
+        """Adds and removes rules in one atomic change. Each node enforces the change as soon as it has
+        applied it. The call fails with INVALID_REQUEST if the node reads its policy from a file.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetUser(self, request, context):
-        """Add a user who logs in with a password, or give one another password.  The answer means that a majority of disks knows it.
+        """Adds a user who logs in with a password, or replaces the password of a user. It needs cluster
+        level 3.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RemoveUser(self, request, context):
-        """Remove a user.  Connections that have logged in with the name end within a second.
+        """Removes a user. Connections that have logged in as this user end within a second. It fails with
+        USER_NOT_FOUND if there is no such user.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListUsers(self, request, context):
-        """The users who log in with a password, in the order in which they were added.
+        """Returns the users who log in with a password, in the order in which they were added.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def WhoAmI(self, request, context):
-        """The caller's subject and groups, and the rules and quotas that concern it.  Needs no permission.
+        """Returns the caller's subject and groups, and the rules and quotas that apply to the caller. It
+        needs no permission, and any node of any shard serves it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetQuota(self, request, context):
-        """Set and remove limits of a subject, a client id, or both.  A client names its id in the metadata `client-id`.  The leader answers.
+        """Sets or removes the limits of a subject, a client id, or a pair of both. It needs cluster level
+        5.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListQuotas(self, request, context):
-        """The quotas, in the order in which they were added.
+        """Returns all quotas, in the order in which they were added.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetQuotaUsage(self, request, context):
-        """What up to 100 clients use at this node, throttled ones first.  Nodes meter their clients only while there is a quota.
+        """Returns the usage of up to 100 clients at the answering node, throttled clients first. Nodes
+        measure their clients only while the cluster has a quota. Any shard serves it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListTransactions(self, request, context):
-        """The open transactions of Kafka producers, the oldest first.  They hold readers back.  The leader answers these three calls.
+        """Returns the open transactions of Kafka producers, the oldest first. An open transaction keeps
+        readers from reading beyond its first record. With shards, the list begins with ended
+        transactions that a shard has yet to apply. Send it to the leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DescribeTransaction(self, request, context):
-        """The latest transaction of a transactional id.
+        """Describes the latest transaction of a transactional id. Send it to the leader. It fails with
+        TRANSACTION_NOT_FOUND if the id is unknown or has expired.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def AbortTransaction(self, request, context):
-        """Abort the open transaction of an id, and fence its producer.
+        """Aborts the open transaction of a transactional id, and fences its producer. It fails with
+        TRANSACTION_NOT_FOUND, or with TRANSACTION_STATE_INVALID if no transaction is open.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Backup(self, request_iterator, context):
-        """Read the whole state at one instant, for `distlog backup`: it has everything that was acknowledged before the call.  Any node answers,
-        once for each request.  It ends the stream if a request and its response take more than two minutes.
+        """Reads a snapshot of one shard, for `distlog backup`. The snapshot includes every write that was
+        acknowledged before the call. Any node serves it, with one response for each request. The node
+        ends the stream if a request and its response take more than 2 minutes.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListShards(self, request, context):
-        """The shards by number.  A cluster without further shards has only shard 0.  The leader of shard 0 answers.
+        """Returns the shards, sorted by number. A cluster without data shards has only shard 0. Send it
+        to the controller's leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RemoveShard(self, request, context):
-        """Remove a shard that has no partitions.  Its nodes stop serving when they learn of it.
+        """Removes a data shard. Its nodes stop serving when they learn of the removal. The call fails
+        with INVALID_REQUEST if the shard still has partitions.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ReplaceShard(self, request, context):
-        """Accept a recovered, restored or empty group of nodes as a shard.  The first call returns a plan, and a second one executes it.  Both may be repeated.
+        """Accepts a recovered, restored or empty group of nodes as a shard. Call it first without
+        `plan_id` to get a plan, and then with that id to execute the plan. You can repeat both calls.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1042,7 +1111,8 @@ def add_ClusterServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Cluster:
-    """Looking after the cluster.
+    """Manages topics, members, permissions, users, quotas, Kafka's transactions, backups and shards.
+    Send calls that change something to the leader.
     """
 
     @staticmethod
@@ -1884,7 +1954,9 @@ class Cluster:
 
 
 class GroupsStub:
-    """Consumer groups: who reads which partitions, and how far they have come.  The leader answers; GetServers says who that is.
+    """Manages consumer groups. A group divides the partitions of its topics among its members, and
+    stores how far it has read each partition. Send these calls to the leader. Groups need cluster
+    level 3.
     """
 
     def __init__(self, channel):
@@ -1951,83 +2023,103 @@ class GroupsStub:
 
 
 class GroupsServicer:
-    """Consumer groups: who reads which partitions, and how far they have come.  The leader answers; GetServers says who that is.
+    """Manages consumer groups. A group divides the partitions of its topics among its members, and
+    stores how far it has read each partition. Send these calls to the leader. Groups need cluster
+    level 3.
     """
 
     def AttendGroup(self, request, context):
-        """Take part in a group, and wait for news.  A member says which partitions it holds, and is answered when it is to read others, or after a
-        third of its session.  Then it calls again, at once.  It stops reading what is not in the answer, finishes the record that it works on,
-        commits, and calls without that partition.  Nobody else gets it before.
+        """Joins a group, or keeps a member in it. Call it in a loop, with the partitions that the member
+        holds. The response comes when the member's partitions change, or after a third of the session
+        timeout. Call again at once after each response.
+
+        If the response lacks a partition that you hold, stop reading it, finish the current record,
+        commit, and then call without that partition. No other member gets the partition before that,
+        unless `release_timeout_ms` passes.
+
+        After GROUP_MEMBER_UNKNOWN the member has lost its partitions: stop reading, and join again
+        with generation 0. GROUP_PROTOCOL_MISMATCH means that Kafka consumers or a queue use the name.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def LeaveGroup(self, request, context):
-        """Take a member out, so that others get its partitions at once.
+        """Removes a member from its group, so that other members get its partitions at once. It fails
+        with GROUP_MEMBER_UNKNOWN if the member has left already.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CommitOffsets(self, request, context):
-        """Remember how far a group has read.  The answer means that a majority of disks knows it.
+        """Stores how far a group has read. The call can succeed for only some partitions, so check
+        `refused` in the response. A commit without a member fails with GROUP_NOT_EMPTY if the group
+        has members.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def FetchOffsets(self, request, context):
-        """How far a group has read: everything that was committed before the call.
+        """Returns the committed offsets of a group, including every commit that was acknowledged before
+        the call. It fails with OFFSETS_PENDING if an open Kafka transaction may still change one of
+        them: repeat the call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListGroups(self, request, context):
-        """All groups by name, those of Kafka's clients included.
+        """Returns the groups that the caller may describe, sorted by name. The list includes the groups
+        of Kafka consumers.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DescribeGroup(self, request, context):
-        """One group: its members and their partitions, its offsets, and what it has not read yet.
+        """Returns the members of a group, their partitions, the committed offsets and the lag. It fails
+        with GROUP_NOT_FOUND if the group does not exist.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteGroup(self, request, context):
-        """Forget a group that has no members, with its offsets.
+        """Deletes a group and its offsets. It fails with GROUP_NOT_FOUND, or with GROUP_NOT_EMPTY if the
+        group has members.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteOffsets(self, request, context):
-        """Forget the offsets of partitions whose topic no member of the group reads.
+        """Deletes a group's committed offsets for some partitions. It refuses the partitions of topics
+        that a member reads, so check `refused` in the response. It can fail with GROUP_NOT_FOUND.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ResetOffsets(self, request, context):
-        """Have a group without members go on at another place.
+        """Moves the committed offsets of a group. With a topic, it can also set the start of a new group.
+        It fails with GROUP_NOT_EMPTY if the group has members.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetOffsetLifetime(self, request, context):
-        """Return how long a group without members keeps its offsets.
+        """Returns how long a group without members keeps its offsets.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetOffsetLifetime(self, request, context):
-        """Change that time for all groups, also for existing ones.
+        """Sets how long a group without members keeps its offsets. The setting applies to all groups,
+        including existing ones. It needs cluster level 4.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2100,7 +2192,9 @@ def add_GroupsServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Groups:
-    """Consumer groups: who reads which partitions, and how far they have come.  The leader answers; GetServers says who that is.
+    """Manages consumer groups. A group divides the partitions of its topics among its members, and
+    stores how far it has read each partition. Send these calls to the leader. Groups need cluster
+    level 3.
     """
 
     @staticmethod
@@ -2402,7 +2496,13 @@ class Groups:
 
 
 class QueuesStub:
-    """Queues: each record is a job for one worker, which accepts it, retries it or rejects it.  The leader answers.  Needs cluster level 5.
+    """Runs job queues. A queue treats each record of its topics as a job, and locks it for one worker.
+    The worker accepts, retries or rejects the job. If the lock expires, the queue delivers the job
+    again. A job that has failed for good becomes a dead letter, in the queue's dead-letter topic if
+    it has one.
+
+    Send these calls to the leader. Queues need cluster level 5. Calls about a queue that does not
+    exist fail with QUEUE_NOT_FOUND, except for Work and ConfigureQueue, which create it.
     """
 
     def __init__(self, channel):
@@ -2459,67 +2559,84 @@ class QueuesStub:
 
 
 class QueuesServicer:
-    """Queues: each record is a job for one worker, which accepts it, retries it or rejects it.  The leader answers.  Needs cluster level 5.
+    """Runs job queues. A queue treats each record of its topics as a job, and locks it for one worker.
+    The worker accepts, retries or rejects the job. If the lock expires, the queue delivers the job
+    again. A job that has failed for good becomes a dead letter, in the queue's dead-letter topic if
+    it has one.
+
+    Send these calls to the leader. Queues need cluster level 5. Calls about a queue that does not
+    exist fail with QUEUE_NOT_FOUND, except for Work and ConfigureQueue, which create it.
     """
 
     def Work(self, request_iterator, context):
-        """Work in a queue.  The first request joins it.  Later ones ask for jobs, and carry their outcomes.  If the stream breaks, the member
-        keeps its locks for 3 s: call again with the same member id, name the jobs, and repeat the unconfirmed outcomes.
+        """Opens the stream of one worker. The first request joins the queue. Each request can ask for
+        jobs, report outcomes and renew locks. The responses carry jobs and confirmations.
+
+        If the stream breaks, the worker keeps its locks for 3 s. To continue, open a new stream with
+        the same member id, list your jobs in `held`, and repeat the unconfirmed outcomes. The node
+        ends a stream that sends no request for `lock_ms` plus 10 s.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def TakeJobs(self, request, context):
-        """Lock jobs of an existing queue without a stream.  Settle or renew each within `lock_ms`.
+        """Locks and returns jobs, for a worker without a stream. Settle or renew each job with SettleJobs
+        within `lock_ms`. With shards, the controller's leader serves it for all shards.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SettleJobs(self, request, context):
-        """Give such jobs one outcome: all of them, or none.  JOB_LOCK_UNKNOWN if a lock has ended.
+        """Gives jobs from TakeJobs one outcome, or renews their locks. If any of the locks has ended, the
+        call fails with JOB_LOCK_UNKNOWN and settles nothing. For jobs of several shards,
+        OUTCOME_UNKNOWN can mean that only some are settled.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListQueues(self, request, context):
-        """The queues that the caller may describe, including Kafka's share groups.
+        """Returns the queues that the caller may describe, including Kafka's share groups.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DescribeQueue(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """Returns the settings, the workers and the partitions of a queue.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ConfigureQueue(self, request, context):
-        """Create a queue unless it exists, and change the named settings.
+        """Creates a queue unless it exists, and changes the given settings.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ResetQueue(self, request, context):
-        """Make the records from a place on unfinished, and all earlier ones finished.  The queue must have no workers.
+        """Moves a queue to new offsets. All records before them count as finished, and the queue delivers
+        all later records again. It fails with GROUP_NOT_EMPTY if the queue has workers.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteQueue(self, request, context):
-        """Delete a queue without workers.
+        """Deletes a queue. Its topics and their records stay. It fails with GROUP_NOT_EMPTY if the queue
+        has workers.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RedriveQueue(self, request, context):
-        """Append the records of a queue's dead letters to their topics again, a few hundred in each call.  Every call is safe to repeat.
+        """Sends dead letters back, by appending their records to the original topics again. Each call
+        sends a few hundred, so call it until the response has no `ends`. It is safe to repeat a call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2582,7 +2699,13 @@ def add_QueuesServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Queues:
-    """Queues: each record is a job for one worker, which accepts it, retries it or rejects it.  The leader answers.  Needs cluster level 5.
+    """Runs job queues. A queue treats each record of its topics as a job, and locks it for one worker.
+    The worker accepts, retries or rejects the job. If the lock expires, the queue delivers the job
+    again. A job that has failed for good becomes a dead letter, in the queue's dead-letter topic if
+    it has one.
+
+    Send these calls to the leader. Queues need cluster level 5. Calls about a queue that does not
+    exist fail with QUEUE_NOT_FOUND, except for Work and ConfigureQueue, which create it.
     """
 
     @staticmethod
@@ -2830,7 +2953,13 @@ class Queues:
 
 
 class SchemasStub:
-    """The schema registry.  The console's port has the same in Confluent's REST API.  Needs cluster level 5.
+    """Serves the schema registry. A subject is a named list of schema versions, such as "orders-value".
+    The console's port serves the same registry through Confluent's REST API. The registry needs
+    cluster level 5.
+
+    These calls fail with SCHEMA_NOT_FOUND for an unknown subject, version or id, and with
+    SCHEMA_INVALID for a malformed schema. They fail with SCHEMA_CHANGE_REFUSED if a mode, a
+    reference or a limit forbids a change.
     """
 
     def __init__(self, channel):
@@ -2877,53 +3006,68 @@ class SchemasStub:
 
 
 class SchemasServicer:
-    """The schema registry.  The console's port has the same in Confluent's REST API.  Needs cluster level 5.
+    """Serves the schema registry. A subject is a named list of schema versions, such as "orders-value".
+    The console's port serves the same registry through Confluent's REST API. The registry needs
+    cluster level 5.
+
+    These calls fail with SCHEMA_NOT_FOUND for an unknown subject, version or id, and with
+    SCHEMA_INVALID for a malformed schema. They fail with SCHEMA_CHANGE_REFUSED if a mode, a
+    reference or a limit forbids a change.
     """
 
     def RegisterSchema(self, request, context):
-        """Give a subject a new version, unless it has this schema already.  The leader answers.
+        """Adds a schema to a subject as a new version. If the subject has this schema already, the call
+        returns that version. It fails with SCHEMA_INCOMPATIBLE if the schema breaks the subject's
+        compatibility level. Send it to the leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def FindSchema(self, request, context):
-        """The version of a subject that has this schema.  The leader answers.
+        """Returns the version of a subject that has a given schema. Send it to the leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CheckSchema(self, request, context):
-        """Say why a subject would refuse a schema as incompatible.  The leader answers.
+        """Tests whether a schema is compatible with a subject, and changes nothing. Send it to the
+        leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def GetSchema(self, request, context):
-        """Any node answers: a known id or GUID at once, everything else after it has caught up with the leader.
+        """Returns a schema by its id, by its GUID, or by its subject and version. Any node serves it. The
+        node answers at once for an id or a GUID that it knows. Otherwise it first catches up with the
+        leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListSchemas(self, request, context):
-        """The subjects that the caller may describe, by name.  Any node answers, after it has caught up.
+        """Returns the subjects that the caller may describe, sorted by name. Any node serves it, after it
+        has caught up with the leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteSchemas(self, request, context):
-        """Delete one version of a subject, or all with its settings.  Their ids stay readable until a second, permanent deletion.
+        """Deletes one version of a subject, or all versions and the subject's settings. Deleted versions
+        stay readable by their ids until you delete them again with `is_permanent`. Send it to the
+        leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ConfigureSchemas(self, request, context):
-        """Change the compatibility level or the mode of a subject, or their defaults.
+        """Changes the compatibility level or the mode of a subject, or the defaults for all subjects.
+        Send it to the leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2976,7 +3120,13 @@ def add_SchemasServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Schemas:
-    """The schema registry.  The console's port has the same in Confluent's REST API.  Needs cluster level 5.
+    """Serves the schema registry. A subject is a named list of schema versions, such as "orders-value".
+    The console's port serves the same registry through Confluent's REST API. The registry needs
+    cluster level 5.
+
+    These calls fail with SCHEMA_NOT_FOUND for an unknown subject, version or id, and with
+    SCHEMA_INVALID for a malformed schema. They fail with SCHEMA_CHANGE_REFUSED if a mode, a
+    reference or a limit forbids a change.
     """
 
     @staticmethod
