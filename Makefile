@@ -36,7 +36,7 @@ INPUTS ?= 100000
 WORKERS_MAX ?= 6
 IN_WORKERS := --numprocesses $$((2 * $$(nproc) + 1)) --maxprocesses $(WORKERS_MAX) --dist loadfile --no-loadscope-reorder
 # These tests check the text of the repository, so `make check` runs them and the targets that run everything else leave them out.
-CHECKS := tests/repo/tidy/test_tidy.py tests/repo/test_public_api.py tests/system/manual/test_recipes.py::test_type_checkers_accept_every_program
+CHECKS := tests/repo/tidy/test_tidy.py tests/repo/test_public_api.py
 SUITE := $(IN_WORKERS) $(addprefix --deselect ,$(CHECKS))
 
 export PATH := $(CURDIR)/$(BIN):$(PATH)
@@ -45,7 +45,7 @@ export PYTHONUNBUFFERED := 1
 # Always cache bytecode.  Without it, test collection takes three times as long, and every process starts more slowly.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help up up-serf up-tls up-shards s1n1 s1n2 s1n3 n1 n2 n3 n1-tls n2-tls n3-tls test test-replication test-fast test-rest test-all soak test-full test-clients test-applications test-s3 test-deploy test-newest check check-page fix lock upgrade metrics reference api docs proto chart kafka-tools java-avro kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
+.PHONY: help up up-serf up-tls up-shards s1n1 s1n2 s1n3 n1 n2 n3 n1-tls n2-tls n3-tls test test-replication test-fast test-rest test-all soak test-full test-clients test-applications test-s3 test-deploy test-newest check check-page fix lock upgrade metrics reference examples api docs proto chart kafka-tools java-avro kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
 
 help:
 	@awk -F ':.*## ' '/^##@/ { print gap substr($$0, 5); gap = "\n" } /^[a-z].*:.*## / { printf "  %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -191,6 +191,9 @@ proto: $(VENV)/installed-dev ## generate distlog/api from proto/, and Kafka's me
 
 reference: $(VENV)/installed-dev ## write the manual's pages of settings, limits and errors from the code
 	@exec python -m docs.generate.reference
+
+examples: $(VENV)/installed-dev ## copy the programs of examples/ into the guides that show them
+	@exec python -m docs.generate.examples
 
 metrics: $(VENV)/installed-dev ## write docs/operate/metrics.md from the table of metrics
 	@exec python -m docs.generate.metrics_page

@@ -6,7 +6,7 @@ speed            latency and throughput of distlog's own client, beside etcd and
                  writes a table of that page
 operations       failover, membership changes, restarts and memory; writes a table of that page
 cuts             the pauses of four clients while nodes are cut off, in network namespaces
-celery_brokers   Celery on distlog, RabbitMQ and Redis; writes a table of docs/use/celery.md
+celery_brokers   Celery on distlog, RabbitMQ and Redis; writes a table of docs/reference/celery.md
 celery_faults    the tasks that Celery loses or repeats on distlog and Redis; also writes there
 clients          the other ways in which one client writes and reads
 many_clients     hundreds of producers, and the commits of a consumer group

@@ -14,7 +14,7 @@ PAGE = "docs/operate/performance.md"
 PLOT = "docs/operate/performance.png"
 PAGES = (
     PAGE,
-    "docs/use/celery.md",
+    "docs/reference/celery.md",
     "docs/change/measurements.md",
     "docs/change/measurements-scale.md",
 )

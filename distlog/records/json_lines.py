@@ -1,6 +1,6 @@
 """The fields of a record in a line of JSON.
 
-`distlog produce --format json` reads such lines (docs/use/topics.md).
+`distlog produce --format json` reads such lines (docs/reference/files.md).
 """
 
 from __future__ import annotations

@@ -58,7 +58,7 @@ VARIABLES_HEAD = """
 
 Beside the settings, only these variables change a node. It hides the other variables of its
 libraries, such as gRPC and NumPy, and logs their names. This does not apply to
-[a log inside your program](../use/client.md#without-a-server).
+[a log inside your program](../use/embedded.md).
 
 | variable | is for |
 |---|---|"""

@@ -11,6 +11,7 @@ NO_PAGES = ("decisions", "generate")
 PAGES = [
     *(ROOT / name for name in ("README.md", "ARCHITECTURE.md", "CHANGELOG.md", "SECURITY.md")),
     ROOT / "CONTRIBUTING.md",
+    ROOT / "examples" / "README.md",
     *sorted(page for page in ROOT.glob("docs/**/*.md") if page.parent.name not in NO_PAGES),
 ]
 BLOCK = re.compile(r"^```\w*\n(.*?)^```", re.M | re.S)

@@ -42,7 +42,7 @@ PLACES = {
     "DIR": "data",
 }
 PLACE = re.compile(r"\b[A-Z_]{3,}\b(?!\.)|\.\.\.|…")
-# Flags of our test and benchmark commands, and of Helm.
+# Flags of our test and benchmark commands, of the examples, and of other programs.
 OTHERS_FLAGS = {
     "--calls",
     "--enable-threads",
@@ -54,6 +54,8 @@ OTHERS_FLAGS = {
     "--reuse-values",
     "--rewrite",
     "--set",
+    "--timeout-graceful-shutdown",
+    "--until-empty",
 }
 
 
@@ -81,7 +83,8 @@ def in_blocks(page: Path) -> list[str]:
     found = []
     for line in lines.splitlines():
         command = re.sub(r"^(?:[A-Z_]+=\S+ +)+", "", line.strip())
-        if command.startswith("distlog "):
+        # "distlog @ URL" is a line of requirements.txt.
+        if command.startswith("distlog ") and not command.startswith("distlog @"):
             words = shlex.split(re.split(r" [|&<>]", command)[0], comments=True)
             found.append(shlex.join(words[1:]))
     return found

@@ -23,7 +23,7 @@ INDEX = ROOT / "docs" / "decisions" / "README.md"
 LINK = re.compile(r"\[[^\]]+\]\((?!https?:)([^)#]*)#?([^)]*)\)")
 # A page, and perhaps a heading, in a comment, a message or an alert.
 REFERENCE = re.compile(r"(docs/[\w/-]+\.md)#?([\w-]*)")
-FILE = re.compile(r"`((?:benchmarks|deploy|distlog|docs|proto|tests)/[\w./@*-]+)`")
+FILE = re.compile(r"`((?:benchmarks|deploy|distlog|docs|examples|proto|tests)/[\w./@*-]+)`")
 TARGET = re.compile(r"^([a-z0-9 -]+):(?!=)", re.M)
 MAKE = re.compile(r"\bmake ([a-z][\w-]*)")
 
@@ -92,6 +92,11 @@ def test_page_names_one_machine(page: Path) -> None:
         ("mtls", "operate/certificates.md"),
         ("jwt", "operate/tokens.md"),
         ("backpressure", "use/client.md"),
+        ("fastapi", "use/fastapi.md"),
+        ("outbox", "use/outbox.md"),
+        ("jupyter", "use/jupyter.md"),
+        ("graceful-shutdown", "use/graceful-shutdown.md"),
+        ("grpcurl", "use/grpc.md"),
         ("failover", "operate/clusters.md"),
         ("high-availability", "operate/clusters.md"),
     ],

@@ -1,4 +1,4 @@
-"""Converts records to JSON: one object per line, with the fields of docs/use/topics.md."""
+"""Converts records to JSON: one object per line, with the fields of docs/reference/files.md."""
 
 from __future__ import annotations
 

@@ -53,10 +53,11 @@ class QueueOptions(TypedDict, total=False):
         retry_jitter: Each such pause is longer by a random share, up to this share; by default
             0.25.
         time_limit_s: A job without an outcome is retried after this time; by default 1800 s.
+            `math.inf` is never.
         lock_s: The jobs of a silent worker go to the other workers after this time; by default
             30 s.  A living worker renews its locks.
         prefetch: The number of jobs to fetch ahead.  By default that is as many as the worker
-            finishes in a tenth of a second, at most 250.
+            finishes in a tenth of a second, at most 250.  They go back if they wait for a second.
         linger_s: While prefetched jobs wait, outcomes collect for this long and share a request; by
             default 0, at most 0.1 s.
         until_empty: Whether to end when all jobs of the queue are finished, including delayed jobs.

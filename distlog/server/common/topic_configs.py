@@ -421,7 +421,7 @@ def config_named(name: str) -> Config:
         # A list of all names would exceed the length of an error's text.
         problem = (
             "is not a setting of a topic, such as retention.ms, retention.bytes or cleanup.policy; "
-            "docs/use/topics.md#settings-of-a-topic lists them"
+            "docs/reference/topics.md#settings-of-a-topic lists them"
         )
         raise InvalidRequest(name[:QUOTED_LENGTH_MAX], problem)
     return CONFIGS[name]

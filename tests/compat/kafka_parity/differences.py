@@ -181,7 +181,7 @@ INTENDED = (
     Difference(
         "Topics have other default sizes, and take the settings and values that only Kafka 3.9 "
         "takes",
-        "see [the settings](../use/topics.md#settings-of-a-topic)",
+        "see [the settings](../reference/topics.md#settings-of-a-topic)",
         {
             "config_values": r"defaults .*\[(max.message|segment).bytes\].value"
             r"|(downconversion.enable|format.version|difference.max.ms|segment.bytes)=.*: 40 -> 0$"
@@ -214,7 +214,7 @@ INTENDED = (
     ),
     Difference(
         "Members of streams groups get `UNSUPPORTED_VERSION`",
-        "distlog [lacks these groups](../use/kafka-compatibility.md#what-does-not-work)",
+        "distlog [lacks these groups](../reference/kafka-compatibility.md#what-does-not-work)",
         {
             "StreamsGroupHeartbeat": r"error_code: 69 -> 35$",
             "ApiVersions": r"\.StreamsGroupHeartbeat: 1 -> 0$",

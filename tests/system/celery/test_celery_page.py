@@ -35,5 +35,5 @@ def test_django_example_runs(distlog_broker_url, tmp_path):
     with ExitStack() as stack:
         worker = command("celery -A shop worker")
         stack.callback(kill, subprocess.Popen(worker, start_new_session=True, **options))
-        assert "Welcome, Ann" in output(command("python manage.py shell"))
+        assert f"```text\n{output(command('python manage.py shell'))}```" in PAGE
     assert "1 passed" in output(["pytest", "-p", "no:schemathesis", "test_welcome.py"])

@@ -1,4 +1,4 @@
-"""Two instances of the program in docs/use/groups.md.
+"""Two instances of examples/group_worker.py.
 
 One dies, the leader dies, and all nodes restart; no record is skipped.
 """
@@ -6,7 +6,6 @@ One dies, the leader dies, and all nodes restart; no record is skipped.
 from __future__ import annotations
 
 import asyncio
-import re
 import subprocess
 import sys
 from collections import defaultdict
@@ -21,7 +20,7 @@ from tests.support.paths import ROOT
 from tests.support.process_cluster import environment, until
 from tests.system.conftest import MakeCluster
 
-PAGE = ROOT / "docs" / "use" / "groups.md"
+PROGRAM = ROOT / "examples" / "group_worker.py"
 PARTITION_COUNT = 8
 # Each step allows this many records, so that some are in flight at the next fault.
 STEP_RECORD_COUNT = 300
@@ -31,11 +30,10 @@ class Worker:
     """One instance of the program."""
 
     def __init__(self, output: Path, addresses: str) -> None:
-        (program,) = re.findall(r"^```python\n(.*?)^```$", PAGE.read_text("utf-8"), re.M | re.S)
         self._output = output
         with output.open("wb") as stdout:
             self.process = subprocess.Popen(
-                [sys.executable, "-c", program],
+                [sys.executable, PROGRAM],
                 stdout=stdout,
                 env={**environment(), "DISTLOG_SERVER": addresses},
             )

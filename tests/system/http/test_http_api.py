@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import re
 import shutil
 import socket
 import subprocess
@@ -22,10 +21,9 @@ import distlog
 from distlog.cli.main import main
 from distlog.records.partitions import partition_of_key
 from distlog.server.http.limits import ConsoleLimits
-from tests.repo.pages import BLOCK
 from tests.support.console import TIMEOUT_S, Api, texts
-from tests.support.paths import ROOT
 from tests.support.process_cluster import ProcessCluster, environment, until
+from tests.support.sessions import GUIDES, check_session
 from tests.system.conftest import MakeCluster, check_no_traceback
 
 INVALID = "INVALID_REQUEST"
@@ -86,18 +84,13 @@ def test_follower_administers_topics_and_leader_audits(api: Api, nodes: ProcessC
     )
 
 
-@pytest.mark.skipif(shutil.which("curl") is None, reason="there is no curl on the PATH")
-def test_examples_run_after_those_of_the_readme(api: Api) -> None:
-    for name in re.findall(r"^distlog topic create (\w+)", (ROOT / "README.md").read_text(), re.M):
-        api.call("POST", "topics", {"name": name})
-    manual = (ROOT / "docs/use/http.md").read_text().replace("http://127.0.0.1:8405", api.url)
-    examples = "".join(each for each in BLOCK.findall(manual) if "curl" in each)
-    strict = 'curl() { command curl --noproxy "*" --silent --fail --max-time 30 "$@"; }\n'
-    done = subprocess.run(["sh", "-ec", strict + examples], capture_output=True, check=True)
-    assert done.stdout.count(b'"text":"hello"') == 2
-    batch, _, _, taken = map(json.loads, done.stdout.splitlines()[-4:])
-    assert len(batch["records"]) == 2
-    assert [each["value"]["text"] for each in taken["jobs"]] == ["remind"]
+@pytest.mark.skipif(not all(map(shutil.which, ["curl", "jq"])), reason="needs curl and jq")
+def test_guide_shows_what_a_follower_answers(
+    api: Api, nodes: ProcessCluster, tmp_path: Path, pytestconfig: pytest.Config
+) -> None:
+    places = {"http://127.0.0.1:8405": api.url}
+    rewrite = pytestconfig.getoption("rewrite")
+    check_session(GUIDES / "http.md", tmp_path, nodes.addresses, places, rewrite)
 
 
 @pytest.mark.quick

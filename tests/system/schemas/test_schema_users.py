@@ -23,7 +23,6 @@ from distlog.cli.records import consume, produce
 from distlog.errors import ConfigurationInvalid, SchemaMismatch
 from tests.support.commands import parsed
 from tests.support.grpc_server import serve
-from tests.support.paths import ROOT
 from tests.support.process_cluster import ProcessCluster
 from tests.unit.schemas.samples import AVRO, JSON, PROTO3, SAMPLES, record
 
@@ -98,15 +97,6 @@ def test_bytes_are_those_of_confluents_serializers(node, log):
         REQUEST, context
     )
     assert log.decode(Record(0, b"", key, tuple(context.headers), 0), key=True).id == "7"
-
-
-def test_program_of_the_manual_runs(node, monkeypatch, capsys):
-    (program,) = re.findall(
-        r"```python\n(.*?)```", (ROOT / "docs/use/schemas.md").read_text(), re.S
-    )
-    monkeypatch.setenv("DISTLOG_SERVER", node.address)
-    exec(program, {})
-    assert capsys.readouterr().out == "{'id': 7}\n"
 
 
 async def test_async_client_decodes_keys_and_tombstones(node):

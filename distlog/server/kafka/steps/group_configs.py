@@ -63,7 +63,7 @@ def group_entries(context: KafkaContext, name: str, own: GroupTiming) -> list[Co
         defaults[key] = str(usual)
         if value:
             given[key] = str(value)
-    about = "See docs/use/kafka-consumers.md."
+    about = "See docs/reference/kafka.md."
     return [
         ConfigEntry(
             key,

@@ -2,6 +2,7 @@
 
 import json
 import re
+import runpy
 import shlex
 import sys
 from datetime import UTC, datetime, timedelta
@@ -63,10 +64,8 @@ def test_changed_type_goes_on_and_is_read_as_the_manual_says(tmp_path, capsys, m
 
     monkeypatch.chdir(tmp_path)
     serve(body)
-    manual = (ROOT / "docs/use/frames.md").read_text()
-    (program,) = [each for each in manual.split("```python\n") if "diagonal_relaxed" in each]
-    found = {}
-    exec(program.partition("```")[0], found)
+    monkeypatch.setattr("sys.argv", ["read_export.py", "lake/orders-7"])
+    found = runpy.run_path(str(ROOT / "examples" / "read_export.py"))
     rows = [("10115", 1, None), (None, 2, None), ("01069", 0.5, True)]
     assert found["in_duckdb"].select("zip, amount, new").fetchall() == rows
     assert found["in_polars"].select("zip", "amount", "new").collect().rows() == rows

@@ -1,4 +1,4 @@
-"""The tables of exits in docs/use/groups.md, and workers that take each exit.
+"""The tables of exits in docs/reference/groups.md, and workers that take each exit.
 
 A worker copies records from one topic to another, and exits while it works on the record "b".
 For exits that end the process:
@@ -19,7 +19,7 @@ from typing import Any
 import distlog
 from tests.support.paths import ROOT
 
-PAGE = ROOT / "docs/use/groups.md"
+PAGE = ROOT / "docs/reference/groups.md"
 END = "the end of the records"
 STOP = "`stop()`"
 BREAK = "`break`"

@@ -1,4 +1,4 @@
-"""Workers that take each exit of the table in docs/use/queues.md.
+"""Workers that take each exit of the table in docs/reference/queues.md.
 
 They accept the job "a", and exit while they work on "b".
 
@@ -18,7 +18,7 @@ from distlog import Job
 from tests.support.paths import ROOT
 from tests.unit.client.consuming.exits import BREAK, CLOSED, INTERRUPT, KILLED, RETURN, opened
 
-PAGE = ROOT / "docs/use/queues.md"
+PAGE = ROOT / "docs/reference/queues.md"
 STOP = "`jobs.stop()`"
 EXCEPTION = "an exception"
 UNCLOSED = "the program ends with an open client"

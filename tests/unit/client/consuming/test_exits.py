@@ -1,4 +1,4 @@
-"""The table of exits in docs/use/groups.md: every row and note, for each kind of client."""
+"""The table of exits in docs/reference/groups.md: every row and note, for each kind of client."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Batch workers with random handlers join, leave and crash.
 
-Every record is handled, and repeats only where docs/use/groups.md says so.
+Every record is handled, and repeats only where docs/reference/groups.md says so.
 
 Each of several threads starts one worker after the other, until one of them reports that nothing is
 left to read.

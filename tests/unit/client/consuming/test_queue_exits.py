@@ -1,4 +1,4 @@
-"""The table of exits in docs/use/queues.md: no row loses a job, for any kind of worker."""
+"""The table of exits in docs/reference/queues.md: no row loses a job, for any kind of worker."""
 
 from __future__ import annotations
 

@@ -1,0 +1,67 @@
+"""A chat for browsers: POST /say writes a record, and GET /events follows the topic.
+
+Run it with `uvicorn fastapi_chat:app --timeout-graceful-shutdown 10`.
+"""
+
+import signal
+import threading
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Annotated, Any
+
+from fastapi import FastAPI, Header, Request
+from fastapi.responses import StreamingResponse
+
+from distlog import Client
+from distlog.errors import OffsetOutOfRange
+
+stopping = threading.Event()
+
+
+def notice(number: signal.Signals) -> None:
+    """Set `stopping` at this signal, and then let uvicorn handle it."""
+    uvicorn_handler: Any = signal.getsignal(number)
+
+    def handle(*arguments: object) -> None:
+        stopping.set()
+        uvicorn_handler(*arguments)
+
+    signal.signal(number, handle)
+
+
+@asynccontextmanager
+async def lifespan(app: FastAPI) -> AsyncIterator[dict[str, Client]]:
+    if threading.current_thread() is threading.main_thread():  # not under TestClient
+        notice(signal.SIGTERM)
+        notice(signal.SIGINT)
+    async with Client() as log:
+        await log.create_topic("chat", partition_count=1, exist_ok=True)
+        yield {"log": log}
+
+
+app = FastAPI(lifespan=lifespan)
+
+
+@app.post("/say")
+async def say(request: Request) -> dict[str, int]:
+    return {"offset": await request.state.log.produce("chat", await request.body())}
+
+
+@app.get("/events")
+async def events(
+    request: Request, last_event_id: Annotated[int | None, Header(ge=0, lt=2**63)] = None
+) -> StreamingResponse:
+    return StreamingResponse(
+        follow(request.state.log, last_event_id), media_type="text/event-stream"
+    )
+
+
+async def follow(log: Client, seen: int | None) -> AsyncIterator[bytes]:
+    try:
+        async with log.consume("chat", start="earliest" if seen is None else seen + 1) as records:
+            while not stopping.is_set():
+                for record in await records.take(1, timeout_s=1):
+                    lines = b"\ndata: ".join(record.value.splitlines())
+                    yield b"id: %d\ndata: %b\n\n" % (record.offset, lines)
+    except OffsetOutOfRange:
+        yield b"id:\n\n"  # the browser forgets its place, and reconnects from the start

@@ -1,0 +1,275 @@
+"""The programs of examples/ survive the faults that their guides name.
+
+`test_guides.py` runs those that need only a shell.
+"""
+
+from __future__ import annotations
+
+import http.client
+import json
+import signal
+import socket
+import sqlite3
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+from grpc_tools import protoc
+
+from distlog import SyncClient
+from distlog.testing import Cluster, cluster, node
+from tests.support.paths import ROOT
+from tests.support.sessions import EXAMPLES, GUIDES, environment
+
+MANAGE = "django_outbox/manage.py"
+PEOPLE = 'name,note\r\nAnn,"one\ntwo"\r\nZoë,\r\n'
+# More than the 100 calls that one connection carries.
+READER_COUNT = 120
+
+
+@pytest.fixture(scope="module")
+def log() -> Iterator[Cluster]:
+    with node() as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def three_nodes() -> Iterator[Cluster]:
+    with cluster(3) as started:
+        yield started
+
+
+@pytest.fixture
+def nodes(three_nodes: Cluster) -> Cluster:
+    three_nodes.restart()
+    return three_nodes
+
+
+@contextmanager
+def running(log: Cluster, *arguments: str, **options: Any) -> Iterator[subprocess.Popen[str]]:
+    """Run Python with these arguments, by default in examples/, and kill it at the end."""
+    options = {"cwd": EXAMPLES, "stdout": subprocess.PIPE} | options
+    command = [sys.executable, *arguments]
+    with subprocess.Popen(command, env=environment(log.address), text=True, **options) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def output_of(log: Cluster, *arguments: str, **options: Any) -> str:
+    with running(log, *arguments, **options) as process:
+        output = process.stdout.read()
+        assert process.wait() == 0
+    return output
+
+
+def test_csv_file_comes_back_unchanged(log: Cluster, tmp_path: Path) -> None:
+    # As Excel saves it.
+    (tmp_path / "people.csv").write_text(PEOPLE, "utf-8-sig", newline="")
+    output_of(log, str(EXAMPLES / "csv_copy.py"), cwd=tmp_path)
+    assert (tmp_path / "copy.csv").read_bytes().decode() == PEOPLE
+
+
+def test_notebook_cell_works_in_running_loop(log: Cluster) -> None:
+    # A notebook shows the value of the last expression, and runs an event loop.
+    *lines, last = (EXAMPLES / "notebook_cell.py").read_text().strip().split("\n")
+    body = "\n".join(f"    {line}" for line in (*lines, f"print({last})"))
+    program = f"import asyncio\n\nasync def cell():\n{body}\n\nasyncio.run(cell())\n"
+    assert f"```text\n{output_of(log, '-c', program)}```" in (GUIDES / "jupyter.md").read_text()
+
+
+def test_stopped_member_repeats_no_record(log: Cluster) -> None:
+    lines = []
+    with SyncClient(log.address) as client:
+        client.create_topic("jobs", partition_count=8)
+        for numbers in (range(16), range(16, 24)):
+            for number in numbers:
+                client.produce("jobs", b"%d" % number, partition=number % 8)
+            with running(log, "group_worker.py") as worker:
+                lines += [worker.stdout.readline() for _ in numbers]
+                worker.terminate()
+                assert (worker.stdout.read(), worker.wait()) == ("", 0)
+    assert sorted(int(line.split()[2]) for line in lines) == list(range(24))
+
+
+def test_stopped_worker_finishes_its_jobs_and_begins_no_others(log: Cluster) -> None:
+    with SyncClient(log.address) as client:
+        client.create_topic("reports")
+        for month in (b"january", b"february", b"march"):
+            client.produce("reports", month)
+        # The second job sends the signal, so it always arrives while both jobs run.
+        work = "    await asyncio.sleep(1)"
+        signalling = f"    if job.offset == 1: signal.raise_signal(signal.SIGTERM)\n{work}"
+        program = (EXAMPLES / "graceful_worker.py").read_text().replace(work, signalling)
+        output = output_of(log, "-c", program)
+        with client.queue("reports", group="renderers", until_empty=True) as jobs:
+            left = []
+            jobs.run(lambda job: left.append((job.value, job.attempt)))
+    assert left == [(b"march", 1)]
+    assert f"```text\n{output}```" in (GUIDES / "graceful-shutdown.md").read_text()
+
+
+@pytest.fixture
+def shards() -> Iterator[Cluster]:
+    with cluster(1, shards=2, default_shards="all") as started:
+        yield started
+
+
+def test_killed_worker_bills_each_purchase_once(shards: Cluster) -> None:
+    purchases = [b"%d" % number for number in range(300)]
+    program = (EXAMPLES / "billing_worker.py").read_text()
+    program = program.replace('group="billing"', 'group="billing", session_timeout_s=1')
+    with SyncClient(shards.address) as client:
+        client.create_topic("purchases", partition_count=4)
+        client.create_topic("bills", shards=[0])
+        with client.producer("purchases") as producer:
+            for purchase in purchases:
+                producer.produce(purchase, key=purchase)
+        for last in (20, len(purchases) - 1):
+            with running(shards, "-c", program), client.consume("bills") as bills:
+                next(bill for bill in bills if bill.offset == last)
+        found = [bill.value for bill in client.consume("bills", end="latest")]
+    assert sorted(found) == sorted(b"bill for " + purchase for purchase in purchases)
+
+
+# --- FastAPI ---
+
+
+class Chat:
+    """The running service."""
+
+    def __init__(self, log: Cluster, stack: ExitStack) -> None:
+        self._stack = stack
+        # The server inherits a listening socket, so the test need not wait for it.
+        with socket.create_server(("127.0.0.1", 0), backlog=READER_COUNT) as listening:
+            self._port = listening.getsockname()[1]
+            number = listening.fileno()
+            command = "-m", "uvicorn", "fastapi_chat:app", "--fd", str(number), "--no-access-log"
+            self.process = stack.enter_context(
+                running(log, *command, pass_fds=[number], stderr=subprocess.PIPE)
+            )
+
+    def say(self, text: bytes) -> int:
+        return json.load(self._request("POST", "/say", body=text))["offset"]
+
+    def events(self, seen: int | None = None) -> http.client.HTTPResponse:
+        headers = {} if seen is None else {"Last-Event-ID": str(seen)}
+        return self._request("GET", "/events", headers=headers)
+
+    def _request(self, method: str, path: str, **options: Any) -> http.client.HTTPResponse:
+        connection = http.client.HTTPConnection("127.0.0.1", self._port, timeout=60)
+        self._stack.callback(connection.close)
+        connection.request(method, path, **options)
+        return connection.getresponse()
+
+
+def expect(reader: http.client.HTTPResponse, event: bytes) -> None:
+    assert reader.read(len(event)) == event
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_service_stops_with_readers_connected(log: Cluster, number: signal.Signals) -> None:
+    with ExitStack() as stack:
+        chat = Chat(log, stack)
+        offset = chat.say(b"first")
+        readers = [chat.events(offset) for _ in range(READER_COUNT)]
+        chat.say(b"hello")
+        for reader in readers:
+            expect(reader, b"id: %d\ndata: hello\n\n" % (offset + 1))
+        chat.process.send_signal(number)
+        # A response that is cut off raises IncompleteRead.
+        assert {reader.read() for reader in readers} == {b""}
+        lines = chat.process.stderr.read().splitlines()
+    assert "INFO:     Application shutdown complete." in lines
+    assert [line for line in lines if not line.startswith("INFO:")] == []
+
+
+def test_browser_misses_nothing_when_the_leader_dies(nodes: Cluster) -> None:
+    second = b"id: 1\ndata: again\n\n"
+    with ExitStack() as stack:
+        chat = Chat(nodes, stack)
+        assert chat.say(b"hello\r\nthere") == 0
+        reader = chat.events()
+        expect(reader, b"id: 0\ndata: hello\ndata: there\n\n")
+        nodes.kill(nodes.leader)
+        assert chat.say(b"again") == 1
+        expect(reader, second)
+        expect(chat.events(seen=0), second)
+        assert chat.events(seen=99).read() == b"id:\n\n"
+
+
+# --- Django ---
+
+
+def test_outbox_loses_nothing_when_relay_and_leader_die(nodes: Cluster, tmp_path: Path) -> None:
+    def manage(*arguments: str) -> Any:
+        return running(nodes, str(EXAMPLES / MANAGE), *arguments, cwd=tmp_path)
+
+    count = 1200
+    program = f"""
+from django.core.management import call_command
+from django.db import transaction
+from shop.models import place_order
+
+call_command("migrate")
+with transaction.atomic():
+    for number in range({count}):
+        place_order("ann", "tea")
+with transaction.atomic():
+    place_order("bob", "rolled back")
+    transaction.set_rollback(True)
+"""
+    output_of(nodes, str(EXAMPLES / MANAGE), "shell", "--command", program, cwd=tmp_path)
+    with SyncClient(nodes.address) as client:
+        client.create_topic("orders")
+        with closing(sqlite3.connect(tmp_path / "shop.sqlite3")) as database:
+            # This lock holds the relay between its write and its deletion, where it is killed.
+            database.execute("begin immediate")
+            with manage("relay_outbox"), client.consume("orders") as records:
+                records.take(500)
+        with manage("relay_outbox") as relay:
+            assert relay.stdout.readline() == "relayed 500\n"
+            nodes.kill(nodes.leader)
+            assert [relay.stdout.readline() for _ in "12"] == ["relayed 500\n", "relayed 200\n"]
+            relay.terminate()
+            assert relay.wait() == 0
+        records = list(client.consume("orders", end="latest"))
+    ids = [int(dict(record.headers)["outbox-id"]) for record in records]
+    assert ids == [*range(1, 501), *range(1, count + 1)]
+    assert [json.loads(record.value)["order"] for record in records] == ids
+
+
+# --- gRPC ---
+
+
+def test_plain_client_writes_each_line_once_when_the_leader_dies(nodes: Cluster) -> None:
+    addresses = dict(zip(nodes.names, nodes.address.split(","), strict=True))
+    leader = nodes.leader
+    follower_first = sorted(addresses.values(), key=lambda each: each == addresses[leader])
+    lines = [f"line {number}" for number in range(200)]
+    with running(nodes, "grpc_client.py", *follower_first, stdin=subprocess.PIPE) as client:
+        print(*lines[:100], sep="\n", file=client.stdin, flush=True)
+        first = client.stdout.readline()
+        nodes.kill(leader)
+        print(*lines[100:], sep="\n", file=client.stdin)
+        client.stdin.close()
+        output = first + client.stdout.read()
+        assert client.wait() == 0
+    assert output.splitlines() == [f"{offset} b'{line}'" for offset, line in enumerate(lines)]
+    with SyncClient(nodes.address) as log:
+        assert [record.value.decode() for record in log.consume(end="latest")] == lines
+
+
+def test_generated_stub_cannot_be_imported_beside_the_client(tmp_path: Path) -> None:
+    """The guide quotes this error, and names the stub to import instead."""
+
+    assert protoc.main(["", f"-I{ROOT}/proto/log/v1", f"--python_out={tmp_path}", "log.proto"]) == 0
+    command = [sys.executable, "-c", "import log_pb2, distlog; distlog.SyncClient()"]
+    failed = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert "duplicate symbol" in failed.stderr
+    assert "duplicate symbol" in (GUIDES / "grpc.md").read_text()
