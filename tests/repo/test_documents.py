@@ -157,11 +157,11 @@ def test_the_changelog_has_the_version() -> None:
     assert f"\n## {namespace['__version__']} " in (ROOT / "CHANGELOG.md").read_text("utf-8")
 
 
-def test_changelog_entries_begin_with_the_upgrade() -> None:
+def test_changelog_entries_begin_with_highlights_and_steps() -> None:
     _, *entries, _first = (ROOT / "CHANGELOG.md").read_text("utf-8").split("\n## ")
     for entry in entries:
-        lines = entry.splitlines()
-        assert lines[2] == "### Before you upgrade"
+        headings = re.findall(r"^### (.*)", entry, re.M)
+        assert headings[:2] == ["Highlights", "Steps to upgrade"]
 
 
 def test_changelog_bullets_are_short() -> None:
