@@ -1,4 +1,4 @@
-"""Write the tables of settings, limits and errors in the manual: `make reference`."""
+"""Write the pages of settings, limits and errors in the manual: `make reference`."""
 
 from __future__ import annotations
 
@@ -43,14 +43,15 @@ CHAPTERS = {
 }
 # The client does not retry these, but a later attempt can succeed without any change.
 SUCCEED_LATER = (GroupRebalancing, LeadershipNotTransferred)
-NONE = "none"
 SETTINGS_HEAD = """\
 # Settings of a node
 
 Each setting of `distlog serve` is a flag, an environment variable and a key of the TOML file that
 `--config` (or `DISTLOG_CONFIG`) names. The flag gives the other two names: `--data-dir` is the
 variable `DISTLOG_DATA_DIR` and the key `data_dir`. A flag overrides a variable, and a variable
-overrides the file. `make reference` writes this page from `distlog/node/config/table.py`.
+overrides the file.
+
+<!-- `make reference` writes this page from `distlog/node/config/table.py`. -->
 
 Sizes are bytes, or a number with `KiB`, `MiB` or `GiB`. Names that end with `-s` are seconds."""
 VARIABLES_HEAD = """
@@ -67,25 +68,20 @@ ANSWERS_HEAD = """\
 
 Python programs get these errors as classes of `distlog.errors`, with the details as fields. Other
 gRPC clients find the reason and the fields in a `google.rpc.ErrorInfo` of the domain `distlog`.
-`make reference` writes this page from `distlog/errors/__init__.py` and
-`distlog/server/kafka/wire/error_codes.py`.
+
+<!-- `make reference` writes this page from `distlog/errors/__init__.py` and
+`distlog/server/kafka/wire/error_codes.py`. -->
 
 ## Answers of a node
 
 *Repeat* says whether the same request can succeed later without a change. distlog's own client
-repeats most of these requests until its timeout. Where the table has several Kafka errors, the kind
-of request decides which one the client gets.
-
-| reason | gRPC status | Kafka error | repeat | meaning, and what to do |
-|---|---|---|---|---|"""
+repeats most of these requests until its timeout. Where an entry has several Kafka errors, the kind
+of request decides which one the client gets."""
 OTHERS_HEAD = """
 ## Errors of clients, commands and starting nodes
 
 No node answers with these. The client raises them, a command prints them, or a node logs them and
-stops.
-
-| reason | meaning, and what to do |
-|---|---|"""
+stops."""
 
 
 def settings_page() -> Iterator[str]:
@@ -122,18 +118,21 @@ def setting_row(setting: Setting) -> str:
 
 def errors_page() -> Iterator[str]:
     """Yield the lines of docs/use/errors.md."""
-    answered = [each for each in all_errors() if each in status.CODES or kafka_names(each) != NONE]
+    answered = [each for each in all_errors() if each in status.CODES or kafka_names(each)]
     yield ANSWERS_HEAD
     for error in answered:
         code = status.CODES.get(error, grpc.StatusCode.INTERNAL).name
-        yield (
-            f"| `{error.reason}` | `{code}` | {kafka_names(error)} | {repeats(error)} | "
-            f"{meaning_of(error)} |"
-        )
+        kafka = f" Kafka: {kafka_names(error)}." if kafka_names(error) else ""
+        yield error_section(error)
+        yield f"\nRepeat: {repeats(error)}. gRPC: `{code}`.{kafka}"
     yield OTHERS_HEAD
     for error in all_errors():
         if error not in answered:
-            yield f"| `{error.reason}` | {meaning_of(error)} |"
+            yield error_section(error)
+
+
+def error_section(error: type[DistlogError]) -> str:
+    return f"\n### {error.reason}\n\n{meaning_of(error)}"
 
 
 def kafka_names(error: type[DistlogError]) -> str:
@@ -146,7 +145,7 @@ def kafka_names(error: type[DistlogError]) -> str:
         error_codes.group_code_of(example),
     )
     names = dict.fromkeys(code.name for code in codes if code.name != "UNKNOWN_SERVER_ERROR")
-    return ", ".join(f"`{name}`" for name in names) or NONE
+    return ", ".join(f"`{name}`" for name in names)
 
 
 def repeats(error: type[DistlogError]) -> str:
@@ -157,7 +156,7 @@ def repeats(error: type[DistlogError]) -> str:
 
 def meaning_of(error: type[DistlogError]) -> str:
     meaning = (inspect.getdoc(error) or "").partition("\nAttributes:")[0]
-    return cell(" ".join(meaning.split()))
+    return " ".join(meaning.split())
 
 
 def limits_page() -> list[str]:
