@@ -322,7 +322,7 @@ def write(figures: Sequence[Figure], method: str, root: Path = ROOT) -> None:
         f"commits 8 partitions every {ROUND_INTERVAL_S:g} s. The calculation takes all costs as "
         "linear; no cluster of more than three shards was measured."
     )
-    write_table("scaling.costs", remark, ("", "shard 0's leader"), cost_rows, root)
+    write_table("scaling.costs", remark, ("", "the controller's leader"), cost_rows, root)
     plotted = {
         f"{row} (1 shard = 1)": runs for row, runs in panels.items() if len(runs) == len(columns)
     }
