@@ -59,7 +59,7 @@ def described_fields() -> str:
     for message in sorted(file.message_type, key=lambda message: message.name):
         for field in sorted(message.field, key=lambda field: field.number):
             label = FieldDescriptorProto.Label.Name(field.label).removeprefix("LABEL_").lower()
-            # Heartbeat encodes "not given", so it must not change either.
+            # Field presence encodes "not given", so it must not change either.
             words = [label] if label == "repeated" else ["optional"] * field.proto3_optional
             type_name = FieldDescriptorProto.Type.Name(field.type).removeprefix("TYPE_").lower()
             words.append(field.type_name.removeprefix(".") or type_name)
