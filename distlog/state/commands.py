@@ -1,7 +1,7 @@
 """The table of all commands, and the codec of the entries that hold them (docs/change/formats.md).
 
 Import commands, `ProducerStamp`, `NO_OP` and `HIGHEST_LEVEL` from here.
-To add a command, write its file in kinds/ and its row in `KINDS` (ARCHITECTURE.md).
+To add a command, write its file in kinds/ and its row in `KINDS` (docs/change/extending.md).
 
 An entry of an unknown version, with an unknown kind, or with reserved bits set was written by a
 newer version.  A node never skips such an entry, because its state would diverge permanently.  The
