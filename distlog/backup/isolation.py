@@ -33,13 +33,13 @@ def metadata_log_for(
     """
     manifest = contents.manifest
     table = ShardTable()
-    if contents.shard != CONTROLLER and 0 in manifest.saved:
+    if contents.shard != CONTROLLER and CONTROLLER in manifest.saved:
         try:
             table.restore(
-                (), repository.contents(manifest, 0).image.sections.get(METADATA_LOGS, ())
+                (), repository.contents(manifest, CONTROLLER).image.sections.get(METADATA_LOGS, ())
             )
         except ValueError as error:
-            key = state_key(manifest.cluster_id, manifest.saved[0].checkpoint)
+            key = state_key(manifest.cluster_id, manifest.saved[CONTROLLER].checkpoint)
             raise repository.damaged(key, str(error)) from None
         except ObjectStoreFailed as error:
             if not (skips_damage and is_damage(error)):

@@ -11,6 +11,7 @@ from typing import Annotated
 import msgspec
 
 from distlog.base.display import time_text
+from distlog.base.shard_roles import CONTROLLER
 from distlog.records.block import crc32c
 from distlog.storage.segment_object import LogSegment, object_key
 
@@ -202,7 +203,7 @@ def decode_manifest(data: bytes) -> Manifest:
         return stored.as_manifest()
     numbers = stored.raft_indexes.keys()
     has_repeats = len(numbers) < len(stored.shards) + len(stored.absent)
-    if has_repeats or 0 not in numbers or not stored.shards:
+    if has_repeats or CONTROLLER not in numbers or not stored.shards:
         raise ValueError("its list of shards is invalid")
     return stored
 

@@ -17,6 +17,7 @@ import grpc.aio
 from distlog.api.log.v1 import log_pb2
 from distlog.backup.manifest import STATE_SIZE_MAX
 from distlog.base.object_store.interface import UNAVAILABLE, Patience
+from distlog.base.shard_roles import CONTROLLER
 from distlog.client.transport.attempts import read_error
 from distlog.client.transport.routing import Routing
 from distlog.client.transport.streams import write_request
@@ -38,7 +39,7 @@ SKIPPED_COUNT_MAX = 10_000
 class NodeFailed(Exception):
     """The node failed, and not the store of the backup."""
 
-    def __init__(self, error: DistlogError, shard: int = 0) -> None:
+    def __init__(self, error: DistlogError, shard: int = CONTROLLER) -> None:
         self.error = error
         self.shard = shard
 
@@ -102,7 +103,7 @@ class NodeStream:
         self._runner = runner
         self._call = call
         self.address = call.address
-        self.shard = call.shard or 0
+        self.shard = call.shard or CONTROLLER
         self._asked_at = 0.0
         # Why the call has ended; None while it works.
         self._error: DistlogError | None = None

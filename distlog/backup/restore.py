@@ -27,7 +27,7 @@ from distlog.backup.selection import selected, with_marks, with_replacements
 from distlog.base.disk import Disk
 from distlog.base.display import size_text
 from distlog.base.object_store.interface import Chunks, ObjectStore, is_damage
-from distlog.base.shard_roles import CONTROLLER
+from distlog.base.shard_roles import CONTROLLER, data_shards_in
 from distlog.cluster.snapshot.new_history import begin_history
 from distlog.errors import DataDirectoryUnusable, InvalidRequest, ObjectStoreFailed
 from distlog.state.archive import Archive, encode_archives
@@ -97,8 +97,8 @@ def shard_to_restore(repository: Repository, manifest: Manifest, shard: int | No
             f"is of a cluster with shards: restore each of them ({numbers}) on its own machine, "
             f"with --shard N --backup {manifest.name}"
         )
-    elif (shard or 0) in manifest.saved:
-        return shard or 0
+    elif (shard or CONTROLLER) in manifest.saved:
+        return shard or CONTROLLER
     elif shard is not None and shard in manifest.raft_indexes:
         remedy = _remedy_for_absent(repository, manifest.cluster_id, shard)
         problem = f"lacks shard {shard}, which did not answer: {remedy}"
@@ -125,7 +125,8 @@ def _remedy_for_absent(repository: Repository, cluster_id: str, shard: int) -> s
 def replace_command(manifest: Manifest, absent: int) -> str:
     """Return the command that joins a shard from another backup to the shards of this one."""
     # Without a data shard from its own backup, shard 0 itself is not accepted yet.
-    return f"distlog shard replace {absent if any(manifest.saved) else 0}"
+    shard = absent if data_shards_in(manifest.saved) else CONTROLLER
+    return f"distlog shard replace {shard}"
 
 
 def restore(

@@ -117,7 +117,7 @@ def _check_indexes(paused: Responses, frozen: Responses) -> None:
 
 
 def _check_members(sources: Calls, frozen: Responses) -> None:
-    """Refuse a node that the first shard does not accept, such as one that was replaced."""
+    """Refuse a node that the lowest answering shard does not list, such as a replaced one."""
     accepted = frozen[min(frozen)].shard_ids
     for shard, head in frozen.items():
         if accepted and head.cluster_id != accepted.get(shard):

@@ -56,6 +56,7 @@ from distlog.base.object_store.interface import (
     is_intact,
     read_chunks,
 )
+from distlog.base.shard_roles import CONTROLLER
 from distlog.errors import (
     AnswerInvalid,
     DistlogError,
@@ -94,7 +95,7 @@ class _Pulled:
         """Read the checkpoint and the list of segments.  Raises NodeFailed."""
         head = stream.ask(log_pb2.BACKUP_STEP_DESCRIBE)
         list_size = head.segment_count * LOG_SEGMENT.size
-        ids = (head.cluster_id, head.shard_ids.get(0, head.cluster_id))
+        ids = (head.cluster_id, head.shard_ids.get(CONTROLLER, head.cluster_id))
         if not all(map(CLUSTER_ID.fullmatch, ids)) or list_size > STATE_SIZE_MAX:
             problem = (
                 f"its cluster id is invalid, or its state has more than {STATE_SIZE_MAX} bytes"
@@ -216,7 +217,7 @@ class Upload:
         self.absent = {
             shard: each for shard, each in self.absent.items() if shard in head.shard_ids
         }
-        cluster_id = head.shard_ids.get(0, head.cluster_id)
+        cluster_id = head.shard_ids.get(CONTROLLER, head.cluster_id)
         lease = Lease(self.repository, cluster_id, BACKUP, self.now)
 
         def stay_alive() -> None:
@@ -241,14 +242,14 @@ class Upload:
                     stream.ask(log_pb2.BACKUP_STEP_COMPLETE)
         return manifest
 
-    def _manifest(self, cluster_id: str, first: _Pulled, saved: Sequence[SavedShard]) -> Manifest:
-        """Describe the backup.  The state of the first shard says which shards belong to it."""
-        absent = set(first.head.shard_ids) - {each.number for each in saved}
+    def _manifest(self, cluster_id: str, lowest: _Pulled, saved: Sequence[SavedShard]) -> Manifest:
+        """Describe the backup.  Its lowest saved shard says which shards belong to it."""
+        absent = set(lowest.head.shard_ids) - {each.number for each in saved}
         indexes = self.previous.raft_indexes if self.previous else {}
         return Manifest(
             cluster_id=cluster_id,
-            time_ms=first.head.time_ms,
-            topic_count=len({each.name.topic for each in first.image.partitions}),
+            time_ms=lowest.head.time_ms,
+            topic_count=len({each.name.topic for each in lowest.image.partitions}),
             shards=tuple(saved),
             absent=tuple(AbsentShard(each, indexes.get(each, 0)) for each in sorted(absent)),
         )

@@ -16,6 +16,7 @@ from typing import Any, Literal, TypeVar
 import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
+from distlog.base.shard_roles import CONTROLLER, data_shards_in
 from distlog.client.arguments import (
     Configs,
     Moment,
@@ -161,8 +162,8 @@ async def list_available(client: AdminMethods) -> tuple[list[TopicRange], dict[s
 async def all_servers(client: AdminMethods) -> list[Server]:
     """Return the members of all shards.  Raises Unreachable if no node answers."""
     servers = await client.servers()
-    further = sorted(client._routing.shards.by_number.keys() - {0})
-    for members in await asyncio.gather(*(at_shard(client, each).servers() for each in further)):
+    shards = sorted(data_shards_in(client._routing.shards.by_number))
+    for members in await asyncio.gather(*(at_shard(client, each).servers() for each in shards)):
         servers += members
     return servers
 
@@ -365,7 +366,8 @@ class AdminMethods:
             shards=None if shards is None else shards_text(shards),
         )
         # A leader of an older version would ignore the field.
-        if request.shards not in ("", "0", "all") and await self._routing.shard_numbers() == [0]:
+        names_data_shard = request.shards not in ("", "0", "all")
+        if names_data_shard and await self._routing.shard_numbers() == [CONTROLLER]:
             raise InvalidRequest("shards", "the cluster has only shard 0: see `distlog shard list`")
         response: log_pb2.AddPartitionsResponse | None = await retries.change(
             self._routing,

@@ -262,11 +262,11 @@ class ClusterAdmin:
                 f"{len(encoded)} bytes exceed the limit of {DELEGATED_SIZE_MAX}: split the request"
             )
             raise InvalidRequest("command", problem)
-        owner = shard_of(command.partition_id) if isinstance(command, TrimTopic) else 0
+        owner = shard_of(command.partition_id) if isinstance(command, TrimTopic) else CONTROLLER
         if owner != self._shards.number:
             request = Forwarded(encoded, self._attachment.state.shards.version)
             result = await self._shards.links.call(owner, RUN_COMMAND, request, FORWARD_TIMEOUT_S)
-            if owner == 0:
+            if owner == CONTROLLER:
                 await self._see_change()
             return result
         if not self._attachment.replica.delegation.is_understood(command):

@@ -15,6 +15,7 @@ import numpy.typing as npt
 
 from distlog.base.disk import Disk
 from distlog.base.display import count_text, size_text, time_text
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.replica.checkpoints import misfit
 from distlog.errors import CorruptJournal, DiskFailed, EntryCorrupt, EntryUnknown
 from distlog.offline.shard_state import MetadataReplay
@@ -138,7 +139,7 @@ class JournalSurvey:
 def _add_assigned(
     topics: KnownTopics, command: CreateTopic | AddPartitions, ids: Iterator[int]
 ) -> None:
-    ids = map(placed, ids, itertools.cycle(command.shards or (0,)))
+    ids = map(placed, ids, itertools.cycle(command.shards or (CONTROLLER,)))
     if isinstance(command, CreateTopic):
         topic_id = next(ids)
         topics[topic_id] = [(topic_id, TopicPartition(command.name, 0))]

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from distlog.base.disk import Disk
-from distlog.base.shard_roles import CONTROLLER
+from distlog.base.shard_roles import CONTROLLER, data_shards_in
 from distlog.errors import (
     CorruptCheckpoint,
     DataDirectoryUnusable,
@@ -114,13 +114,12 @@ class DirectorySurvey:
 
     @property
     def shard(self) -> int:
-        return self.directory.shard if self.directory else 0
+        return self.directory.shard if self.directory else CONTROLLER
 
     @property
     def is_sharded(self) -> bool:
-        return bool(
-            self.shard != CONTROLLER or self.shards.metadata_logs or any(self.placement.values())
-        )
+        data_shards = data_shards_in([self.shard, *self.placement.values()])
+        return bool(data_shards or self.shards.metadata_logs)
 
     def all_faults(self) -> list[Fault]:
         journal = self.journal.faults if self.journal else []

@@ -12,6 +12,7 @@ from itertools import zip_longest
 from typing import TYPE_CHECKING, Any
 
 from distlog.base.display import printable, size_text, time_text
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cli.admin import leave, members, wait
 from distlog.cli.common import watching
 from distlog.cli.common.arguments import (
@@ -336,7 +337,7 @@ async def fetch_status(namespace: argparse.Namespace) -> list[dict[str, Any]]:
         else:
             node |= _reported_by_node(server.node_id, status)
         if is_sharded:
-            node["shard"] = namespace.shard or 0
+            node["shard"] = namespace.shard or CONTROLLER
         nodes.append(node)
     return nodes
 

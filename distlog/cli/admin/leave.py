@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cli.common.arguments import (
     add_login_arguments,
     add_shard_argument,
@@ -62,7 +63,7 @@ async def leave(namespace: argparse.Namespace) -> str:
         # Imported here, because it loads gRPC.
         from distlog.client.admin import routing_of
 
-        shard = routing_of(client).shards.at.get(address, 0)
+        shard = routing_of(client).shards.at.get(address, CONTROLLER)
         if namespace.shard not in (None, shard):
             raise ConfigurationInvalid("--shard", f"{address} belongs to shard {shard}")
         return await client.leave(address)

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from distlog.base.display import size_text, time_text
+from distlog.base.shard_roles import data_shards_in
 from distlog.cli.common.arguments import (
     PARTITION_MAX,
     add_action,
@@ -380,7 +381,7 @@ async def list_topics(client: Client, namespace: argparse.Namespace) -> ActionRe
     topics, unavailable = await list_available(client)
     fields = {"topics": [topic_fields(topic) for topic in topics]}
     rows = [LIST_COLUMNS, *map(list_cells, topics)]
-    if any(any(topic.shards) for topic in topics):
+    if any(data_shards_in(topic.shards) for topic in topics):
         rows = with_column(rows, "SHARDS", [numbers_text(topic.shards) for topic in topics])
     if any(topic.others for topic in topics):
         rows = with_column(rows, "PARTITIONS", [str(len(topic.partitions)) for topic in topics])
@@ -551,7 +552,7 @@ def first_kept(text: str) -> int | TrimTime | None:
 
 def _outcome(topic: TopicRange, done: str) -> ActionResult:
     has = f"has {len(topic.partitions)} partitions and " if topic.others else ""
-    if any(topic.shards):
+    if data_shards_in(topic.shards):
         noun = "shard" if len(topic.shards) == 1 else "shards"
         done += f" on {noun} {numbers_text(topic.shards)}"
     return topic_fields(topic), f"{done}; it {has}keeps {kept_text(topic)}"
@@ -611,7 +612,7 @@ def kept_text(topic: TopicRange) -> str:
 def description(topic: TopicRange) -> str:
     """Return the description of a topic, one property per line."""
     rows = [("topic", topic.name), ("id", str(topic.topic_id))]
-    if any(topic.shards):
+    if data_shards_in(topic.shards):
         rows.append(("shards", numbers_text(topic.shards)))
     if topic.others:
         rows.append(("partitions", str(len(topic.partitions))))
@@ -633,7 +634,7 @@ def description(topic: TopicRange) -> str:
     if not topic.others:
         return text
     cells = [PARTITION_COLUMNS, *map(partition_cells, topic.partitions)]
-    if any(topic.shards):
+    if data_shards_in(topic.shards):
         cells = with_column(cells, "SHARD", [str(each.shard) for each in topic.partitions])
     return f"{text}\n\n{table(cells[0], cells[1:])}"
 
@@ -678,7 +679,7 @@ def topic_fields(topic: TopicRange) -> dict[str, Any]:
         "configs": dict(topic.configs),
     }
     partitions = [partition_fields(each) for each in topic.partitions]
-    if any(topic.shards):
+    if data_shards_in(topic.shards):
         fields["shards"] = list(topic.shards)
         for each in topic.partitions:
             partitions[each.partition]["shard"] = each.shard

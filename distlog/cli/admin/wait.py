@@ -51,7 +51,7 @@ def run(namespace: argparse.Namespace) -> int:
     identity = identity_of(namespace)
     leader, node_count = asyncio.run(
         wait_for_leader(
-            addresses, namespace.expect, namespace.timeout, identity, namespace.shard or 0
+            addresses, namespace.expect, namespace.timeout, identity, namespace.shard or CONTROLLER
         )
     )
     nodes = "1 node" if node_count == 1 else f"{node_count} nodes"
@@ -68,7 +68,7 @@ async def wait_for_leader(
     expected: int | None,
     timeout_s: float,
     identity: dict[str, Any] | None = None,
-    shard: int = 0,
+    shard: int = CONTROLLER,
 ) -> tuple[str, int]:
     """Wait until enough nodes agree on a leader; return the leader's id and their number.
 

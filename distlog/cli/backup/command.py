@@ -25,6 +25,7 @@ from distlog.backup.repository import Offsets, Repository, is_from_the_future
 from distlog.base.disk import RealDisk
 from distlog.base.display import count_text, printable, size_text, time_text
 from distlog.base.object_store.urls import open_store
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cli.admin.cluster import uptime_text
 from distlog.cli.common.arguments import ALIASES, CommandParser, add_action, count
 from distlog.cli.common.connecting import connected
@@ -185,7 +186,7 @@ def fields_of(manifest: Manifest) -> dict[str, Any]:
         "cluster_id": manifest.cluster_id,
         "time": time_text(manifest.time_ms),
         "time_ms": manifest.time_ms,
-        "raft_index": manifest.raft_indexes[0],
+        "raft_index": manifest.raft_indexes[CONTROLLER],
         "topic_count": manifest.topic_count,
         "size": manifest.size,
         "is_complete": is_complete(manifest.name),
@@ -336,7 +337,7 @@ def _upload(
 
     def connect(chosen: Mapping[int, str]) -> list[NodeStream]:
         if len(routings) == 1:
-            return [NodeStream(runner, NodeCall(routings[0], chosen[0]))]
+            return [NodeStream(runner, NodeCall(routings[CONTROLLER], chosen[CONTROLLER]))]
         return [NodeStream(runner, call) for call in runner.run(instant.open(chosen))]
 
     addresses = {shard: routing.read_order("") for shard, routing in routings.items()}

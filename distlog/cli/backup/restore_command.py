@@ -158,7 +158,7 @@ def _shard_notes(contents: Contents, target: Target) -> Iterator[str]:
     flags = ["--backup", manifest.name]
     if target.topics:
         chosen = [each for each in contents.image.partitions if each.name.topic in target.topics]
-        others &= {0, *(shard_of(each.partition_id) for each in chosen)}
+        others &= {CONTROLLER, *(shard_of(each.partition_id) for each in chosen)}
         flags += [f"--topic={each}" for each in sorted(target.topics)]
     if target.keeps_old_records:
         flags.append("--keep-old-records")

@@ -79,7 +79,7 @@ async def connected_to_shard(
             problem = f"there is no shard {shard}: see `distlog shard list`"
             raise ConfigurationInvalid("--shard", problem)
         given = {known.at[each] for each in server_addresses(namespace) if each in known.at}
-        if shard is None and changes_members and given and 0 not in given:
+        if shard is None and changes_members and given and CONTROLLER not in given:
             problem = f"is required, because --server names nodes of shard {min(given)}"
             raise ConfigurationInvalid("--shard", problem)
         yield at_shard(client, shard) if is_data_shard else client

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from distlog.base.disk import Disk
 from distlog.base.display import count_text
+from distlog.base.shard_roles import CONTROLLER, data_shards_in
 from distlog.cli.common.terminal import print_remark, write_line
 from distlog.cli.records.json_records import json_bytes
 from distlog.errors import DataDirectoryUnusable, TopicNotFound
@@ -61,11 +62,11 @@ def print_records(
     """
     logs, placement = logs_and_placement(disk, path)
     if shard is None:
-        shard = max((shard_of(each.log_id) for each in logs), default=0)
+        shard = max((shard_of(each.log_id) for each in logs), default=CONTROLLER)
     check_shard(path, shard, shards_of(placement, topic, partition))
     logs = [each for each in logs if topic in (None, _topic_of(each))]
     # A topic on data shards may have no files here yet.
-    if topic is not None and not logs and not any(shards_of(placement, topic, None)):
+    if topic is not None and not logs and not data_shards_in(shards_of(placement, topic, None)):
         raise TopicNotFound(topic)
     status = 0
     for log in logs:

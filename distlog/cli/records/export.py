@@ -24,6 +24,7 @@ from distlog.base.disk import RealDisk
 from distlog.base.display import count_text, size_text
 from distlog.base.object_store.interface import ObjectStore
 from distlog.base.object_store.urls import open_store
+from distlog.base.shard_roles import data_shards_in
 from distlog.cli.common.arguments import add_server_argument, seconds_or_inf
 from distlog.cli.common.connecting import connected
 from distlog.cli.common.signals import EXIT_INTERRUPTED
@@ -234,7 +235,7 @@ async def note_shards(settings: Settings, routing: Routing, topic: TopicRange, u
     """
     known = settings.shard_ids or {}
     count = len(known)
-    for number in filter(None, topic.shards):
+    for number in data_shards_in(topic.shards):
         shard = routing.of_shard(number)
         if not shard.cluster_id:
             await shard.leader()

@@ -107,7 +107,7 @@ class PartitionReader:
             counts_partitions: Whether `next` also returns the number of partitions.
         """
         # The routing of shard 0, and that of the partition's shard.
-        self._first = routing
+        self._controller = routing
         self._routing = routing
         # The highest number of partitions that a lookup has found.
         self._partition_count = 1
@@ -154,8 +154,8 @@ class PartitionReader:
         while not self.is_at_end:
             try:
                 if self._stream is None:
-                    await self._first.discover()
-                    if self._first.shards.by_number and (count := await self._find_shard()):
+                    await self._controller.discover()
+                    if self._controller.shards.by_number and (count := await self._find_shard()):
                         return count
                     self._stream = await self._open()
                     self._stream.expect(self._due_offset)
@@ -209,12 +209,12 @@ class PartitionReader:
         topic = self._settings.topic
         deadline = Deadline(min(self._settings.timeout_s, LOOKUP_TIMEOUT_S))
         if self._request.counts_partitions:
-            shards = await shards_to_call(self._first, topic, deadline, age_max_s=0)
+            shards = await shards_to_call(self._controller, topic, deadline, age_max_s=0)
             if len(shards) > self._partition_count:
                 self._partition_count = len(shards)
                 return PartitionCount(self._partition_count)
         self._routing = await routing_for(
-            self._first, topic, self.partition, deadline, age_max_s=PLACEMENT_AGE_MAX_S
+            self._controller, topic, self.partition, deadline, age_max_s=PLACEMENT_AGE_MAX_S
         )
         return None
 
@@ -246,7 +246,7 @@ class PartitionReader:
         self.close()
         error = self._routing.naming_shard(error)
         if isinstance(error, WrongShard):
-            forget_placement(self._first, self._settings.topic, error)
+            forget_placement(self._controller, self._settings.topic, error)
         loop = asyncio.get_running_loop()
         now = loop.time()
         # At the end of a log no batches arrive, so only the lifetime of the stream shows that it

@@ -35,7 +35,7 @@ from typing import Any
 import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
-from distlog.base.shard_roles import CONTROLLER
+from distlog.base.shard_roles import CONTROLLER, data_shards_in
 from distlog.client.consuming.job import (
     ACCEPT,
     ACCEPTED,
@@ -152,9 +152,9 @@ class QueueSession:
         # Jobs that wait for the program.
         self._ready: deque[Job] = deque()
         # By shard.  Streams are added, and never removed.
-        self._streams = {0: QueueStream(0, routing)}
+        self._streams = {CONTROLLER: QueueStream(CONTROLLER, routing)}
         # The shards with partitions of the worker's topics, and whether they are several.
-        self._job_shards: Sequence[int] = (0,)
+        self._job_shards: Sequence[int] = (CONTROLLER,)
         self._is_spread = False
         self._turns = Turns()
         # The jobs of lost workers that this worker may still have; only while it is spread.
@@ -404,7 +404,7 @@ class QueueSession:
             self._task = asyncio.create_task(self._run(), name=f"queue {self.settings.group}")
             # A task that is cancelled before its first step never runs the `finally` of `_run`.
             self._task.add_done_callback(lambda _: self._end())
-        await self._until(lambda: self._streams[0].has_joined)
+        await self._until(lambda: self._streams[CONTROLLER].has_joined)
 
     async def flush(self) -> None:
         """Wait until all outcomes so far are confirmed.
@@ -511,7 +511,7 @@ class QueueSession:
         releasing = asyncio.create_task(self._release_for_ever())
         try:
             async with self._data_shard_tasks:
-                await self._run_stream(self._streams[0])
+                await self._run_stream(self._streams[CONTROLLER])
         except ExceptionGroup as errors:
             self.failure = errors.exceptions[0]
         finally:
@@ -601,7 +601,7 @@ class QueueSession:
             return False
         if not (is_retried(error) or isinstance(error, GroupMemberUnknown)):
             return True
-        if not self._streams[0].has_joined:
+        if not self._streams[CONTROLLER].has_joined:
             return outage_s >= self.settings.timeout_s
         can_work = any(self._streams[each].is_connected for each in self._job_shards)
         needs_stream = self.settings.until_empty or not can_work
@@ -614,7 +614,7 @@ class QueueSession:
         if self._routing.shards.by_number:
             for each in self.settings.topics:
                 shards.update((await placement_of(self._routing, each, deadline)).shards)
-        if any(shards):
+        if data_shards_in(shards):
             with contextlib.suppress(NoLeader, OutcomeUnknown, Unreachable):
                 await self._create_topic(topic, shards, Deadline(SPREAD_TIMEOUT_S))
                 return
@@ -622,7 +622,7 @@ class QueueSession:
             with contextlib.suppress(TopicNotFound):
                 await placement_of(self._routing, topic, deadline, age_max_s=0)
                 return
-            shards = {0}
+            shards = {CONTROLLER}
         await self._create_topic(topic, shards, deadline)
 
     async def _create_topic(self, topic: str, shards: set[int], deadline: Deadline) -> None:

@@ -14,6 +14,7 @@ import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
 from distlog.api.record_size import size_metadata
+from distlog.base.shard_roles import CONTROLLER
 from distlog.client.producing.identities import APPEND_COUNT_MAX, Delivery, IdentityPool
 from distlog.client.producing.partitioning import KnownPartitions, needs_partition
 from distlog.client.records import block_of, encoded, form_of
@@ -111,7 +112,7 @@ class AtomicWrites:
         one.  A program then fails in its first test, and not with some later key.
         """
         # For each shard, what the transaction has there.
-        needs = {0: "its offsets"} if has_offsets else {}
+        needs = {CONTROLLER: "its offsets"} if has_offsets else {}
         for topic in topics:
             found = await placement_of(self._routing, topic, deadline, age_max_s=age_max_s)
             self._partitions.learn(topic, len(found.shards))

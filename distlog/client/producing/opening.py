@@ -12,6 +12,7 @@ import contextlib
 import itertools
 from collections.abc import Sequence
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.client.producing.identities import ProducerIdentity, open_identity
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline, is_retried
@@ -43,12 +44,12 @@ async def open_for_topic(
     """
     await retries.meet(routing, deadline)
     home = home_of(producer_id)
-    if home and home not in await routing.shard_numbers():
+    if home != CONTROLLER and home not in await routing.shard_numbers():
         raise ProducerUnknown(producer_id)
     if not routing.shards.by_number:
         identity = await open_identity(routing, producer_id, deadline, topic=topic)
         if not routing.shards.by_number:
-            return identity, (0,) * identity.partition_count
+            return identity, (CONTROLLER,) * identity.partition_count
         # The response has shown that the cluster has gained a shard.
     shards = await _shards_of(routing, topic, partition, deadline)
     used = sorted(set(shards))
@@ -68,7 +69,7 @@ async def _shards_of(
         shards = await shards_to_call(routing, topic, deadline, age_max_s=0)
     except TopicNotFound:
         # As without shards, only the first record fails.
-        return (0,)
+        return (CONTROLLER,)
     if partition is not None and partition < len(shards):
         # The producer needs no other shard.
         return (shards[partition],) * len(shards)

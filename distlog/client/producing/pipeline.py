@@ -23,6 +23,7 @@ from functools import partial
 from types import TracebackType
 
 from distlog.api.log.v1 import log_pb2
+from distlog.base.shard_roles import CONTROLLER
 from distlog.client.producing.backlog import Backlog, BlockSerials
 from distlog.client.producing.opening import admit, open_for_topic
 from distlog.client.producing.sender import Sender, deliver_all
@@ -261,7 +262,7 @@ class Pipeline:
         if response.partition_count > self.partition_count and self.partition is None:
             if response.has_shards:
                 raise PartitionCountChanged(self.topic, response.partition_count)
-            self._add_partitions((0,) * response.partition_count)
+            self._add_partitions((CONTROLLER,) * response.partition_count)
 
     def _patience_s(self, error: DistlogError) -> float:
         """Return how long to wait for the answers of other shards after one sender's error."""

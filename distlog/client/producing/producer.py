@@ -22,6 +22,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Self
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.base.tracing.spans import NO_TRACER, Tracer
 from distlog.client.arguments import (
     Duration,
@@ -112,7 +113,7 @@ class Producer:
         limits: BatchLimits | None = None,
         tracer: Tracer = NO_TRACER,
         partition: int | None = None,
-        shards: Sequence[int] = (0,),
+        shards: Sequence[int] = (CONTROLLER,),
         pack: Callable[[Block], Block] | None = None,
         rate_max: int = 0,
         record_size_max: int = 0,

@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple, TypeVar
 
 from distlog.api.log.v1 import log_pb2
+from distlog.base.shard_roles import CONTROLLER, data_shards_in
 from distlog.client.responses import partition_range_of, topic_range_of
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
@@ -81,9 +82,9 @@ async def _ask(routing: Routing, topic: str, deadline: Deadline) -> Placement:
     if not response.HasField("placement"):
         # The node is older than shards.
         count = 1 + len(response.topic.partitions)
-        return Placement(response.topic.topic_id, (0,) * count, asked_at)
+        return Placement(response.topic.topic_id, (CONTROLLER,) * count, asked_at)
     shards = tuple(response.placement.shards)
-    if any(shards):
+    if data_shards_in(shards):
         routing.shards.expect(shards)
     return Placement(
         response.placement.topic_id, shards, asked_at, response.placement.record_size_max
@@ -100,7 +101,7 @@ async def shards_to_call(
     try:
         return (await placement_of(routing, topic, deadline, age_max_s=age_max_s)).shards
     except NotAuthorized:
-        return (0,)
+        return (CONTROLLER,)
 
 
 def forget_placement(routing: Routing, topic: str, error: Exception) -> None:
@@ -121,7 +122,7 @@ async def routing_for(
     if partition >= len(shards):
         shards = await shards_to_call(routing, topic, deadline, age_max_s=0)
     # Only shard 0 can deny a partition: the shard that has answered may not know it yet.
-    return routing.of_shard(shards[partition] if partition < len(shards) else 0)
+    return routing.of_shard(shards[partition] if partition < len(shards) else CONTROLLER)
 
 
 async def at_partition(

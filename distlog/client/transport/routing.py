@@ -138,12 +138,12 @@ class Routing:
         # Whether a node of the cluster has ever answered.
         self.has_answered = False
         # The number of this routing's shard.
-        self.shard = 0
+        self.shard = CONTROLLER
         self.shards = KnownShards()
         # The routing of shard 0; None in that routing itself.
-        self._first: Routing | None = None
+        self._controller: Routing | None = None
         # In the routing of shard 0: those of the data shards that were used.
-        self._further: dict[int, Routing] = {}
+        self._data_shards: dict[int, Routing] = {}
 
     def copy(self, on_retry: OnRetry) -> Routing:
         """Return a routing to the same cluster with its own connections, for another event loop."""
@@ -163,10 +163,10 @@ class Routing:
 
     def of_shard(self, shard: int) -> Routing:
         """Return the routing of a shard.  It is closed with the routing of shard 0."""
-        first = self._first or self
+        controller = self._controller or self
         if shard == CONTROLLER:
-            return first
-        if shard not in first._further:
+            return controller
+        if shard not in controller._data_shards:
             routing = Routing(
                 self._given,
                 retry_pause_s=self._retry_pause_s,
@@ -178,17 +178,17 @@ class Routing:
             routing.shard = shard
             routing.shards = self.shards
             routing.cluster_id = known.cluster_id
-            routing.has_answered = first.has_answered
+            routing.has_answered = controller.has_answered
             routing._announced = known.addresses
             routing._is_identified = True
-            routing._first = first
-            first._further[shard] = routing
-        return first._further[shard]
+            routing._controller = controller
+            controller._data_shards[shard] = routing
+        return controller._data_shards[shard]
 
     async def shard_numbers(self) -> list[int]:
         """Ask for the shards, and return their numbers.  Raises the errors of `ask_all`."""
-        await self.of_shard(0).ask_all()
-        return sorted(self.shards.by_number) or [0]
+        await self.of_shard(CONTROLLER).ask_all()
+        return sorted(self.shards.by_number) or [CONTROLLER]
 
     @property
     def addresses(self) -> tuple[str, ...]:
@@ -206,13 +206,13 @@ class Routing:
         return node
 
     def _connection(self, address: str) -> RemoteNode:
-        if self._first is not None:
-            node = self._first._connection(address)
+        if self._controller is not None:
+            node = self._controller._connection(address)
             if self.shards.at.get(address) == self.shard:
                 node.title = f"{address} of shard {self.shard}"
             return node
         node = self.pool.node(address, self._title_of)
-        has_shards = self.shards.by_number or self._further
+        has_shards = self.shards.by_number or self._data_shards
         node.connections.assumes_no_shards = self.has_answered and not has_shards
         return node
 
@@ -276,7 +276,7 @@ class Routing:
 
     async def pause_polling(self) -> None:
         """End the tasks that refresh the nodes of all shards, until the next use."""
-        for routing in (self, *self._further.values()):
+        for routing in (self, *self._data_shards.values()):
             if routing._polling is not None:
                 routing._polling.cancel()
                 await asyncio.gather(routing._polling, return_exceptions=True)
@@ -607,9 +607,9 @@ class Routing:
         Raises Unreachable if the node belongs to another cluster.
         """
         view = view_of(response, self.shard)
-        first = self.of_shard(0)
-        first.cluster_id = first.cluster_id or response.cluster_id
-        if response.cluster_id in ("", first.cluster_id):
+        controller = self.of_shard(CONTROLLER)
+        controller.cluster_id = controller.cluster_id or response.cluster_id
+        if response.cluster_id in ("", controller.cluster_id):
             self._learn_shards(address, response)
         elif not self.cluster_id or view.cluster_id != self.cluster_id:
             raise Unreachable(address, f"it belongs to cluster {response.cluster_id}")
@@ -638,7 +638,7 @@ class Routing:
         return servers
 
     def _learn_shards(self, address: str, response: log_pb2.GetServersResponse) -> None:
-        if is_unaccepted(response) and self.of_shard(0).cluster_id:
+        if is_unaccepted(response) and self.of_shard(CONTROLLER).cluster_id:
             # That group lists itself, and would displace the real shard with its number.
             self.shards.at[address] = response.shard
         else:
@@ -691,7 +691,7 @@ class Routing:
             addresses = dict.fromkeys(filter(self._may_be_own, addresses))
         usable = tuple(each for each in addresses if each not in self._foreign)
         # Nodes of other shards serve no read, but may know this shard's addresses by now.
-        return usable or self.addresses or self.of_shard(0).addresses
+        return usable or self.addresses or self.of_shard(CONTROLLER).addresses
 
     def first_read_index(self, prefer: str) -> int:
         """Return where in `read_order` to begin, so that a frozen node does not delay each read."""

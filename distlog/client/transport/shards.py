@@ -52,7 +52,7 @@ class KnownShards:
     def learn(self, address: str, response: log_pb2.GetServersResponse) -> None:
         """Store the response of the node at `address`."""
         self.at[address] = response.shard
-        listed = {0, *(each.shard for each in response.shards)}
+        listed = {CONTROLLER, *(each.shard for each in response.shards)}
         for number in sorted(listed):
             view = view_of(response, number)
             known = self.by_number.get(number, KnownShard())
@@ -70,7 +70,7 @@ class KnownShards:
 
     def expect(self, shards: Iterable[int]) -> None:
         """Note that these shards exist, although no node may have listed them yet."""
-        for number in (0, *shards):
+        for number in (CONTROLLER, *shards):
             self.by_number.setdefault(number, KnownShard(has_leader=True))
 
     def addresses(self, shard: int) -> tuple[str, ...]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from distlog.base.shard_roles import data_shards_in
 from distlog.cluster.queues.changes import (
     CheckNewTopic,
     allow_new_topic,
@@ -135,7 +136,7 @@ class QueueAdmin:
         """Return the shards beside shard 0 that have partitions of a queue."""
         if not self._shards.is_sharded:
             return []
-        return list(filter(None, shards_of(self.read_topics(name))))
+        return data_shards_in(shards_of(self.read_topics(name)))
 
     def dead_letter_gap(self, name: str) -> Gap | None:
         return gap_of(self._attachment.state, name)
@@ -203,7 +204,7 @@ class QueueAdmin:
                 raise not_found(each)
             cursors.append((partition.partition_id, offset))
             topics[partition.topic.topic_id] = partition.topic
-        if not any(shards_of(topics.values())):
+        if not data_shards_in(shards_of(topics.values())):
             local = StartQueue(name, tuple(cursors), is_reset=True)
             return await start_queue(self._attachment, self._writes, local, check_new_topic)
         # A shard that the queue has not used yet must know the queue, too.
@@ -240,7 +241,7 @@ class QueueAdmin:
 
     async def _require_idle(self, name: str, shards: Sequence[int]) -> None:
         # Every worker is a member at shard 0.  Only the takes of the HTTP API are not.
-        requests = dict.fromkeys(filter(None, shards), name)
+        requests = dict.fromkeys(data_shards_in(shards), name)
         busy_count = sum(await visit_all(self._shards.links, COUNT_BUSY, requests))
         if count := len(self._coordinator.queue(name).members) or busy_count:
             raise GroupNotEmpty(name, count)

@@ -17,6 +17,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby
 
+from distlog.base.shard_roles import data_shards_in
 from distlog.cluster.queues.coordinator import QueueCoordinator
 from distlog.cluster.queues.dispatch import ONLY_FOR
 from distlog.cluster.queues.record_cache import Chunk
@@ -134,7 +135,7 @@ class Redrive:
         ends = self._own_ends(name)
         if self._shards.is_sharded:
             topics = topics_of(self._attachment.state, self._coordinator.queue(name).stored)
-            requests = dict.fromkeys(filter(None, shards_of(topics)), name)
+            requests = dict.fromkeys(data_shards_in(shards_of(topics)), name)
             for each in await visit_all(self._shards.links, FIND_ENDS, requests):
                 ends |= each
         return ends

@@ -16,6 +16,7 @@ from collections.abc import Iterator, Mapping
 from functools import partial
 
 from distlog.base.runtime import Worker
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.reads.read_worker import ReadWorker
 from distlog.cluster.reads.remote_reads import Downloading, RemoteReads
@@ -162,9 +163,9 @@ class TopicReads:
         return tuple(each.shard for each in self._attachment.topic(topic).partitions)
 
     def shard_of(self, partition: TopicPartition) -> int:
-        """Return the shard that stores a partition; 0 if there is no such partition."""
+        """Return the shard that stores a partition; the controller for a missing one."""
         found = self._attachment.state.partition_by_name(partition)
-        return 0 if found is None else found.shard
+        return CONTROLLER if found is None else found.shard
 
     def shards(self, name: str) -> tuple[int, ...]:
         """Return the shards that store partitions of a topic; none for an unknown topic."""

@@ -194,7 +194,7 @@ async def _start_alone(node: Node) -> None:
     try:
         await node.start(ADDRESS)
     except DataDirectoryUnusable:
-        _refuse_first_shard(node)
+        _refuse_controller(node)
         raise
     replica = node.replica
     assert replica is not None, "a node that is alone forms its cluster at its start"
@@ -207,12 +207,12 @@ async def _start_alone(node: Node) -> None:
         if node.failed.done() or loop.time() > deadline:
             break
         await asyncio.sleep(REPLAY_POLL_S)
-    _refuse_first_shard(node)
+    _refuse_controller(node)
 
 
-def _refuse_first_shard(node: Node) -> None:
+def _refuse_controller(node: Node) -> None:
     if node.replica is not None and node.replica.state_machine.shards.metadata_logs:
-        raise belongs_to_shard(node.settings.data_dir, 0) from None
+        raise belongs_to_shard(node.settings.data_dir, CONTROLLER) from None
 
 
 class NoNetwork:

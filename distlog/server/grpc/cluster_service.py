@@ -9,6 +9,7 @@ from itertools import filterfalse
 from typing import Any
 
 from distlog.api.log.v1 import log_pb2
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.discovery.view import DiscoveredNode
 from distlog.cluster.reads.status import (
     CopyStatus,
@@ -237,9 +238,10 @@ class ClusterService:
         limits, retention, settings = change.applied_to(defaults.configuration)
         # An older client could not use its own topic on the default shards.
         stays = self._is_older(context) and PLACEMENT not in request.configs
+        shards = (CONTROLLER,) if stays else ()
         async with write_deadline(self._limits.write_timeout_s):
             created = await self._log.admin.create_topic(
-                request.topic, limits, retention, partition_count, settings, (0,) if stays else ()
+                request.topic, limits, retention, partition_count, settings, shards
             )
         return log_pb2.CreateTopicResponse(
             topic_id=created.topic_id,

@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any
 
 from distlog.api.log.v1 import log_pb2
+from distlog.base.shard_roles import CONTROLLER, data_shards_in
 from distlog.cluster.queues.coordinator import Action
 from distlog.cluster.queues.visits import VISIT_TIMEOUT_S, visit, visit_all
 from distlog.cluster.replicated_log import ReplicatedLog
@@ -42,7 +43,6 @@ from distlog.server.grpc.job_locks import (
 from distlog.server.grpc.read_budget import ReadBudget
 from distlog.server.grpc.requests import check_topic
 from distlog.state.ids import shard_of
-from distlog.state.metadata.queue_metadata import shards_of
 
 JOB_COUNT_MAX = 100
 WAIT_MAX_MS = 10_000
@@ -96,9 +96,8 @@ class JobCalls:
         taking = Taking(request.group, topic, subject, request.count_max, wait_s)
         check = partial(check_new_topic, access)
         async with read_deadline(wait_s + self._limits.read_timeout_s):
-            if self._log.shards.is_sharded and any(
-                shards := shards_of(queues.find_topics([topic]))
-            ):
+            shards = self._log.reads.shards(topic)
+            if data_shards_in(shards):
                 await queues.start(request.group, [topic], check)
                 response = await self._take_from_any(shards, taking)
             else:
@@ -210,7 +209,7 @@ class JobCalls:
 
     async def _settle(self, settlement: Settlement, access: Access | None) -> None:
         async with write_deadline(self._limits.write_timeout_s):
-            if self._log.shards.is_sharded and any(parts := self._by_shard(settlement)):
+            if self._log.shards.is_sharded and data_shards_in(parts := self._by_shard(settlement)):
                 await self._settle_parts(parts, access)
                 return
             if access is not None:
@@ -218,7 +217,7 @@ class JobCalls:
             await self._locks.settle(settlement)
 
     def _by_shard(self, settlement: Settlement) -> dict[int, Settlement]:
-        known = (0, *self._log.queue_admin.data_shards(settlement.queue))
+        known = (CONTROLLER, *self._log.queue_admin.data_shards(settlement.queue))
         receipts: dict[int, list[str]] = {}
         for text in settlement.receipts:
             shard = shard_of(Receipt.parse(text).partition_id)

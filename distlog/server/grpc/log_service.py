@@ -7,6 +7,7 @@ from typing import Any
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.runtime import Worker
+from distlog.base.shard_roles import CONTROLLER
 from distlog.base.tracing.spans import NO_TRACER, Tracer
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.cluster.shards.links import ShardView
@@ -106,12 +107,12 @@ class LogService:
         listed[shards.number] = log_pb2.ShardServers(
             shard=shards.number, cluster_id=response.cluster_id, servers=response.servers
         )
-        first = listed.pop(0, log_pb2.ShardServers())
+        controller = listed.pop(CONTROLLER, log_pb2.ShardServers())
         # A restored or retired group may know an old id, which would outvote shard 0 at a client.
         is_outdated = shards.is_data_shard and not shards.is_accepted
-        response.cluster_id = "" if is_outdated else first.cluster_id
+        response.cluster_id = "" if is_outdated else controller.cluster_id
         del response.servers[:]
-        response.servers.extend(first.servers)
+        response.servers.extend(controller.servers)
         response.shard = shards.number
         response.shards.extend(listed[number] for number in sorted(listed))
 

@@ -15,6 +15,7 @@ from functools import partial
 from typing import Any
 
 from distlog.api.shards import knows_shards
+from distlog.base.shard_roles import data_shards_in
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import DistlogError, InvalidRequest, NoLeader, ShardUnavailable, WrongShard
 from distlog.records.partitions import TopicPartition
@@ -106,11 +107,11 @@ class ShardRoutes:
         """
         reads = self._log.reads
         if is_older:
-            if any(reads.shards(name.topic)):
+            if data_shards_in(reads.shards(name.topic)):
                 # This node may not know yet that the topic was created again.
                 await confirm(self._log, self._timeout_s)
-            if shard := max(reads.shards(name.topic), default=0):
-                raise _needs_upgrade(name.topic, shard)
+            if data_shards := data_shards_in(reads.shards(name.topic)):
+                raise _needs_upgrade(name.topic, max(data_shards))
         elif self.shards.is_data_shard and reads.shard_of(name) != self.shards.number:
             await confirm(self._log, self._timeout_s)
             if reads.shard_of(name) != self.shards.number:

@@ -6,8 +6,8 @@
 A member outlives its broken stream by `LINGER_S`.  The member's next stream names the jobs that the
 worker has received, and the node returns its other locked jobs to the queue.
 
-A worker joins at shard 0, whose confirmations name the shards of its topics.  The worker keeps a
-further stream to each of these.
+A worker joins at shard 0, whose confirmations name the shards of its topics.  The worker keeps
+another stream to each data shard among them.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
-from distlog.base.shard_roles import CONTROLLER
+from distlog.base.shard_roles import CONTROLLER, data_shards_in
 from distlog.cluster.queues.coordinator import TOPIC_COUNT_MAX, Action, Outcome
 from distlog.cluster.queues.dispatch import Delivery, Member
 from distlog.cluster.queues.record_cache import size_of
@@ -206,7 +206,7 @@ class WorkCall:
         """Note the shards of the topics.  Raises WrongShard if the worker would miss jobs."""
         topics = self._log.queues.find_topics(names)
         self._shards = shards_of(topics)
-        if any(self._shards) and not self._knows_shards:
+        if not self._knows_shards and data_shards_in(self._shards):
             partitions = (each for topic in topics for each in topic.partitions)
             raise next(each for each in partitions if isinstance(each, ForeignPartition)).refusal()
 

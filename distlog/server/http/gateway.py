@@ -193,7 +193,7 @@ class Gateway:
         *,
         is_local: bool = False,
         is_read: bool = False,
-        shard: int = 0,
+        shard: int = CONTROLLER,
     ) -> Any:
         """Make the unary gRPC call that takes this request, at the leader unless `is_local`.
 
@@ -218,7 +218,9 @@ class Gateway:
             response = await self.at_leader(caller, method.full_name, data, shard)
         return GetMessageClass(method.output_type).FromString(response)
 
-    async def at_leader(self, caller: Caller, method: str, request: bytes, shard: int = 0) -> bytes:
+    async def at_leader(
+        self, caller: Caller, method: str, request: bytes, shard: int = CONTROLLER
+    ) -> bytes:
         """Run a gRPC call or one of `handlers` at the leader of a shard.
 
         Retries for a while if the call is refused for lack of a leader.

@@ -7,6 +7,7 @@ import asyncio
 from msgspec import UNSET
 
 from distlog.api.log.v1 import log_pb2
+from distlog.base.shard_roles import CONTROLLER
 from distlog.security.policy import ANY, CLUSTER, Action, group_resource, topic_resource
 from distlog.security.subject import Groups
 from distlog.security.users import groups_of
@@ -47,7 +48,7 @@ class AccessRoutes:
             group=[] if query.group is UNSET else actions(group_resource(query.group)),
             creates_topics=await self._creates_topics(subject, groups),
             read_only=self._gateway.is_read_only,
-            shards=[0, *shards.data_shards] if shards.is_sharded else UNSET,
+            shards=[CONTROLLER, *shards.data_shards] if shards.is_sharded else UNSET,
         )
 
     async def _creates_topics(self, subject: str, groups: Groups) -> bool:

@@ -5,6 +5,7 @@ The response tells no more than gRPC's GetServers, so the request needs no permi
 
 from __future__ import annotations
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.security.operations import Operation
 from distlog.server.kafka.handling.context import KafkaContext
 from distlog.server.kafka.handling.request import Api, Parts, Request
@@ -63,7 +64,7 @@ async def describe_cluster(
         operations = cluster_operations(context, request)
     return DescribeClusterResponse(
         cluster_id=cluster_id_of(context),
-        controller_id=shards[0].controller_id,
+        controller_id=shards[CONTROLLER].controller_id,
         brokers=described,
         cluster_authorized_operations=operations,
     )

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.replica.isolation import CUT_OFF
 from distlog.security.operations import Operation
 from distlog.server.kafka.handling.context import KafkaContext
@@ -53,7 +54,7 @@ def _coordinator(
     """Return an error code, its text, and the coordinator."""
     if key_type not in (GROUP, TRANSACTION):
         return Code.INVALID_REQUEST, NO_SUCH_KIND, NO_BROKER
-    brokers = all_brokers(context, request.caller.listener)[0]
+    brokers = all_brokers(context, request.caller.listener)[CONTROLLER]
     for broker in brokers.reachable:
         if broker.broker_id == brokers.leader_id:
             return Code.NONE, None, broker

@@ -6,6 +6,7 @@ import asyncio
 from contextlib import suppress
 from functools import cache, partial
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.errors import DistlogError
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import catch_up
@@ -113,7 +114,7 @@ async def metadata(
             for each in listed
         ],
         cluster_id=cluster_id,
-        controller_id=brokers[0].controller_id,
+        controller_id=brokers[CONTROLLER].controller_id,
         cluster_authorized_operations=operations_on_cluster,
         topics=[
             MetadataResponseTopic(

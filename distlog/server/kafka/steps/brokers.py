@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from distlog.base.addresses import host_and_port
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.reads.status import ClusterNodes
 from distlog.errors import DistlogError
 from distlog.records.block import crc32c
@@ -212,7 +213,7 @@ def all_brokers(context: KafkaContext, listener: int = 0) -> ShardBrokers:
     """
     log = context.log
     try:
-        shards = log.nodes_by_shard() if log.shards.is_sharded else {0: log.nodes()}
+        shards = log.nodes_by_shard() if log.shards.is_sharded else {CONTROLLER: log.nodes()}
     except DistlogError:
         return ShardBrokers()
     own = log.shards.number
@@ -221,10 +222,11 @@ def all_brokers(context: KafkaContext, listener: int = 0) -> ShardBrokers:
         # Nodes of different shards may have the same name.
         node_id = context.node_id if shard == own else ""
         found[shard] = brokers_of(shards[shard], node_id, listener, ids)
-    if log.is_cut_off and found[0].leader_id == NO_BROKER_ID:
-        found[0] = replace(found[0], controller_id=_other_broker_id(found, own))
-    if found[0].controller_id == NO_BROKER_ID:
-        found[0] = replace(found[0], controller_id=found[own].controller_id)
+    controller = found[CONTROLLER]
+    if log.is_cut_off and controller.leader_id == NO_BROKER_ID:
+        found[CONTROLLER] = replace(controller, controller_id=_other_broker_id(found, own))
+    if found[CONTROLLER].controller_id == NO_BROKER_ID:
+        found[CONTROLLER] = replace(controller, controller_id=found[own].controller_id)
     return found
 
 

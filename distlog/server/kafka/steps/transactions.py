@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable
 from typing import TypeVar
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.coordinators.transaction_coordinator import ConnectionOutdated
 from distlog.errors import (
     DistlogError,
@@ -94,7 +95,7 @@ def transaction_code_of(error: DistlogError, request: Request) -> Code:
             # The transaction may be committed.
             # The client asks the next leader, and learns the outcome.
             return Code.NOT_COORDINATOR
-        case ShardUnavailable(shard=shard) if shard:
+        case ShardUnavailable(shard=shard) if shard != CONTROLLER:
             # This node is the right coordinator, so the client only has to wait.
             return Code.COORDINATOR_LOAD_IN_PROGRESS
         case ProducerFenced() if request.version >= FENCED_FROM.get(request.api.name, NEVER):
