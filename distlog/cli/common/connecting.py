@@ -73,16 +73,15 @@ async def connected_to_shard(
         from distlog.client.admin import at_shard, routing_of
 
         known = routing_of(client).shards
-        shard = namespace.shard
-        is_data_shard = shard not in (None, CONTROLLER)
-        if is_data_shard and shard not in known.by_number:
+        shard = namespace.shard or CONTROLLER
+        if shard not in (CONTROLLER, *known.by_number):
             problem = f"there is no shard {shard}: see `distlog shard list`"
             raise ConfigurationInvalid("--shard", problem)
         given = {known.at[each] for each in server_addresses(namespace) if each in known.at}
-        if shard is None and changes_members and given and CONTROLLER not in given:
+        if namespace.shard is None and changes_members and given and CONTROLLER not in given:
             problem = f"is required, because --server names nodes of shard {min(given)}"
             raise ConfigurationInvalid("--shard", problem)
-        yield at_shard(client, shard) if is_data_shard else client
+        yield at_shard(client, shard)
 
 
 async def print_action(

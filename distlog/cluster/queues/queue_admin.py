@@ -133,9 +133,7 @@ class QueueAdmin:
         return topics_of(state, stored) if stored else []
 
     def data_shards(self, name: str) -> list[int]:
-        """Return the shards beside shard 0 that have partitions of a queue."""
-        if not self._shards.is_sharded:
-            return []
+        """Return the data shards that have partitions of a queue."""
         return data_shards_in(shards_of(self.read_topics(name)))
 
     def dead_letter_gap(self, name: str) -> Gap | None:
@@ -220,9 +218,8 @@ class QueueAdmin:
 
         Raises GroupNotEmpty and TopicNotFound.
         """
-        if self._shards.is_sharded:
-            # A client that repeats a deletion takes "not found" for success.
-            await self._shards.confirm_applied(progress_key(name))
+        # A client that repeats a deletion takes "not found" for success.
+        await self._shards.confirm_applied(progress_key(name))
         await self.require_empty(name)
         partitions = () if topic is None else self._attachment.topic(topic).partitions
         await self._writes.execute(

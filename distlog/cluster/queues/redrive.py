@@ -133,11 +133,10 @@ class Redrive:
 
     async def _ends(self, name: str) -> dict[int, int]:
         ends = self._own_ends(name)
-        if self._shards.is_sharded:
-            topics = topics_of(self._attachment.state, self._coordinator.queue(name).stored)
-            requests = dict.fromkeys(data_shards_in(shards_of(topics)), name)
-            for each in await visit_all(self._shards.links, FIND_ENDS, requests):
-                ends |= each
+        topics = topics_of(self._attachment.state, self._coordinator.queue(name).stored)
+        requests = dict.fromkeys(data_shards_in(shards_of(topics)), name)
+        for each in await visit_all(self._shards.links, FIND_ENDS, requests):
+            ends |= each
         return ends
 
     def _own_ends(self, name: str) -> dict[int, int]:

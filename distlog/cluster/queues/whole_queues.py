@@ -91,8 +91,7 @@ class WholeQueues:
         for name in names:
             batch.append(name)
             count += QUEUE_WEIGHT
-            if self._shards.is_sharded:
-                count += sum(each.partition_count for each in self._admin.read_topics(name))
+            count += sum(each.partition_count for each in self._admin.read_topics(name))
             if count >= DESCRIBED_COUNT_MAX:
                 yield batch
                 batch = []

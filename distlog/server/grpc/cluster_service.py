@@ -139,10 +139,7 @@ class ClusterService:
         with contextlib.suppress(NoLeader):
             if not (self._policy.is_joining or request.without_topics):
                 async for page in visible_topics(self._log, None):
-                    whole = (
-                        filterfalse(missing_shards, page) if self._log.shards.is_sharded else page
-                    )
-                    response.topics.extend(map(topic_message, whole))
+                    response.topics.extend(map(topic_message, filterfalse(missing_shards, page)))
         return response
 
     async def transfer_leadership(

@@ -55,7 +55,7 @@ class QueueAdminCalls:
         names = self._log.queue_admin.names()
         if access is not None:
             names = sorted(await access.allowed(access.allows_group, names))
-        if request.partial and self._log.shards.is_sharded:
+        if request.partial:
             for name in names:
                 shards = self._log.queue_admin.data_shards(name)
                 if lacking := sorted(filter(self._log.shards.links.problem, shards)):

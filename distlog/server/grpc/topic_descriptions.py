@@ -52,10 +52,9 @@ class TopicDescriptions:
                 record_size_max=record_size_max_of(self._log, self._limits, request.topic),
             )
             return log_pb2.DescribeTopicResponse(placement=placement)
-        if shards.is_sharded:
-            (topic,) = await shards.owners.complete([topic])
-            if missing := missing_shards(topic):
-                raise shards.owners.unavailable(missing[0])
+        (topic,) = await shards.owners.complete([topic])
+        if missing := missing_shards(topic):
+            raise shards.owners.unavailable(missing[0])
         return log_pb2.DescribeTopicResponse(topic=topic_message(topic))
 
     async def list(
@@ -67,9 +66,6 @@ class TopicDescriptions:
             await self._log.reads.confirm()
         response = log_pb2.ListTopicsResponse()
         async for page in visible_topics(self._log, access):
-            if not shards.is_sharded:
-                response.topics.extend(map(topic_message, page))
-                continue
             for topic in await shards.owners.complete(page):
                 missing = missing_shards(topic)
                 if not missing:

@@ -127,6 +127,8 @@ class Scanner:
 
         Raises TopicNotFound and ShardUnavailable.
         """
+        if not self._log.shards.is_sharded:
+            return self
         reads = ShardReads(self._log, topic, None if partition is UNSET else partition)
         call.held.callback(reads.close)
         await reads.refresh()

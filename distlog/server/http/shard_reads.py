@@ -129,8 +129,7 @@ class ShardReads:
     async def offset_for_time(
         self, name: TopicPartition, time_ms: int, *, consistency: Consistency
     ) -> OffsetAtTime:
-        if name not in self._foreign:
-            return await self._log.reads.offset_for_time(name, time_ms, consistency=consistency)
+        assert consistency is Consistency.LOCAL, "the request has confirmed this node's state"
         return await self._log.shards.owners.offset_for_time(name, time_ms)
 
     async def read(

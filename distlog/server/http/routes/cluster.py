@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable
 from typing import Generic, TypeVar
 
 import msgspec
+from msgspec import UNSET
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.runtime import Clock, Network
@@ -104,7 +105,8 @@ class ClusterRoutes:
         self._check(call)
         survey = await self._survey.get()
         status = survey.status
-        cluster = schemas.Cluster(
+        data_shards = await self._data_shard_surveys.get()
+        return schemas.Cluster(
             cluster_id=status.cluster_id,
             node_id=self._gateway.node_id,
             leader_id=status.leader_id,
@@ -113,11 +115,8 @@ class ClusterRoutes:
             time_ms=self._clock.wall_ms(),
             nodes=_nodes(survey),
             traffic=_traffic(survey),
+            further_shards=[self._shard_nodes(*each) for each in data_shards.items()] or UNSET,
         )
-        if self._gateway.log.shards.is_sharded:
-            surveys = await self._data_shard_surveys.get()
-            cluster.further_shards = [self._shard_nodes(*each) for each in surveys.items()]
-        return cluster
 
     def _shard_nodes(self, number: int, survey: Survey | None) -> schemas.ShardNodes:
         if survey is not None:
@@ -166,16 +165,15 @@ class ClusterRoutes:
         groups = log_pb2.ListGroupsResponse()
         queues = log_pb2.ListQueuesResponse()
         unchecked = []
-        is_sharded = self._gateway.log.shards.is_sharded
         if survey.status.leader_id:
             try:
                 async with asyncio.timeout(GROUPS_TIMEOUT_S):
                     groups = await self._gateway.call(
                         call.caller,
-                        log_pb2.ListGroupsRequest(finds_stalls=True, partial=is_sharded),
+                        log_pb2.ListGroupsRequest(finds_stalls=True, partial=True),
                     )
                     queues = await self._gateway.call(
-                        call.caller, log_pb2.ListQueuesRequest(partial=is_sharded)
+                        call.caller, log_pb2.ListQueuesRequest(partial=True)
                     )
             except QuotaExceeded:
                 # Operators need the other findings at once, above all during an overload.
@@ -183,7 +181,7 @@ class ClusterRoutes:
             except (DistlogError, TimeoutError):
                 pass
         found = examine(survey, unreachable, groups.groups, queues.queues)
-        if is_sharded:
+        if self._gateway.log.shards.is_sharded:
             found += await self._examine_shards(call, unreachable)
             found.sort(key=lambda each: each.severity)
         return schemas.Findings(found + unchecked)
@@ -270,12 +268,11 @@ class ClusterRoutes:
         )
 
     async def _probe(self) -> dict[str, str]:
-        unreachable = await unreachable_addresses(await self._survey.get(), self._network)
-        if self._gateway.log.shards.is_sharded:
-            surveys = (await self._data_shard_surveys.get()).values()
-            probes = [unreachable_addresses(each, self._network) for each in surveys if each]
-            for more in await asyncio.gather(*probes):
-                unreachable |= more
+        surveys = [await self._survey.get(), *(await self._data_shard_surveys.get()).values()]
+        probes = [unreachable_addresses(each, self._network) for each in surveys if each]
+        unreachable: dict[str, str] = {}
+        for found in await asyncio.gather(*probes):
+            unreachable |= found
         return unreachable
 
 

@@ -72,9 +72,7 @@ class ExportRoutes:
         """
         access = await admit_reader(self._gateway, call, topic)
         call.held.enter_context(self._downloads.hold(call.caller.subject))
-        scanner = self._scanner
-        if self._log.shards.is_sharded:
-            scanner = await scanner.across_shards(call, topic, query.partition)
+        scanner = await self._scanner.across_shards(call, topic, query.partition)
         name = TopicPartition(topic, query.partition)
         offset = int64("offset", query.offset)
         budget = budget_for(self._limits, 1, msgspec.UNSET)
@@ -112,9 +110,7 @@ class ExportRoutes:
         wanted = self._decoder.filter_of(call, query)
         access = await admit_reader(self._gateway, call, topic, is_stream=True)
         call.held.enter_context(self._downloads.hold(call.caller.subject))
-        scanner = self._scanner
-        if self._log.shards.is_sharded:
-            scanner = await scanner.across_shards(call, topic, query.partition)
+        scanner = await self._scanner.across_shards(call, topic, query.partition)
         topic_id = self._log.reads.topic_id(topic)
         ranges = await readable_ranges(self._gateway, scanner, topic, query.partition)
         merge = Merge(scanner, ranges, wanted, is_gapless=True)

@@ -106,11 +106,9 @@ class GroupRoutes:
                 if log.reads.partition_count(name) > len(known):
                     topics.append(log.reads.topic(name))
                     await asyncio.sleep(0)
-        if log.shards.is_sharded:
-            topics = list(await log.shards.owners.complete(topics))
         omitted = []
         unavailable = set()
-        for topic in topics:
+        for topic in await log.shards.owners.complete(topics):
             counts = []
             for partition in topic.partitions:
                 if isinstance(partition, ForeignDescription):

@@ -34,8 +34,7 @@ class QuotaRoutes:
         quotas = schemas.Quotas(list(map(_quota_of, found.quotas)), [])
         if found.quotas:
             quotas.usage = await self._usage_of_members()
-            if self._gateway.log.shards.is_sharded:
-                await self._add_data_shards(quotas)
+            await self._add_data_shards(quotas)
         quotas.usage.sort(key=lambda each: (-each.throttled_percentage, -each.time_percentage))
         return quotas
 

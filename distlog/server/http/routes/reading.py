@@ -275,10 +275,7 @@ class ReadRoutes:
     ) -> tuple[Access, Scanner]:
         access = await admit_reader(self._gateway, call, topic)
         call.held.enter_context(self._reads.hold(call.caller.subject))
-        scanner = self._scanner
-        if self._log.shards.is_sharded:
-            scanner = await scanner.across_shards(call, topic, partition)
-        return access, scanner
+        return access, await self._scanner.across_shards(call, topic, partition)
 
     def _budget(self, count: int, size_max: int | UnsetType) -> Budget:
         return budget_for(self._limits, count, size_max)

@@ -73,9 +73,7 @@ class TailRoutes:
             # afterwards.
             call.unpaused_size = self._limits.page_size_max
         call.held.enter_context(self._tails.hold(call.caller.subject))
-        scanner = self._scanner
-        if self._log.shards.is_sharded:
-            scanner = await scanner.across_shards(call, topic, query.partition)
+        scanner = await self._scanner.across_shards(call, topic, query.partition)
         topic_id = self._log.reads.topic_id(topic)
         names = self._partitions(scanner, topic, query)
         if last_id := call.request.headers.get("last-event-id") or query.after:
@@ -166,8 +164,8 @@ class TailRoutes:
                 allowance = min(allowance_max, max(0, allowance) + earned)
                 if isinstance(scanner.reads, ShardReads):
                     await scanner.reads.refresh()
-                elif self._log.shards.is_sharded:
-                    # The cluster has gained its first shard during this tail.
+                else:
+                    # The cluster may have gained a data shard during this tail.
                     scanner = await scanner.across_shards(call, topic, query.partition)
                 for name in self._partitions(scanner, topic, query):
                     positions.setdefault(name, 0)

@@ -12,7 +12,6 @@ from collections.abc import Iterable
 
 from msgspec import UNSET
 
-from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.schemas.decoder import Decoded
 from distlog.errors import DistlogError
 from distlog.records.kafka import KafkaRecord
@@ -80,10 +79,7 @@ class TopicSchemaRoutes:
         return schemas.TopicSchemas(list(dict.fromkeys(keys)), list(dict.fromkeys(values)))
 
     async def _newest_records(self, call: Call, topic: str) -> list[KafkaRecord]:
-        found = self._log.reads.topic(topic)
-        shards = self._log.shards
-        if shards.is_sharded:
-            (found,) = await shards.owners.complete([found])
+        (found,) = await self._log.shards.owners.complete([self._log.reads.topic(topic)])
         partitions = heapq.nlargest(
             SAMPLED_PARTITION_COUNT,
             found.described,
@@ -96,9 +92,7 @@ class TopicSchemaRoutes:
             # Damage, or an object store or a shard that is down, must not keep the caller from
             # writing.
             with contextlib.suppress(DistlogError):
-                scanner = self._scanner
-                if each.shard != CONTROLLER:
-                    scanner = await scanner.across_shards(call, topic, each.partition)
+                scanner = await self._scanner.across_shards(call, topic, each.partition)
                 offsets = scanner.readable(name)
                 scan = await scanner.scan(name, offsets, EVERYTHING, budget, is_backward=True)
                 records += scan.records

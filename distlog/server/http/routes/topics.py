@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import Sequence
 from contextlib import nullcontext
 from typing import Any
 
@@ -56,20 +56,12 @@ class TopicRoutes:
         defaults = schemas.Settings(str(kept.size), str(kept.age_ms))
         found = schemas.Topics(self._log.clock.wall_ms(), [], defaults)
         pages = visible_topics(self._log, access)
-        if self._log.shards.is_sharded:
-            pages = self._completed_pages(pages, query)
-        async for page in pages:
-            found.topics += map(self._summary, page)
-        return found
-
-    async def _completed_pages(
-        self, pages: AsyncIterator[Sequence[TopicDescription]], query: schemas.PartialQuery
-    ) -> AsyncIterator[Sequence[TopicDescription]]:
-        """Ask each shard only once, so that a shard that hangs costs one timeout."""
+        # Ask each shard only once, so that a shard that hangs costs one timeout.
         topics = await self._completed([each async for page in pages for each in page], query)
         for first in range(0, len(topics), TOPICS_PER_STEP):
-            yield topics[first : first + TOPICS_PER_STEP]
+            found.topics += map(self._summary, topics[first : first + TOPICS_PER_STEP])
             await asyncio.sleep(0)
+        return found
 
     async def _completed(
         self, topics: Sequence[TopicDescription], query: schemas.PartialQuery
@@ -90,10 +82,8 @@ class TopicRoutes:
         check_topic(topic)
         await self._gateway.confirm()
         self._gateway.access(call.caller, call.method, Operation.DESCRIBE_TOPIC).check(topic)
-        found = self._log.reads.topic(topic)
+        (found,) = await self._completed([self._log.reads.topic(topic)], query)
         is_sharded = self._log.shards.is_sharded
-        if is_sharded:
-            (found,) = await self._completed([found], query)
         partitions = [
             schemas.Partition(
                 each.partition,
@@ -110,7 +100,7 @@ class TopicRoutes:
             **asdict(self._summary(found)),
             time_ms=self._log.clock.wall_ms(),
             partitions=partitions,
-            unavailable_partitions=(is_sharded and _unavailable(found)) or UNSET,
+            unavailable_partitions=_unavailable(found) or UNSET,
         )
 
     async def create_topic(self, call: Call, body: schemas.NewTopic) -> schemas.Topic:
@@ -210,9 +200,7 @@ class TopicRoutes:
         check_topic(topic)
         await confirm(self._log, LEADER_WAIT_S)
         self._gateway.access(call.caller, call.method, Operation.CHANGE_TOPIC).check(topic)
-        found = self._log.reads.topic(topic)
-        if self._log.shards.is_sharded:
-            (found,) = await self._completed([found], WHOLE)
+        (found,) = await self._completed([self._log.reads.topic(topic)], WHOLE)
         topic_id = int64("topic_id", query.topic_id) or found.topic_id
         ends = [(each, each.high_watermark - each.unstable_count) for each in found.described]
         requests = [

@@ -149,8 +149,7 @@ async def _meet_peers(context: KafkaContext) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(context.limits.read_timeout_s):
                 await met.wait()
-    if context.log.shards.is_sharded:
-        await context.log.links.meet()
+    await context.log.links.meet()
 
 
 def _partitions(

@@ -111,9 +111,8 @@ async def _committed(
     # - An epoch from before a restore may be a copy too.  OffsetForLeaderEpoch would then rewind
     #   the consumer.
     shards = all_brokers(context)
-    is_sharded = context.log.shards.is_sharded
     for partition, offset in found.items():
-        epoch = shards[context.log.reads.shard_of(partition) if is_sharded else 0].leader_epoch
+        epoch = shards[context.log.reads.shard_of(partition)].leader_epoch
         if offset.leader_epoch > epoch or is_of_earlier_history(offset.leader_epoch, epoch):
             found[partition] = offset._replace(leader_epoch=-1)
     found = {partition: each for partition, each in found.items() if partition not in unstable}

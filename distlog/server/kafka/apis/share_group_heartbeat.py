@@ -140,8 +140,7 @@ async def _heartbeat(
     except NotAuthorized as error:
         raise TopicRefused(Code.TOPIC_AUTHORIZATION_FAILED, str(error)) from None
     member.rack = body.rack_id or member.rack
-    if context.log.shards.is_sharded:
-        member.isolation.is_spread = len(shards_of(queues.find_topics(topics))) > 1
+    member.isolation.is_spread = len(shards_of(queues.find_topics(topics))) > 1
     return _assign(context, body, member)
 
 

@@ -158,8 +158,6 @@ async def _foreign_partitions(
     context: KafkaContext, topic: altering.AlterShareGroupOffsetsRequestTopic
 ) -> dict[TopicPartition, PartitionDescription]:
     """Describe the named partitions that data shards have.  Raises ShardUnavailable."""
-    if not context.log.shards.is_sharded:
-        return {}
     numbers = {each.partition_index for each in topic.partitions}
     return await context.log.shards.owners.describe(
         each.name

@@ -86,7 +86,7 @@ async def await_shards(context: KafkaContext, request: Request, metadata_key: st
     A request that changes nothing waits too.  It may repeat a request that has timed out, and its
     client takes "exists", "not found" and "unchanged" for success.
     """
-    while context.log.shards.is_sharded:
+    while True:
         try:
             await context.log.shards.confirm_applied(metadata_key)
             return

@@ -199,10 +199,7 @@ def ids_by_shard(shards: Mapping[int, ClusterNodes]) -> dict[int, dict[str, int]
 
 def own_ids(context: KafkaContext) -> dict[str, int]:
     """Return the broker ids of this node's shard.  Raises NoLeader while the node has no state."""
-    log = context.log
-    if log.shards.is_data_shard:
-        return ids_by_shard(log.nodes_by_shard())[log.shards.number]
-    return broker_ids(each.node_id for each in log.nodes().members)
+    return ids_by_shard(context.log.nodes_by_shard())[context.log.shards.number]
 
 
 def all_brokers(context: KafkaContext, listener: int = 0) -> ShardBrokers:
@@ -213,7 +210,7 @@ def all_brokers(context: KafkaContext, listener: int = 0) -> ShardBrokers:
     """
     log = context.log
     try:
-        shards = log.nodes_by_shard() if log.shards.is_sharded else {CONTROLLER: log.nodes()}
+        shards = log.nodes_by_shard()
     except DistlogError:
         return ShardBrokers()
     own = log.shards.number

@@ -112,11 +112,8 @@ async def named_topics(
 def _refresh(context: KafkaContext, topic: KnownTopic) -> None:
     assert topic.name is not None, "a topic is looked up by its name"
     try:
-        topic.partition_count = context.log.reads.partition_count(topic.name)
-        if context.log.shards.is_sharded:
-            topic.placement = context.log.reads.placement(topic.name)
-        else:
-            topic.placement = (0,) * topic.partition_count
+        topic.placement = context.log.reads.placement(topic.name)
+        topic.partition_count = len(topic.placement)
         topic.code = 0
         topic.uuid = uuid_of(context.log, topic.name)
         topic.replication_factor = context.log.reads.settings(topic.name).configs.replication_factor
