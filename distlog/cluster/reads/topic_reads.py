@@ -177,7 +177,7 @@ class TopicReads:
         return self._attachment.topic(name).topic_id
 
     def partition_ids(self, topic: str) -> list[int]:
-        """Return the ids of all partitions, which also name their shards.  Raises TopicNotFound."""
+        """Return the ids of all partitions of a topic.  Raises TopicNotFound."""
         return [each.partition_id for each in self._attachment.topic(topic).partitions]
 
     def partition_name(self, partition_id: int) -> TopicPartition:

@@ -30,7 +30,6 @@ from distlog.errors import (
 )
 from distlog.records.partitions import TopicPartition
 from distlog.server.common.deadlines import RETRY_DELAY_S
-from distlog.state.ids import shard_of
 from distlog.storage.stored_batch import StoredBatch
 
 # How long a request waits for the ends of a shard's partitions, which covers an election there.
@@ -79,6 +78,8 @@ class ShardReads:
         self._topic = topic
         self._topic_id = log.reads.topic_id(topic)
         self._partition = partition
+        # The shard of each partition, as of the last `refresh`.
+        self._placement: tuple[int, ...] = ()
         self._foreign: dict[TopicPartition, LogExtent] = {}
         # The call of NEWS at each shard.  A shard cannot be told to drop it, so it outlasts a wait
         # that another shard ends.  Otherwise a busy tail would pile up calls at an idle shard.
@@ -99,9 +100,10 @@ class ShardReads:
             if ids[0] != self._topic_id:
                 raise TopicNotFound(f"{self._topic} with id {self._topic_id}")
             shares: dict[int, dict[int, int]] = {}
-            for number, partition_id in enumerate(ids):
-                if shard_of(partition_id) != CONTROLLER and self._partition in (None, number):
-                    shares.setdefault(shard_of(partition_id), {})[number] = partition_id
+            self._placement = self._log.reads.placement(self._topic)
+            for number, shard in enumerate(self._placement):
+                if shard != CONTROLLER and self._partition in (None, number):
+                    shares.setdefault(shard, {})[number] = ids[number]
             answers = await asyncio.gather(*(self._refresh_at(*each) for each in shares.items()))
             if all(answers):
                 asked = ids
@@ -141,8 +143,9 @@ class ShardReads:
             return await self._log.reads.read(
                 name, offset, size_max=size_max, consistency=consistency
             )
+        request = BatchesRequest(extent.partition_id, offset, size_max)
         try:
-            return await self._fetch(BatchesRequest(extent.partition_id, offset, size_max))
+            return await self._fetch(self._placement[name.partition], request)
         except TopicNotFound:
             raise not_found(name) from None
         except OffsetOutOfRange as error:
@@ -154,8 +157,7 @@ class ShardReads:
             )
             return []
 
-    async def _fetch(self, request: BatchesRequest) -> list[StoredBatch]:
-        shard = shard_of(request.partition_id)
+    async def _fetch(self, shard: int, request: BatchesRequest) -> list[StoredBatch]:
         reply = await self._ask(shard, BATCHES, request, READ_TIMEOUT_S)
         if not reply.has_more:
             return reply.batches
@@ -178,7 +180,7 @@ class ShardReads:
         shares: dict[int, dict[int, int]] = {}
         for name, offset in offsets.items():
             if extent := self._foreign.get(name):
-                shares.setdefault(shard_of(extent.partition_id), {})[extent.partition_id] = offset
+                shares.setdefault(self._placement[name.partition], {})[extent.partition_id] = offset
             else:
                 own[name] = offset
         self._awaited = shares

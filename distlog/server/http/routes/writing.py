@@ -60,7 +60,7 @@ from distlog.server.http.gateway import LEADER_WAIT_S, Caller, Gateway
 from distlog.server.http.limits import ConsoleLimits
 from distlog.server.http.routing import Call, Route
 from distlog.state.commands import ProducerStamp
-from distlog.state.ids import index_of, shard_of
+from distlog.state.ids import index_of
 from distlog.state.kafka_producers import ID_BITS
 from distlog.state.quotas import WRITE
 
@@ -219,24 +219,24 @@ class WriteRoutes:
 
         If any partition will do, choose one in `call`.  Raises InvalidRequest.
         """
+        reads = self._log.reads
         if call.partition is not None:
-            return [shard_of(ids[call.partition])]
-        shards = sorted(set(map(shard_of, ids)))
+            return [reads.shard_of(TopicPartition(topic, call.partition))]
+        shards = list(reads.shards(topic))
         if len(shards) == 1:
             return shards
+        placement = reads.placement(topic)
         if len(records) > 1:
             if not (call.idempotency_key and _earlier_counts(ids)):
-                _require_one_shard(topic, ids)
+                _require_one_shard(topic, shards)
             # The topic may have been on this shard alone.  Its leader accepts only a repeat.
-            return [shard_of(ids[0])]
+            return [placement[0]]
         if not call.idempotency_key and not records[0].HasField("key"):
             led = [each for each in shards if self._log.shards.links.view(each).leader_id] or shards
-            choices = [number for number, each in enumerate(ids) if shard_of(each) in led]
+            choices = [number for number, each in enumerate(placement) if each in led]
             call.partition = choices[next(self._turns) % len(choices)]
         counts = [*_earlier_counts(ids), len(ids)] if call.idempotency_key else [len(ids)]
-        *earlier, owner = [
-            shard_of(ids[self._partitions(call, records, each)[0]]) for each in counts
-        ]
+        *earlier, owner = [placement[self._partitions(call, records, each)[0]] for each in counts]
         return [*sorted(set(earlier) - {owner}), owner]
 
     def _is_outdated(self, topic: str, call: AppendCall) -> bool:
@@ -343,7 +343,7 @@ class WriteRoutes:
             _, partition_count = window
             partitions = self._partitions(call, records, partition_count)
         elif call.last_partition_id:
-            _require_one_shard(topic, self._log.reads.partition_ids(topic))
+            _require_one_shard(topic, self._log.reads.shards(topic))
         if len(set(partitions)) > 1:
             stamp = ProducerStamp(spread_id, partition_count, 0, is_kafka=True)
         return Placement(partitions, stamp)
@@ -427,12 +427,11 @@ class WriteRoutes:
         self._key_count += key_count
 
 
-def _require_one_shard(topic: str, ids: list[int]) -> None:
+def _require_one_shard(topic: str, shards: Sequence[int]) -> None:
     """Refuse a new batch without a partition if its topic is on several shards.
 
     The keys at hand do not count, or a program would pass its tests by luck.
     """
-    shards = sorted(set(map(shard_of, ids)))
     if len(shards) > 1:
         problem = (
             f"a batch is atomic only within a shard, and {topic} is on the shards "

@@ -74,20 +74,20 @@ def check_replicas(context: KafkaContext, assignments: Sequence[Sequence[int]]) 
     Return these shards, or nothing in a cluster without shards.
     """
     shards = all_brokers(context)
-    shard_of = {each: shard for shard, members in shards.items() for each in members.ids}
+    shard_by_id = {each: shard for shard, members in shards.items() for each in members.ids}
     for brokers in assignments:
-        if problem := problem_of_replicas(brokers, list(shard_of)):
+        if problem := problem_of_replicas(brokers, list(shard_by_id)):
             raise TopicRefused(Code.INVALID_REPLICA_ASSIGNMENT, problem)
         if len(brokers) != len(assignments[0]):
             problem = "all partitions need the same number of brokers"
             raise TopicRefused(Code.INVALID_REPLICA_ASSIGNMENT, problem)
-        if len({shard_of[each] for each in brokers}) > 1:
-            own = sorted(shards[shard_of[brokers[0]]].ids)
+        if len({shard_by_id[each] for each in brokers}) > 1:
+            own = sorted(shards[shard_by_id[brokers[0]]].ids)
             problem = f"the brokers of a partition must belong to one shard, as {own} do"
             raise TopicRefused(Code.INVALID_REPLICA_ASSIGNMENT, problem)
     if not context.log.shards.is_sharded:
         return ()
-    return tuple(shard_of[brokers[0]] for brokers in assignments)
+    return tuple(shard_by_id[brokers[0]] for brokers in assignments)
 
 
 def problem_of_replicas(brokers: Sequence[int], member_ids: Sequence[int]) -> str:
