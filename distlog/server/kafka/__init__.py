@@ -5,7 +5,7 @@
                     +------------------- codec.py <- response <-------+                gRPC)
 
     listen.py, connection.py   open the port, and read the requests of one client
-    table.py, dispatch.py      list the APIs that a node serves, and run their handlers
+    table.py, dispatch.py      list the APIs and their scopes, and run their handlers
     apis/                      a file for each API: its versions, its permission and its handler
     steps/                     steps that several handlers share
     handling/                  the request, its caller, and the state that all connections share

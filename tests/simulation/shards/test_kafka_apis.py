@@ -4,14 +4,20 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
+from importlib import import_module
 
 import pytest
 from kio.index import load_request_schema
 
+from distlog.errors import NotLeader
+from distlog.security.audit import DENIED
+from distlog.security.authorizer import Authorizer
 from distlog.security.policy import Permission
+from distlog.server.common.authorization import follow_policy
 from distlog.server.kafka.steps import administration
+from distlog.server.kafka.steps.scopes import Scope
 from distlog.server.kafka.steps.topic_ids import find_uuid
-from distlog.server.kafka.table import APIS
+from distlog.server.kafka.table import APIS, FILES
 from distlog.server.kafka.wire.error_codes import Code
 from distlog.state.kinds import shards as shard_kinds
 from tests.compat.kafka_parity.conversation import SCHEMAS
@@ -25,11 +31,13 @@ from tests.compat.kafka_parity.scenarios import (
     producing,
     reading_offsets,
 )
-from tests.compat.kafka_parity.wire import encoded
+from tests.compat.kafka_parity.wire import decoded, encoded
 from tests.simulation.shards.kafka_client import Kafka, code_in
+from tests.support import kafka_recorder
 from tests.support.kafka_batches import kafka_batch
 from tests.support.kafka_protocol import kio_versions, read_response, request
 from tests.support.running import run_by
+from tests.support.secured_server import RecordedAudit
 from tests.support.simulated_shards import sharded
 from tests.support.stories import followers, led
 from tests.support.users import user_with
@@ -76,6 +84,34 @@ FIELDS = {
 
 def test_the_table_has_every_api():
     assert ANSWERS.keys() == {api.name for api in APIS.values()}
+
+
+def test_scopes_agree_with_the_table():
+    for name, scope in FILES.items():
+        for api in import_module(f"distlog.server.kafka.apis.{name}").APIS:
+            is_list = api.name in ("ListGroups", "ListTransactions")
+            needs_coordinator = is_list or ANSWERS[api.name] == "coordinator"
+            assert (scope is Scope.COORDINATOR) == needs_coordinator, api.name
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_data_shard_checks_rights_and_audits_before_it_redirects(shards, *, monkeypatch):
+    audit = RecordedAudit()
+    monkeypatch.setattr(kafka_recorder, "NoAudit", lambda: audit)
+    rules = [Permission("admin", "*", "*"), Permission("*", "group:ours", "*")]
+    await (await led(shards[0])).policy.change(rules, ())
+    machine = shards[1].leader()
+    authorizer = Authorizer()
+    await machine.process.run(follow_policy(machine.log.policy, authorizer, is_strict=True))
+    port = kafka_recorder.Port(machine, authorizer)
+    await machine.process.run(port.start())
+    connection = await port.connect()
+    schema = SCHEMAS["DeleteGroups"]
+    codes = {"ours": Code.NOT_COORDINATOR, "theirs": Code.GROUP_AUTHORIZATION_FAILED}
+    for group, code in codes.items():
+        frame = await connection.call(encoded(schema, 2, {"groups_names": [group]}))
+        assert code_in(decoded(schema, 2, frame)) == code
+    assert [each["outcome"] for each in audit.notes] == [NotLeader.reason, DENIED]
 
 
 @run_by(sharded, 2, node_count=1)

@@ -10,5 +10,5 @@ Every handler
 - loops over the arrays of a request with `paced`, and merges repeated names if a short name can
   stand for a large response;
 - may run on a data shard, which has no groups, only some partitions, and a copy of the rest.
-  So it begins with `confirm_coordinator` or `confirm_metadata`, or changes things through `retry`.
+  The scope of its file in `table.py` decides how that shard answers (`steps/scopes.py`).
 """

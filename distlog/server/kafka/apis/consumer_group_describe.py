@@ -41,7 +41,7 @@ async def consumer_group_describe(
 ) -> ConsumerGroupDescribeResponse:
     refusal = None
     try:
-        await confirm_coordinator(context)
+        await confirm_coordinator(context, request)
     except DistlogError as error:
         refusal = error
     groups = []

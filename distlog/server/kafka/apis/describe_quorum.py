@@ -24,7 +24,6 @@ from distlog.server.kafka.messages.describe_quorum import (
     TopicData,
 )
 from distlog.server.kafka.steps.brokers import BROKER_ID_MAX, NO_BROKER_ID, broker_ids
-from distlog.server.kafka.steps.leadership import confirm_metadata
 from distlog.server.kafka.steps.permission import cluster_refusal_of
 from distlog.server.kafka.wire.error_codes import Code, code_of
 
@@ -41,9 +40,7 @@ async def describe_quorum(
     log = context.log
     timeout_s = context.limits.read_timeout_s
     try:
-        if log.shards.is_data_shard:
-            # The answer comes from shard 0, so its present rules decide.
-            await confirm_metadata(context)
+        request.check_scope()
         await request.caller.catch_up(catch_up(log, timeout_s))
         if refusal := cluster_refusal_of(request.access()):
             return DescribeQuorumResponse(

@@ -55,7 +55,7 @@ async def list_transactions(
     """
     unknown = [each for each in dict.fromkeys(body.state_filters) if each not in KNOWN_STATES]
     try:
-        await confirm_coordinator(context)
+        await confirm_coordinator(context, request)
         listed = await _matching(context, request, body)
     except NotLeader:
         listed = []
@@ -99,7 +99,7 @@ async def describe_transactions(
 ) -> DescribeTransactionsResponse:
     code = 0
     try:
-        await confirm_coordinator(context)
+        await confirm_coordinator(context, request)
     except DistlogError as error:
         code = group_code_of(error)
     states = [

@@ -55,7 +55,7 @@ async def list_groups(
     """
     access = request.access()
     try:
-        await confirm_coordinator(context)
+        await confirm_coordinator(context, request)
         groups = _all_groups(context)
         if access is not None:
             groups = [each async for each in paced(groups) if access.allows_group(each.group_id)]
@@ -99,7 +99,7 @@ async def describe_groups(
 ) -> DescribeGroupsResponse:
     code = 0
     try:
-        await confirm_coordinator(context)
+        await confirm_coordinator(context, request)
     except DistlogError as error:
         code = group_code_of(error)
     groups = [
@@ -176,7 +176,6 @@ async def _delete(context: KafkaContext, request: Request, name: str) -> Deletab
     try:
         access = check_group(request, name)
         async with write_deadline(context.limits.write_timeout_s):
-            context.log.shards.require_controller()
             is_queue = context.log.queue_admin.configs(name) is not None
             if is_queue:
                 await context.log.queue_admin.delete(name)

@@ -42,7 +42,8 @@ async def init_producer_id(
 async def _open_transactional(
     context: KafkaContext, request: Request, transactional_id: str, body: InitProducerIdRequest
 ) -> InitProducerIdResponse:
-    if code := permission_code(request.access(Operation.USE_TRANSACTION), transactional_id):
+    access = request.access(Operation.USE_TRANSACTION)
+    if code := permission_code(request, access, transactional_id):
         return _refusal(request, code)
     if (body.producer_id == NONE) != (body.producer_epoch == NONE):
         return _refusal(request, Code.INVALID_REQUEST)

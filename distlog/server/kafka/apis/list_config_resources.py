@@ -15,7 +15,7 @@ from distlog.server.kafka.messages.list_config_resources import (
 from distlog.server.kafka.steps.brokers import all_brokers
 from distlog.server.kafka.steps.configs import ResourceType
 from distlog.server.kafka.steps.known_topics import all_topics
-from distlog.server.kafka.steps.leadership import confirm_metadata, refresh_metadata
+from distlog.server.kafka.steps.leadership import refresh_metadata
 from distlog.server.kafka.wire.error_codes import Code
 
 # Topics, brokers, their loggers, client metrics and groups.
@@ -48,9 +48,7 @@ async def list_config_resources(
 
 async def _groups(context: KafkaContext, request: Request) -> list[str]:
     try:
-        if context.log.shards.is_data_shard:
-            # Some names come from shard 0, so its present rules decide.
-            await request.caller.catch_up(confirm_metadata(context))
+        request.check_scope()
         access = request.access(Operation.LIST_GROUPS)
         settings = await context.log.controller_facts.group_settings()
         names = sorted({*context.log.queue_admin.names(), *settings.timings})

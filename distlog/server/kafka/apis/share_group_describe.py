@@ -51,7 +51,7 @@ async def share_group_describe(
 ) -> ShareGroupDescribeResponse:
     names = dict.fromkeys(body.group_ids)
     try:
-        await confirm_coordinator(context)
+        await confirm_coordinator(context, request)
     except DistlogError as error:
         return ShareGroupDescribeResponse(groups=[_absent(request, each, error) for each in names])
     groups = []

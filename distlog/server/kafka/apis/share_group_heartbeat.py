@@ -109,8 +109,6 @@ def _check(body: ShareGroupHeartbeatRequest) -> None:
 async def _heartbeat(
     context: KafkaContext, request: Request, body: ShareGroupHeartbeatRequest, access: Access | None
 ) -> ShareGroupHeartbeatResponse:
-    if context.log.shards.is_data_shard:
-        context.log.shards.require_controller()
     queues = context.log.queues
     subject = request.caller.subject
     names = body.subscribed_topic_names

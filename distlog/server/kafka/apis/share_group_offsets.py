@@ -43,7 +43,7 @@ async def describe_offsets(
     groups = []
     unconfirmed = None
     try:
-        await confirm_coordinator(context)
+        await confirm_coordinator(context, request)
     except DistlogError as error:
         unconfirmed = error
     named = merged((each.group_id, each.topics) for each in body.groups)
@@ -231,7 +231,7 @@ async def _change(
     try:
         access = check_group(request, name)
         check_group_name(name)
-        await confirm_coordinator(context)
+        await confirm_coordinator(context, request)
         async with write_deadline(context.limits.write_timeout_s):
             fields: dict[str, Any] = {"responses": await change(access)}
     except DistlogError as error:

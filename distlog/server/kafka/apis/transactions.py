@@ -57,9 +57,7 @@ async def add_partitions(
         body.v3_and_below_producer_epoch,
     )
     access = request.access()
-    code = permission_code(access, producer.transactional_id)
-    if context.log.shards.is_data_shard:
-        code = code or Code.NOT_COORDINATOR
+    code = permission_code(request, access, producer.transactional_id)
     named = merged((each.name, each.partitions) for each in body.v3_and_below_topics)
     # The error of each partition, by topic.
     topics = {
@@ -108,7 +106,7 @@ async def add_offsets(
     context: KafkaContext, request: Request, body: AddOffsetsToTxnRequest
 ) -> AddOffsetsToTxnResponse:
     producer = TransactionalProducer(body.transactional_id, body.producer_id, body.producer_epoch)
-    code = permission_code(request.access(), body.transactional_id, body.group_id)
+    code = permission_code(request, request.access(), body.transactional_id, body.group_id)
     code = code or await _add(context, request, producer, [Participant(body.group_id)])
     if not code:
         context.offset_waits.begin(request.caller, body.transactional_id)
@@ -135,7 +133,7 @@ async def end_transaction(
     context: KafkaContext, request: Request, body: EndTxnRequest
 ) -> EndTxnResponse:
     producer = TransactionalProducer(body.transactional_id, body.producer_id, body.producer_epoch)
-    if code := permission_code(request.access(), body.transactional_id):
+    if code := permission_code(request, request.access(), body.transactional_id):
         return EndTxnResponse(error_code=request.note(code))
     context.offset_waits.end(body.transactional_id)
     if not is_version_2(request):
@@ -169,7 +167,7 @@ async def _end_in_epoch(
     while True:
         ended = context.log.transactions.end(producer, caller.connection_number, commit=commit)
         code, _ = await coordinated(context, request, ended)
-        if code not in PASSING or not caller.may_be_kafkajs or context.log.shards.is_data_shard:
+        if code not in PASSING or not caller.may_be_kafkajs:
             return code
         if (command := _numbered_end(context, caller, producer, commit=commit)) is not None:
             passed, _ = await coordinated(context, request, _pass_on(context, request, command))

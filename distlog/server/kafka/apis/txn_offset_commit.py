@@ -36,7 +36,7 @@ async def txn_offset_commit(
     context: KafkaContext, request: Request, body: TxnOffsetCommitRequest
 ) -> TxnOffsetCommitResponse:
     access = request.access()
-    code = permission_code(access, body.transactional_id, body.group_id)
+    code = permission_code(request, access, body.transactional_id, body.group_id)
     if not code:
         context.offset_waits.end(body.transactional_id)
     if not code and sum(len(each.partitions) for each in body.topics) > SESSIONS.named_count_max:

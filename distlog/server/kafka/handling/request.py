@@ -11,6 +11,7 @@ from typing import Any, Generic
 from msgspec.structs import replace
 
 from distlog.base.tracing.spans import Span
+from distlog.errors import DistlogError
 from distlog.security.operations import Operation
 from distlog.server.common.gate import Access
 from distlog.server.common.quotas import Meter
@@ -109,6 +110,7 @@ class Request:
         "meter",
         "parts",
         "retries_until_s",
+        "scope_refusal",
         "size",
         "span",
         "throttle_s",
@@ -165,6 +167,8 @@ class Request:
         self.began_at_s = began_at_s
         # An administrative request waits for a leader until this time.
         self.retries_until_s = began_at_s
+        # Why this data shard must not answer (steps/scopes.py); None: it may.
+        self.scope_refusal: DistlogError | None = None
         self._flush = flush
         # The response, with its size in front; None: there is none yet; empty: the client wants
         # none.
@@ -205,6 +209,11 @@ class Request:
         return self.caller.enter(
             api.method, operation or own, own.is_administrative, waits=api.waits_long
         )
+
+    def check_scope(self) -> None:
+        """Raise the error of a data shard that must not answer, such as NotLeader."""
+        if self.scope_refusal is not None:
+            raise self.scope_refusal
 
     @property
     def throttle_time_ms(self) -> int:

@@ -12,6 +12,7 @@ from distlog.server.common.deadlines import (
     read_deadline,
 )
 from distlog.server.kafka.handling.context import KafkaContext
+from distlog.server.kafka.handling.request import Request
 from distlog.server.kafka.wire.error_codes import Code, code_of, group_code_of
 from distlog.state.groups.classic import GroupProblem
 
@@ -36,10 +37,9 @@ async def leader_code(context: KafkaContext) -> int:
     return Code.NONE
 
 
-async def confirm_coordinator(context: KafkaContext) -> None:
-    """Return if this node leads shard 0, and is up to date.  Raises NotLeader and NoLeader."""
-    if context.log.shards.is_data_shard:
-        context.log.shards.require_controller()
+async def confirm_coordinator(context: KafkaContext, request: Request) -> None:
+    """Return if this node is the coordinator, and up to date.  Raises NotLeader and NoLeader."""
+    request.check_scope()
     await confirm_leadership(context.log, context.limits.read_timeout_s)
 
 

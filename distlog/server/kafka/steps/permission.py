@@ -57,11 +57,15 @@ def topic_code(topic: str, access: Access | None) -> int:
 def check_group(request: Request, group: str) -> Access | None:
     """Check a request about a consumer group, and return its access.
 
-    Raises NotAuthorized, and NoLeader while the policy is unknown.
+    Raises NotAuthorized, NoLeader while the policy is unknown, and the errors of `check_scope`.
     """
     access = request.access()
     if access is not None:
         access.check_group(group)
+        if request.scope_refusal is not None:
+            # The handler gets no access with which to audit the outcome.
+            access.ended(request.scope_refusal.reason)
+    request.check_scope()
     return access
 
 

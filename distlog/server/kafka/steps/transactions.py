@@ -51,19 +51,21 @@ def is_abortable(error: DistlogError, request: Request) -> bool:
     return isinstance(error, TransactionStateInvalid) and request.version >= first
 
 
-def permission_code(access: Access | None, transactional_id: str, group: str | None = None) -> int:
-    """Return 0 if the client may use the transactional id and the group, or else an error code."""
-    if access is None:
-        return Code.NONE
+def permission_code(
+    request: Request, access: Access | None, transactional_id: str, group: str | None = None
+) -> int:
+    """Return 0 if the client may use the transactional id and the group here, or an error code."""
     try:
-        access.check_transaction(transactional_id)
+        if access is not None:
+            access.check_transaction(transactional_id)
     except NotAuthorized:
         return Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
     except DistlogError as error:
         return group_code_of(error)
     try:
-        if group is not None:
+        if access is not None and group is not None:
             access.check_group(group)
+        request.check_scope()
     except NotAuthorized:
         return Code.GROUP_AUTHORIZATION_FAILED
     except DistlogError as error:
