@@ -260,7 +260,7 @@ class ProducerTable:
         if len(self._rows) > self._limits.producer_count_max:
             self._drop_oldest()
 
-    def fence_all(self, salt: int = 0) -> None:
+    def fence_all(self, salt: int) -> None:
         """Fence every producer, even in epochs that were given out after a restored backup.
 
         Args:

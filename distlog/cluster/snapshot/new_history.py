@@ -67,9 +67,9 @@ def begin_history(
     machine.apply(raft_index + 1, term, Entry(machine.now_ms, (*aborts, *commands)))
     if is_controller:
         machine.transactions.fence_all()
-    # Another shard may know an epoch from an earlier jump.  If this shard gave out that epoch
-    # again, the other shard would acknowledge new blocks as repeats, and not write them.
-    machine.producers.fence_all(salt if machine.shards.by_number else 0)
+    # A client or another shard may know an epoch from an earlier jump from the same state.  If this
+    # group gave out that epoch again, new blocks would be acknowledged as repeats, and not written.
+    machine.producers.fence_all(salt)
     for name in machine.groups.names():
         machine.groups.remove_members(name, machine.now_ms)
     # The journal begins with two no-ops, because the old cluster's last entries might name its
