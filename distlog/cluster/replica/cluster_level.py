@@ -21,9 +21,10 @@ from contextvars import ContextVar
 
 from distlog.cluster.raft.read_index import no_leader
 from distlog.errors import UpgradeNeeded
-from distlog.state.commands import Command, TrimTopic, kind_of, need_of
+from distlog.state.commands import Command, ReplaceShards, TrimTopic, kind_of, need_of
 from distlog.state.levels import FIRST_LEVEL, SEALING_LEVEL
 from distlog.state.machine import StateMachine
+from distlog.state.shards.records import ShardInfo
 
 # A request waits this long for members that have not reported.  The ports' timeouts are longer.
 REPORT_WAIT_S = 8.0
@@ -81,14 +82,20 @@ class ClusterLevel:
     def check(self, command: Command) -> UpgradeNeeded | None:
         """Return an error if the cluster cannot reach the level that `command` needs, or None."""
         missing = self.missing(command)
-        nodes = self.lacking(missing) if missing else ""
+        if not missing:
+            return None
+        # A restored shard 0 may know the shards only from before their upgrade.
+        groups = command.replacement.groups if isinstance(command, ReplaceShards) else ()
+        nodes = self.lacking(missing, [each.info for each in groups])
         return UpgradeNeeded(need_of(command).feature, nodes) if nodes else None
 
-    def lacking(self, level: int) -> str:
+    def lacking(self, level: int, newer_infos: Sequence[ShardInfo] = ()) -> str:
         """Return the members that block `level`, each with the reason in parentheses, or ""."""
         table = self._state_machine.shards
         # Shard 0 publishes metadata of its own level, which all data shards must understand.
-        old = [each for each in table.metadata_logs if table.by_number[each].level < level]
+        infos = {each: table.by_number[each] for each in table.metadata_logs}
+        infos |= {each.number: each for each in newer_infos}
+        old = [number for number, info in infos.items() if info.level < level]
         shards = [f"shard {each} (older version)" for each in old]
         return ", ".join((*self._lacking(level), *shards))
 
