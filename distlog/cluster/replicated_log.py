@@ -177,7 +177,9 @@ class ReplicatedLog:
             attachment, reads, self.shards, self.queues, self.queue_admin
         )
         self.redrive = Redrive(attachment, writes, self.queues, self.clock, self.shards)
-        self.schemas = SchemaRegistry(attachment, make_jobs("schemas to judge"))
+        self.schemas = SchemaRegistry(
+            attachment, make_jobs("schemas to judge"), self.shards.confirm_applied
+        )
         self.decoder = SchemaDecoder(attachment, make_jobs("records to decode"))
 
         interval_s = settings.retention_interval_s

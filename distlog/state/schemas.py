@@ -100,6 +100,10 @@ class StoredSchema(NamedTuple):
     descriptor: bytes
     references: tuple[Reference, ...]
 
+    def is_same(self, other: StoredSchema) -> bool:
+        """Tell whether one id may stand for both schemas."""
+        return self.fingerprint == other.fingerprint or self.source == other.source
+
     def encode(self) -> bytes:
         text = self.text.encode()
         head = SCHEMA_HEAD.pack(
@@ -230,6 +234,11 @@ class SchemaTable:
 
     # --- Lookups ---------------------------------------------------------------------------------
 
+    @property
+    def is_used(self) -> bool:
+        """Tell whether the table has settings, or has ever had a schema."""
+        return bool(self.last_id or self._subjects)
+
     def schema(self, schema_id: int) -> StoredSchema | None:
         row = self._schemas.get(schema_id)
         return None if row is None else StoredSchema.decode(row)
@@ -352,6 +361,17 @@ class SchemaTable:
             keeps_importing = subject.mode == IMPORT and bool(kept)
             subject = StoredSubject(name, mode=IMPORT if keeps_importing else "")
         self.put(subject._replace(packed=b"".join(VERSION.pack(*each) for each in kept)), revision)
+
+    def copy_subject(self, subject: StoredSubject) -> None:
+        """Replace a subject by that of another table.  Its schemas must be stored already."""
+        old = {(number, schema_id) for number, schema_id, _ in self.subject(subject.name).rows()}
+        new = {(number, schema_id) for number, schema_id, _ in subject.rows()}
+        for number, schema_id in sorted(new - old):
+            _add(self._uses, schema_id, (subject.name, number))
+            self.version_count += 1
+        for number, schema_id in sorted(old - new):
+            self._remove_use(schema_id, (subject.name, number))
+        self.put(subject, subject.revision)
 
     def put(self, subject: StoredSubject, revision: int) -> None:
         """Replace the row of a subject.

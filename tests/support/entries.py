@@ -85,6 +85,7 @@ from distlog.state.shards.records import (
     DropShard,
     DropTopic,
     PutQuota,
+    PutSchemas,
     PutShard,
     PutTopic,
     PutUser,
@@ -260,6 +261,7 @@ CHANGES = (
     PutQuota("jane", "", (1.0, 0.0, 0.0)),
     ClusterIdentity("a", ("old",)),
     DropShard(2),
+    PutSchemas(0, 0, (), (), is_whole=True),
 )
 REGISTRANT = Registrant(CHANGES[0].info, True, 3, 4, {PLACED_ID: 2}, (("app", 7, 1, 5),))
 REPLACEMENT = Replacement(

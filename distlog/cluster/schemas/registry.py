@@ -11,10 +11,12 @@ from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.schemas.job_queue import JobQueue
 from distlog.cluster.schemas.jobs import Compare, FindNewNames, Parse, size_of
 from distlog.errors import (
+    OutcomeUnknown,
     Overloaded,
     SchemaIncompatible,
     SchemaInvalid,
     SchemaNotFound,
+    ShardUnavailable,
 )
 from distlog.schemas.source import (
     AVRO,
@@ -26,6 +28,7 @@ from distlog.schemas.source import (
 )
 from distlog.state.entry import Command
 from distlog.state.kinds.schemas import RegisterSchema, check_mode
+from distlog.state.metadata.schema_metadata import version_key
 from distlog.state.schemas import (
     ALL,
     LATEST,
@@ -48,6 +51,7 @@ STORED_SIZE_MAX = 3 * SCHEMA_SIZE_MAX
 REFERENCED_SIZE_MAX = 8 << 20
 # The limit on the text of a problem.  An error carries at most 300 characters in each field.
 PROBLEM_LENGTH_MAX = 280
+RETRY_DELAY_S = 0.5
 
 
 class Offer(NamedTuple):
@@ -95,8 +99,19 @@ class _Candidate(NamedTuple):
 class SchemaRegistry:
     """The registry of one node.  Callers confirm the node's leadership before it judges schemas."""
 
-    def __init__(self, attachment: Attachment, jobs: JobQueue) -> None:
+    def __init__(
+        self,
+        attachment: Attachment,
+        jobs: JobQueue,
+        confirm_applied: Callable[[str], Awaitable[None]],
+    ) -> None:
+        """Create the registry.
+
+        Args:
+            confirm_applied: Waits until the data shards have the metadata records with a key.
+        """
         self._attachment = attachment
+        self._confirm_applied = confirm_applied
         self.jobs = jobs
 
     @property
@@ -106,6 +121,28 @@ class SchemaRegistry:
         Raises NoLeader.  A snapshot replaces the table, so do not keep the table across a wait.
         """
         return self._attachment.state.schemas
+
+    async def confirm_copied(self, version: Version, *, is_read: bool = False) -> None:
+        """Wait until each data shard that may take records of a version has its schema.
+
+        Call it before a client learns the id of the version.  Raises OutcomeUnknown, or for a read
+        ShardUnavailable; and NoLeader.
+        """
+        key = version_key(version)
+        if not self._shards_lacking(key):
+            return
+        try:
+            await self._confirm_applied(key)
+        except OutcomeUnknown:
+            if not is_read:
+                raise
+            problem = f"it lacks version {version.number} of subject {version.schema_subject}"
+            for shard in self._shards_lacking(key):
+                raise ShardUnavailable(problem, RETRY_DELAY_S, shard=shard) from None
+
+    def _shards_lacking(self, key: str) -> list[int]:
+        logs = self._attachment.state.shards.metadata_logs
+        return [shard for shard, log in logs.items() if key in log.awaited]
 
     async def register(self, offer: Offer, execute: Callable[[Command], Awaitable[Any]]) -> Stored:
         """Return the subject's version with this schema, and add such a version if there is none.

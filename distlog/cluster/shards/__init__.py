@@ -11,6 +11,7 @@
     transactions.py, controller_facts.py   serve Kafka's transactions, and its tools
     trim_limits.py asks shard 0 which finished records the consumer groups still need
     recovery.py    replaces and removes shards, with registration.py, merging.py and plans.py
+    schema_uploads.py, schema_merging.py   give a new controller the data shards' schemas
     links.py       carries all calls, on the peer port
 
 Invariants:

@@ -2,7 +2,7 @@
 
 The newest copy decides about users, rules, quotas, queues and settings.  A topic that it lacks
 stays if shard 0 knows it or a running shard stores it, unless a shard has deleted its records, or a
-newer topic has its name.
+newer topic has its name.  schema_merging.py merges the schemas.
 """
 
 from __future__ import annotations
@@ -12,12 +12,15 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from distlog.cluster.shards.registration import RegistrationRequest
+from distlog.cluster.shards.schema_uploads import SchemaUploads
 from distlog.errors import InvalidRequest
 from distlog.state.ids import rank_of, shard_of
-from distlog.state.metadata.replacement import is_in_step, pending_deletions
+from distlog.state.metadata.replacement import is_in_step, may_be_unconfirmed, pending_deletions
 from distlog.state.shards.records import (
     Change,
     ClusterIdentity,
+    DropQueue,
+    PutQueue,
     PutQueueTopic,
     PutShard,
     PutTopic,
@@ -37,6 +40,9 @@ class ClusterMetadata:
         infos = [each.info for each in changes if isinstance(each, PutShard)]
         self.shards = {each.number: each for each in infos}
 
+    def queue_names(self) -> set[str]:
+        return {each.name for each in self.changes if isinstance(each, PutQueue)}
+
     def queue_topics(self) -> set[tuple[str, int]]:
         """Return the name of each queue with the id of each of its topics."""
         found = (each for each in self.changes if isinstance(each, PutQueueTopic))
@@ -46,9 +52,10 @@ class ClusterMetadata:
 class WaitingGroup:
     """A registration request, with its cluster metadata decoded."""
 
-    def __init__(self, request: RegistrationRequest) -> None:
+    def __init__(self, request: RegistrationRequest, uploads: SchemaUploads) -> None:
         """Raises InvalidRequest if the cluster metadata is too large, or from a newer version."""
         self.request = request
+        self._uploads = uploads
         self.registrant = request.group
         self.number = request.group.info.number
         try:
@@ -57,6 +64,10 @@ class WaitingGroup:
             problem = f"cannot read the metadata of shard {self.number} ({error}): upgrade shard 0"
             raise InvalidRequest("shard", problem) from None
         self.copy = ClusterMetadata(changes, request.version)
+
+    def encoded_schemas(self) -> bytes | None:
+        """Return the group's copy of the schema registry; None until all of it has arrived."""
+        return self._uploads.find(self.registrant.info.cluster_id, self.request.schemas_digest)
 
     def own_ids(self, topic: PutTopic) -> list[int]:
         return [each for each in topic.partition_ids if shard_of(each) == self.number]
@@ -107,11 +118,12 @@ def newest_copy(
     state: State, own: ClusterMetadata, groups: Sequence[WaitingGroup]
 ) -> ClusterMetadata:
     """Return the copy with the most changes that shard 0 has lost, or else shard 0's own."""
-    newer = [each.copy for each in groups if _is_newer(state, each)]
+    newer = [each.copy for each in groups if is_newer(state, each)]
     return max(newer, key=lambda each: each.version, default=own)
 
 
-def _is_newer(state: State, group: WaitingGroup) -> bool:
+def is_newer(state: State, group: WaitingGroup) -> bool:
+    """Tell whether a group's copy has changes that shard 0 has lost."""
     log = state.shards.metadata_logs.get(group.number)
     if group.copy.version > state.shards.version:
         return True
@@ -155,6 +167,32 @@ def merge(
     ]
     version = max(each.version for each in (own, *(group.copy for group in groups)))
     return ClusterMetadata([*topics, *rest, *starts], version)
+
+
+def lacking_queues(own: ClusterMetadata, merged: ClusterMetadata) -> list[DropQueue]:
+    """Return a deletion for each queue, or topic of a queue, that only shard 0's copy has."""
+    names = own.queue_names() - merged.queue_names()
+    pairs = own.queue_topics() - merged.queue_topics()
+    drops = [DropQueue(name, 0) for name in sorted(names)]
+    return drops + [
+        DropQueue(name, topic_id)
+        for name, topic_id in sorted(pairs)
+        if name not in names and topic_id in merged.topics
+    ]
+
+
+def deleted_queues(
+    state: State, lacking: Sequence[DropQueue], groups: Sequence[WaitingGroup]
+) -> list[DropQueue]:
+    """Return those of `lacking_queues` that the lost history has had, and so has deleted.
+
+    Shard 0 may have created the others after a rollback, so their progress must stay.
+    """
+    names = {each.name for each in lacking}
+    for group in groups:
+        if is_newer(state, group):
+            names = may_be_unconfirmed(state, group.number, names)
+    return [each for each in lacking if each.name not in names]
 
 
 def _pending_deletions(state: State, groups: Sequence[WaitingGroup]) -> set[int]:

@@ -15,13 +15,18 @@ from distlog.cluster.shards.merging import (
     ClusterMetadata,
     WaitingGroup,
     conflicts,
+    deleted_queues,
+    lacking_queues,
     merge,
     newest_copy,
 )
+from distlog.cluster.shards.schema_merging import MergedSchemas, merge_schemas
 from distlog.errors import InvalidRequest, ShardUnavailable
 from distlog.state.access import decode_change
-from distlog.state.ids import index_of
+from distlog.state.ids import index_of, shard_of
+from distlog.state.kinds.cleaning import CLEANED_ENTRY_SIZE_MAX
 from distlog.state.kinds.replacing import Adoption, Replacement, partitions_checksum
+from distlog.state.levels import FENCING_LEVEL
 from distlog.state.metadata.changes import image_for
 from distlog.state.metadata.replacement import (
     Registrant,
@@ -30,7 +35,15 @@ from distlog.state.metadata.replacement import (
     torn_transactions,
     transactions_to_abort,
 )
-from distlog.state.shards.records import ChangeRules, ClusterIdentity, PutShard, PutUser, ShardInfo
+from distlog.state.schemas import Version
+from distlog.state.shards.records import (
+    ChangeRules,
+    ClusterIdentity,
+    DropQueue,
+    PutShard,
+    PutUser,
+    ShardInfo,
+)
 from distlog.state.tables import State
 
 RETRY_DELAY_S = 0.5
@@ -93,11 +106,38 @@ def plan_controller(state: State, info: ShardInfo, waiting: Sequence[WaitingGrou
         raise no_group_waits(number)
     _require_new_history(state, info, groups)
     merged = merge(state, own, newest, groups)
-    plan = _plan(state, own, merged, groups, _merged_identity(state, info, groups, copies))
+    lacking = lacking_queues(own, merged)
+    deleted = deleted_queues(state, lacking, groups)
+    schemas = merge_schemas(state, groups)
+    identity = _merged_identity(state, info, groups, copies)
+    plan = _plan(state, own, merged, groups, identity, deleted)
     shards = map(PutShard, (info, *(each.info for each in plan.replacement.groups)))
-    adoption = Adoption((*shards, *merged.changes), merged.version, partitions_checksum(state))
-    effects = [f"Shard 0 becomes {group_text(info)}.", *_differences(own, newest, merged)]
-    return Plan(replace(plan.replacement, adoption=adoption), effects + plan.effects)
+    changes = [*shards, *merged.changes, *deleted]
+    level = plan.replacement.level
+    if schemas is not None:
+        changes.append(schemas.record(state.last_applied_index, info.epoch))
+        level = max(level, FENCING_LEVEL)
+    adoption = Adoption(tuple(changes), merged.version, partitions_checksum(state))
+    replacement = replace(plan.replacement, adoption=adoption, level=level)
+    _require_one_entry(replacement)
+    effects = [
+        f"Shard 0 becomes {group_text(info)}.",
+        *_losses_of_controller(merged),
+        *_differences(own, newest, merged),
+        *_effects_on_queues(state, merged, lacking, deleted),
+        *_effects_on_schemas(state, schemas, groups),
+    ]
+    return Plan(replacement, effects + plan.effects)
+
+
+def _require_one_entry(replacement: Replacement) -> None:
+    size = len(msgspec.msgpack.encode(replacement))
+    if size > CLEANED_ENTRY_SIZE_MAX:
+        problem = (
+            f"the cluster metadata with its schemas has {size >> 20} MiB, and this command can "
+            f"carry {CLEANED_ENTRY_SIZE_MAX >> 20} MiB: restore all shards from one backup"
+        )
+        raise InvalidRequest("shard", problem)
 
 
 def _own_metadata(state: State) -> ClusterMetadata:
@@ -138,6 +178,7 @@ def _plan(
     result: ClusterMetadata,
     groups: Sequence[WaitingGroup],
     identity: ClusterIdentity,
+    deleted: Sequence[DropQueue] = (),
 ) -> Plan:
     if names := conflicts(own, result, groups):
         problem = (
@@ -149,7 +190,7 @@ def _plan(
     dropped = {each.topic_id: each.name for each in stored if each.topic_id not in result.topics}
     copies = [own, *(each.copy for each in groups)]
     registrants = tuple(
-        in_new_epoch(_registrant(state, each, own, result), copies) for each in groups
+        in_new_epoch(_registrant(state, each, own, result, deleted), copies) for each in groups
     )
     replacement = Replacement(
         groups=registrants,
@@ -158,7 +199,7 @@ def _plan(
         identity=identity,
         level=max((each.request.level for each in groups), default=0),
     )
-    effects = [_group_effect(each, result) for each in groups]
+    effects = [sentence for each in groups for sentence in _group_effects(each, result)]
     if dropped:
         listed = ", ".join(sorted(dropped.values()))
         effects.append(f"DELETES the rest of the topics that another shard has deleted: {listed}.")
@@ -170,16 +211,26 @@ def _plan(
 
 
 def _registrant(
-    state: State, group: WaitingGroup, own: ClusterMetadata, result: ClusterMetadata
+    state: State,
+    group: WaitingGroup,
+    own: ClusterMetadata,
+    result: ClusterMetadata,
+    deleted: Sequence[DropQueue],
 ) -> Registrant:
     """Complete a group's description of itself by comparing the copies of the metadata."""
     registrant = group.registrant
     if group.has_other_history(state):
         # Any committed offset may count other records than the group has.
         registrant = replace(registrant, ends=group.request.starts)
+    # An image deletes no progress, so the group would keep that of a queue whose deletion it lacks.
+    stale = group.copy.queue_topics() - result.queue_topics()
+    deleted_names = {each.name for each in deleted}
+    dropped = {(name, topic_id) for name, topic_id in stale if name in deleted_names}
     if registrant.is_new:
-        deleted = group.copy.queue_topics() - own.queue_topics() - result.queue_topics()
-        return replace(registrant, dropped_queues=tuple(sorted(deleted)))
+        dropped |= stale - own.queue_topics()
+    registrant = replace(registrant, dropped_queues=tuple(sorted(dropped)))
+    if registrant.is_new:
+        return registrant
     # A topic that an earlier group of the shard has deleted comes back empty.
     empty = {each: 0 for each in group.ids_in(result) if each not in group.request.starts}
     return replace(registrant, ends=registrant.ends | empty)
@@ -211,16 +262,106 @@ def _sentences(*rows: tuple[str, Collection[str]]) -> list[str]:
     return [f"{words}: {_listed(names)}." for words, names in rows if names]
 
 
-def _group_effect(group: WaitingGroup, result: ClusterMetadata) -> str:
+def _group_effects(group: WaitingGroup, result: ClusterMetadata) -> list[str]:
     name = group_text(group.registrant.info)
     if not group.registrant.is_new:
-        return f"Shard {group.number} stays {name}."
+        return [f"Shard {group.number} stays {name}."]
     ids = group.ids_in(result)
     kept_count = len([each for each in ids if group.registrant.ends.get(each)])
-    return (
+    summary = (
         f"Shard {group.number} becomes {name}, which has records in {kept_count:,} of its "
         f"{count_text(len(ids), 'partition')}. All other records of the old group are LOST."
     )
+    return [summary, *_losses_of_shard(group.number, result)]
+
+
+def _losses_of_shard(number: int, result: ClusterMetadata) -> list[str]:
+    """Name what a shard stores by itself.  No shard knows how much of that the lost history had."""
+    topics = {
+        each.topic_id: each.name
+        for each in result.topics.values()
+        if number in map(shard_of, each.partition_ids)
+    }
+    queues = {name for name, topic_id in result.queue_topics() if topic_id in topics}
+    return _sentences(
+        (f"Records on shard {number} may be LOST in the topics", topics.values()),
+        (f"Progress on shard {number} may be LOST, so that jobs run again, in the queues", queues),
+    )
+
+
+def _losses_of_controller(result: ClusterMetadata) -> list[str]:
+    return [
+        "Shard 0 goes on from its recovered state. All records that it took later are LOST.",
+        *_losses_of_shard(CONTROLLER, result),
+        "Offsets that consumer groups committed later are LOST, also for the topics of other "
+        "shards. These groups read records again, or begin as new groups.",
+        "The outcomes of later transactions are LOST. Other shards keep their parts of those that "
+        "have ended there, and abort the others.",
+    ]
+
+
+def _effects_on_queues(
+    state: State,
+    merged: ClusterMetadata,
+    lacking: Sequence[DropQueue],
+    deleted: Sequence[DropQueue],
+) -> list[str]:
+    # A queue without progress on shard 0 goes with the image.
+    doubtful = {each.name for each in lacking} - {each.name for each in deleted}
+    kept = {name for name in doubtful if state.queues.by_name[name].positions}
+    gone = {each.name for each in lacking if not each.topic_id} - kept
+    left = [
+        f"{each.name} in {merged.topics[each.topic_id].name}" for each in deleted if each.topic_id
+    ]
+    return _sentences(
+        ("Deletes the queues that the newer cluster metadata lacks", gone),
+        ("Deletes the progress that the newer cluster metadata lacks, of", left),
+        ("Keeps progress that the newer cluster metadata lacks; delete it if unwanted, of", kept),
+    )
+
+
+def _effects_on_schemas(
+    state: State, schemas: MergedSchemas | None, groups: Sequence[WaitingGroup]
+) -> list[str]:
+    if schemas is None:
+        if any(each.request.level >= FENCING_LEVEL for each in groups):
+            return ["No shard has newer schemas than shard 0."]
+        return [
+            "Schemas that were registered later are LOST, and their records cannot be decoded: "
+            f"data shards keep schemas only from cluster level {FENCING_LEVEL} on."
+        ]
+    own = state.schemas
+    table = schemas.table
+    changed = [
+        name or "(the defaults)"
+        for name in {*own.names(), *table.names()}
+        if own.subject(name)._replace(revision=0) != table.subject(name)._replace(revision=0)
+    ]
+    return [
+        "Shard 0 takes the schemas of newer cluster metadata.",
+        *_sentences(
+            ("Changes the versions or the settings of the schema subjects", changed),
+            (
+                "Keeps the schemas that the newer cluster metadata lacks; delete them if unwanted",
+                _version_texts(schemas.kept),
+            ),
+            (
+                "Keeps these schemas as deleted versions, because others have their numbers",
+                _version_texts(schemas.renumbered),
+            ),
+            (
+                "These schemas are LOST, because another schema has their id or that of a "
+                "reference. Their records decode wrongly or not at all; restart their producers",
+                _version_texts(schemas.lost),
+            ),
+        ),
+    ]
+
+
+def _version_texts(versions: Sequence[Version]) -> set[str]:
+    return {
+        f"{each.schema_subject} version {each.number} (id {each.schema_id})" for each in versions
+    }
 
 
 def _effects_on_clients(state: State, groups: Sequence[Registrant]) -> list[str]:

@@ -385,7 +385,7 @@ class ShardRecovery:
                 )
                 raise InvalidRequest("shard", problem)
             self._publisher.require_alike(each.poll)
-        return list(map(WaitingGroup, requests))
+        return [WaitingGroup(each, self._registration.schema_uploads) for each in requests]
 
 
 def _rolled_back(number: int) -> str:

@@ -16,12 +16,14 @@ from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.links import Links, Method, Origin
 from distlog.cluster.shards.polls import Poll
+from distlog.cluster.shards.schema_uploads import EncodedRegistry, SchemaUploads
 from distlog.cluster.transport.limits import CALL_SIZE_MAX, MIB
 from distlog.cluster.writes import Writes
 from distlog.errors import DistlogError, InvalidRequest
 from distlog.state.commands import Retire
 from distlog.state.metadata.changes import image_for
 from distlog.state.metadata.replacement import Registrant
+from distlog.state.schemas import SchemaTable
 from distlog.state.shards.records import Change, ClusterIdentity, Count
 
 logger = logging.getLogger("distlog.consensus.shards")
@@ -47,6 +49,8 @@ class RegistrationRequest(msgspec.Struct, frozen=True):
     level: Count
     # Partition id -> start offset.
     starts: dict[Count, Count]
+    # The digest of its copy of the schema registry, which it uploads first; empty without a copy.
+    schemas_digest: bytes = b""
 
     def unpack_metadata(self) -> bytes:
         """Return the encoded changes of the metadata.  Raises InvalidRequest and ValueError."""
@@ -74,8 +78,11 @@ class RegistrationClient:
         self._attachment = attachment
         self._writes = writes
         self._links = links
-        # The packed cluster metadata, and the number of the last metadata record in it.
+        self.schema_uploads = SchemaUploads(links)
+        # The packed cluster metadata, the schemas, and the number of the last metadata record in
+        # them.
         self._metadata = _pack(())
+        self._schemas = EncodedRegistry(SchemaTable())
         self._metadata_number = 0
         links.serve(ASK_IDENTITY, self._answer_identity, is_open=True)
 
@@ -100,13 +107,18 @@ class RegistrationClient:
             await self._attachment.replica.reads.wait()
             # The cluster metadata has the keys of users, which another cluster must not get.
             if identity.may_continue(self._attachment.state.shards.identity):
-                await self._links.call(CONTROLLER, REGISTER, self._request(poll), CALL_TIMEOUT_S)
+                request = self._request(poll)
+                # Without the request, shard 0 would not even learn that the group waits.
+                with suppress(DistlogError):
+                    await self._schemas.upload(self._links)
+                await self._links.call(CONTROLLER, REGISTER, request, CALL_TIMEOUT_S)
 
     def _request(self, poll: Poll) -> RegistrationRequest:
         state = self._attachment.state
         table = state.shards
         if table.by_number and table.applied != self._metadata_number:
             self._metadata = _pack(image_for(state, CONTROLLER).changes)
+            self._schemas = EncodedRegistry(state.schemas)
             self._metadata_number = table.applied
         is_new = not table.is_registered(poll.info.number, poll.info.cluster_id)
         partitions = state.partitions() if is_new else ()
@@ -130,6 +142,7 @@ class RegistrationClient:
             newest_id=table.newest_id,
             level=state.level,
             starts={each.partition_id: each.start_offset for each in state.partitions()},
+            schemas_digest=self._schemas.digest,
         )
 
 

@@ -59,6 +59,7 @@ class SchemaService:
         version, schema, is_new = await self._log.schemas.register(offer, self._execute)
         if is_new and access is not None and not access.operation.is_administrative:
             access.record(DONE)
+        await self._log.schemas.confirm_copied(version)
         return log_pb2.RegisterSchemaResponse(found=_message(version, schema))
 
     async def find_schema(
@@ -67,6 +68,7 @@ class SchemaService:
         """Return the version of a subject that has this schema."""
         offer = await self._offer(request, access)
         version, schema, _ = await self._log.schemas.find(offer, with_deleted=request.with_deleted)
+        await self._log.schemas.confirm_copied(version, is_read=True)
         return log_pb2.FindSchemaResponse(found=_message(version, schema))
 
     async def check_schema(
@@ -99,6 +101,9 @@ class SchemaService:
             needed = table.dependencies(schema.references)
             for each in dict.fromkeys(table.version(*reference[1:3]) for reference in needed):
                 response.dependencies.append(_message(each, table.schema_of(each)))
+        if not (request.schema_id or request.guid):
+            # A producer may write with the latest version.
+            await self._log.schemas.confirm_copied(version, is_read=True)
         return response
 
     async def _version_by_id(

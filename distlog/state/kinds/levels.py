@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from distlog.errors import EntryUnknown
 from distlog.state.entry import Command
 from distlog.state.kinds.kind import Codec
-from distlog.state.levels import HIGHEST_LEVEL
+from distlog.state.levels import FENCING_LEVEL, HIGHEST_LEVEL
+from distlog.state.metadata.schema_metadata import announce_registry
 from distlog.state.results import LevelRaised
 from distlog.state.tables import State
 
@@ -36,6 +37,9 @@ RAISE = Codec[RaiseLevel](lambda command: (0, LEVEL.pack(command.level)), _decod
 
 
 def apply_raise(state: State, command: RaiseLevel) -> LevelRaised:
-    if command.level > state.level:
+    old_level = state.level
+    if command.level > old_level:
         state.set_level(command.level)
+    if old_level < FENCING_LEVEL <= command.level:
+        announce_registry(state)
     return LevelRaised(state.level)

@@ -19,6 +19,7 @@ from distlog.state.metadata.replacement import (
     restart_log,
     rewind_readers,
 )
+from distlog.state.metadata.schema_metadata import send_registry
 from distlog.state.results import Done
 from distlog.state.shards.records import (
     Change,
@@ -148,6 +149,7 @@ def _send_metadata(state: State, group: Registrant, dropped_ids: list[int]) -> N
         table.send(shard, DropTopic(topic_id), key)
     for name, topic_id in group.dropped_queues:
         table.send(shard, DropQueue(name, topic_id), key)
+    send_registry(state, shard)
     table.send_image(image_for(state, shard))
     log = table.metadata_logs[shard]
     log.awaited[key] = log.published

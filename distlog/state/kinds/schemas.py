@@ -16,6 +16,7 @@ from distlog.state.entry import Command
 from distlog.state.groups.stored import FieldReader, encode_text, is_group_name
 from distlog.state.kinds.kind import Codec
 from distlog.state.levels import Need
+from distlog.state.metadata import schema_metadata
 from distlog.state.results import Done
 from distlog.state.schemas import (
     ALL,
@@ -48,6 +49,11 @@ CONFIGURE_FLAGS = FLAG_LEVEL | FLAG_MODE | FLAG_FORCE
 # revision, version
 REGISTER_HEAD = struct.Struct("<QI")
 NUMBER = struct.Struct("<i")
+
+
+def metadata_key(_state: State, _command: Command) -> str:
+    """Return a key that no shard must apply.  `SchemaRegistry` waits for the key of a version."""
+    return "registry"
 
 
 def check_name(name: str) -> SchemaChangeRefused | None:
@@ -150,7 +156,7 @@ def check_register(state: State, command: RegisterSchema) -> DistlogError | None
     if subject.find(number):
         problem = f"version {number} of subject {name} exists, and has another schema or id"
         return SchemaChangeRefused(problem, NOT_PERMITTED)
-    if stored and stored.fingerprint != schema.fingerprint and stored.source != schema.source:
+    if stored and not stored.is_same(schema):
         problem = (
             f"Overwrite new schema with id {schema_id} is not permitted: another schema has it"
         )
@@ -175,6 +181,7 @@ def apply_register(state: State, command: RegisterSchema) -> Version | Outdated:
         table.add_schema(command.schema._replace(schema_id=schema_id))
     version = Version(name, command.version or table.subject(name).next_number, schema_id)
     table.add_version(version, state.last_applied_index)
+    schema_metadata.announce_version(state, version)
     return version
 
 
@@ -285,6 +292,7 @@ def apply_delete(state: State, command: DeleteSchemas) -> list[int]:
     name = command.schema_subject
     numbers = _versions_to_delete(state.schemas.subject(name), command)
     state.schemas.delete(name, set(numbers), state.last_applied_index)
+    schema_metadata.announce_subject(state, name)
     return numbers
 
 
@@ -391,6 +399,7 @@ def check_settings(command: ConfigureSchemas) -> SchemaChangeRefused | None:
 
 def apply_configure(state: State, command: ConfigureSchemas) -> Done:
     state.schemas.put(_configured(state.schemas, command), state.last_applied_index)
+    schema_metadata.announce_subject(state, command.schema_subject)
     return Done()
 
 

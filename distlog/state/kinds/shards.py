@@ -11,6 +11,7 @@ from distlog.state.entry import Command
 from distlog.state.kinds.kind import Codec
 from distlog.state.levels import SHARDING, Need
 from distlog.state.metadata.changes import apply_change, apply_image, conflict_of, image_for
+from distlog.state.metadata.schema_metadata import has_missed_schemas, send_registry
 from distlog.state.metadata.transaction_copies import close_copy, open_copy
 from distlog.state.results import Done
 from distlog.state.shards.records import (
@@ -96,6 +97,8 @@ def apply_register(state: State, command: RegisterShards) -> Done:
         table.put(info)
         if is_new:
             table.metadata_logs[info.number] = MetadataLog()
+            if state.schemas.is_used:
+                send_registry(state, info.number)
             table.send_image(image_for(state, info.number))
     return Done()
 
@@ -121,6 +124,8 @@ def apply_truncate(state: State, command: TruncateMetadata) -> Done:
     if command.number > log.truncated:
         log.truncate(command.number)
     if log.needs_image and log.has_room:
+        if has_missed_schemas(state, command.shard):
+            send_registry(state, command.shard)
         state.shards.send_image(image_for(state, command.shard))
     return Done()
 

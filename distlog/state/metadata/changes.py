@@ -12,7 +12,7 @@ from typing import assert_never
 from distlog.security.policy import NO_POLICY, Rule
 from distlog.state.access import decode_change, decode_user, encode_change, encode_user
 from distlog.state.ids import rank_of, shard_of
-from distlog.state.metadata import queue_metadata
+from distlog.state.metadata import queue_metadata, schema_metadata
 from distlog.state.quotas import NO_RATES, QuotaEntity
 from distlog.state.settings import TopicConfiguration, decode_settings_rows, encode_settings_row
 from distlog.state.shards.records import (
@@ -27,6 +27,7 @@ from distlog.state.shards.records import (
     PutQueue,
     PutQueueTopic,
     PutQuota,
+    PutSchemas,
     PutShard,
     PutTopic,
     PutUser,
@@ -81,7 +82,7 @@ def announce_quota(state: State, entity: QuotaEntity) -> None:
 
 
 def image_for(state: State, shard: int) -> Image:
-    """Return the whole cluster metadata, or this shard's copy of it, as an image for `shard`."""
+    """Return the cluster metadata but the schemas, or this shard's copy, as an image."""
     return Image(shard, tuple(_changes(state)))
 
 
@@ -205,6 +206,8 @@ def _apply(state: State, change: Change) -> None:
             state.quotas.change(QuotaEntity(subject, client_id), rates)
         case PutQueue() | PutQueueTopic() | PutCursors() | DropQueue():
             queue_metadata.apply_record(state, change)
+        case PutSchemas():
+            schema_metadata.apply_record(state, change)
         case _:
             assert_never(change)
 

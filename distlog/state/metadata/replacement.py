@@ -14,7 +14,11 @@ from distlog.state.shards.records import (
     CloseCopy,
     Count,
     DropTopic,
+    Image,
     MetadataRecord,
+    Part,
+    PutQueue,
+    PutQueueTopic,
     ShardInfo,
     Stored,
     decode_metadata,
@@ -68,6 +72,15 @@ def _pending_records(state: State, shard: int) -> list[MetadataRecord]:
 def pending_deletions(state: State, shard: int) -> set[int]:
     """Return the ids of the topics that a shard's pending metadata records delete."""
     return {each.topic_id for each in _pending_records(state, shard) if isinstance(each, DropTopic)}
+
+
+def may_be_unconfirmed(state: State, shard: int, queues: set[str]) -> set[str]:
+    """Return those of the queues of which a shard may not have confirmed a setting or a topic."""
+    log = state.shards.metadata_logs.get(shard)
+    pending = _pending_records(state, shard)
+    if log is None or log.needs_image or any(isinstance(each, Image | Part) for each in pending):
+        return queues
+    return queues & {each.name for each in pending if isinstance(each, PutQueue | PutQueueTopic)}
 
 
 def restart_log(state: State, group: Registrant) -> None:

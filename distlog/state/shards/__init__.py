@@ -1,7 +1,7 @@
 """The replicated state that joins several Raft groups, the *shards*, into one cluster.
 
-Shard 0 is the *controller*.  It owns the *cluster metadata*: topics, users, rules, quotas, queues
-and the shards themselves.  Each *data shard* has a copy, and stores only its own partitions.
+Shard 0 is the *controller*.  It owns the *cluster metadata*: topics, users, rules, quotas, queues,
+schemas and the shards.  Each *data shard* has a copy, and stores only its own partitions.
 
     controller   a command changes the metadata, and adds a record to each shard's metadata log
     data shard   `ApplyMetadata` applies the records, each once, by their numbers

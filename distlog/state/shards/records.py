@@ -165,10 +165,25 @@ class DropShard(Stored, frozen=True, tag=41):
     number: ShardNumber
 
 
+class PutSchemas(Stored, frozen=True, tag=50):
+    """Add schemas, and replace subjects.  A schema goes with the last version that has its id."""
+
+    # The counter of the ids, as in `SchemaTable`.
+    last_id: Count
+    generation: Count
+    # Rows of the checkpoint.
+    schemas: tuple[bytes, ...]
+    subjects: tuple[bytes, ...]
+    # Whether the rows replace the whole registry.
+    is_whole: bool
+
+
 ShardChange = PutShard | DropShard | ClusterIdentity
 QueueChange = PutQueue | PutQueueTopic | PutCursors | DropQueue
 # The metadata records that change the cluster metadata.
-Change = ShardChange | PutTopic | DropTopic | ChangeRules | PutUser | PutQuota | QueueChange
+Change = (
+    ShardChange | PutTopic | DropTopic | ChangeRules | PutUser | PutQuota | QueueChange | PutSchemas
+)
 
 
 class Image(Stored, frozen=True, tag=7):

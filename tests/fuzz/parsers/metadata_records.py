@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 import zlib
 from typing import Any
 
@@ -11,27 +12,46 @@ from distlog.cluster.shards.merging import WaitingGroup
 from distlog.cluster.shards.registration import RegistrationRequest
 from distlog.errors import InvalidRequest
 from distlog.state.kinds.replacing import REPLACE, ReplaceShards
+from distlog.state.metadata.schema_metadata import table_of, whole_registry
+from distlog.state.schemas import Reference, SchemaTable, Version
 from distlog.state.shards.placement_text import parse_placement
-from distlog.state.shards.records import Image, Part, decode_metadata, encode_metadata
-from distlog.state.shards.table import RIGHTS, MetadataLog, ShardTable
+from distlog.state.shards.records import Image, Part, PutSchemas, decode_metadata, encode_metadata
+from distlog.state.shards.table import RIGHTS, MetadataLog, ShardTable, decode_stored
 from tests.fuzz.parsers.parser import Parser, changed_bytes, text_field
 from tests.support.entries import CHANGES, REPLACEMENT
+from tests.support.registry import stored
 
 
 def read_metadata(packed: bytes) -> None:
     fields = dict.fromkeys(RegistrationRequest.__struct_fields__)
     fields.update(group=REPLACEMENT.groups[0], metadata=packed)
-    WaitingGroup(RegistrationRequest(**fields))
+    WaitingGroup(RegistrationRequest(**fields), uploads=None)
+
+
+def read_schemas(data: bytes) -> None:
+    table_of(decode_stored(data, PutSchemas))
 
 
 def metadata_parsers() -> list[Parser[Any]]:
-    records = [*CHANGES, Image(1, CHANGES), Part(b"data", is_last=True)]
+    schemas = SchemaTable()
+    for number, references in enumerate([(), (Reference("a", "s", 1, 1),)], 1):
+        schemas.add_schema(stored(str(number))._replace(schema_id=number, references=references))
+        schemas.add_version(Version("s", number, number), revision=9)
+    registry = whole_registry(schemas)
+    records = [*CHANGES, registry, Image(1, CHANGES), Part(b"data", is_last=True)]
     table = ShardTable()
     table.put(CHANGES[0].info)
     table.metadata_logs[1] = MetadataLog()
     table.send(1, CHANGES[0], RIGHTS)
     heads, lists = table.capture()
     return [
+        Parser(
+            "uploaded schemas of a shard",
+            [msgspec.msgpack.encode(registry)],
+            read_schemas,
+            (struct.error, ValueError),
+            changed_bytes,
+        ),
         Parser(
             "cluster metadata of a registration request",
             [zlib.compress(msgspec.msgpack.encode(CHANGES))],

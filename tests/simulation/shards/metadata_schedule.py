@@ -13,15 +13,26 @@ import pytest
 
 from distlog.errors import DistlogError, InvalidRequest, TopicExists, TopicNotFound, UserNotFound
 from distlog.security.policy import Permission
-from distlog.state.commands import Append, ApplyMetadata, ChangeQuota
+from distlog.state.commands import (
+    Append,
+    ApplyMetadata,
+    ChangeQuota,
+    ConfigureSchemas,
+    DeleteSchemas,
+    RegisterSchema,
+)
 from distlog.state.ids import shard_of
+from distlog.state.levels import FENCING_LEVEL
 from distlog.state.machine import StateMachine
 from distlog.state.metadata.changes import image_for
+from distlog.state.metadata.schema_metadata import whole_registry
 from distlog.state.quotas import QuotaEntity
+from distlog.state.schemas import ALL, LEVELS, Version
 from distlog.state.shards import table
 from distlog.state.shards.records import PutShard, PutTopic, PutUser
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.faults import Faults
+from tests.support.registry import stored
 from tests.support.simulated_cluster import PowerCut
 from tests.support.simulated_shards import sharded
 from tests.support.stories import block, led
@@ -69,6 +80,10 @@ class Schedule:
         self._orders = {1: {}, 2: {}}
         # (partition id, offset) -> the acknowledged value.
         self._written = {}
+        # (shard, metadata record number) -> the registry of shard 0 after that metadata record.
+        self._expected_schemas = {}
+        # Shard -> the ids of all schemas that any of its nodes has had.
+        self._schema_ids = {1: set(), 2: set()}
         self._over = asyncio.Event()
 
     async def run(self, shards):
@@ -76,12 +91,14 @@ class Schedule:
         self._random = shards.random
         shards.call_delay_s = self._random.choice((0.0, 0.05, 0.4))
         shards.repeat_share = 0.2
+        assert await shards.wait_until(self._copies_schemas, "the level has risen")
         async with asyncio.timeout(10 * DURATION_S):
             await asyncio.gather(
                 self._disturb(),
                 self._change_rights(),
                 self._change_quotas(),
                 self._write(),
+                *map(self._change_schemas, ("a-value", "common")),
                 *map(self._change_topic, "abc"),
             )
         assert not shards.failures, shards.failures
@@ -91,14 +108,19 @@ class Schedule:
 
     # --- Checks ---
 
+    def _copies_schemas(self):
+        return self._shards[0].leader().replica.state_machine.level >= FENCING_LEVEL
+
     def progressed(self, state):
         shards = state.shards
         metadata = metadata_of(state)
+        schemas = whole_registry(state.schemas)
         for shard, metadata_log in shards.metadata_logs.items():
             if metadata_log.needs_image:
                 self.counts["orders left out"] += 1
             else:
                 self._expected.setdefault((shard, metadata_log.published), metadata)
+                self._expected_schemas.setdefault((shard, metadata_log.published), schemas)
             if metadata_log.pending:
                 self._orders[shard][metadata_log.published], _ = metadata_log.pending[-1]
         if shards.number == 0:
@@ -106,6 +128,13 @@ class Schedule:
         expected = self._expected.get((shards.number, shards.applied), metadata)
         self._require(
             metadata == expected, "a copy equals the cluster metadata at its metadata record number"
+        )
+        expected = self._expected_schemas.get((shards.number, shards.applied), schemas)
+        self._require(schemas == expected, "a copy equals the registry at its record number")
+        self._schema_ids[shards.number].update(
+            schema_id
+            for name in state.schemas.names()
+            for _, schema_id, _ in state.schemas.subject(name).rows()
         )
         self.counts["parts"] += bool(shards.parts)
         if shards.applied > self._copies.get(shards.number, (0,))[0]:
@@ -134,6 +163,7 @@ class Schedule:
             await led(group)
             state = group.leader().replica.state_machine
             assert metadata_of(state) == metadata_of(first)
+            assert whole_registry(state.schemas) == whole_registry(first.schemas)
             assert {each.shard for each in state.partitions()} <= {group.shard}
             for (partition_id, offset), value in self._written.items():
                 if partition := state.partition_by_id(partition_id):
@@ -229,6 +259,40 @@ class Schedule:
             await self._retry(lambda log: log.users.remove("jane"), UserNotFound)
             self._require_on((1, 2), PutUser, "jane", lambda row: row is None)
             await self._retry(lambda log: log.policy.change([], [rule]))
+
+    async def _change_schemas(self, subject):
+        """Add versions to a subject, change its settings, and delete it in two steps."""
+        while not self._over.is_set():
+            for _ in range(2):
+                await self._register(subject, stored(self._random.randbytes(8).hex()))
+            for command in (
+                ConfigureSchemas(subject, self._random.choice(LEVELS)),
+                DeleteSchemas(subject, ALL),
+                DeleteSchemas(subject, ALL, is_permanent=True),
+            ):
+                with suppress(*FAILURES):
+                    await self._ask(0, lambda log, each=command: log.writes.execute(lambda: each))
+
+    async def _register(self, subject, schema):
+        async def register(log):
+            command = RegisterSchema(subject, log.schemas.table.revision_of(subject), 0, schema)
+            topic = log._attachment.state.topic_by_name(subject.removesuffix("-value"))
+            shards = list(topic.shards) if topic else [1, 2]
+            version = await log.writes.execute(lambda: command)
+            if not isinstance(version, Version):
+                return
+            await log.schemas.confirm_copied(version)
+            # The topic may have been created meanwhile.
+            topic = log._attachment.state.topic_by_name(subject.removesuffix("-value"))
+            for shard in filter(None, shards):
+                if topic is None or shard in topic.shards:
+                    has_it = version.schema_id in self._schema_ids[shard]
+                    self._require(has_it, "after a success, the shards concerned have the schema")
+                    self.counts["schemas checked"] += 1
+
+        await asyncio.sleep(self._random.uniform(0.1, 1.0))
+        with suppress(*FAILURES):
+            await self._ask(0, register)
 
     async def _change_quotas(self):
         """Change quotas through any shard.  They wait for no dead shard, so its list fills up."""

@@ -23,6 +23,7 @@ def test_seeded_schedule(seed):
 
 def test_schedules_reach_the_hard_cases():
     wanted = {"orders left out", "parts", "answers to retries", "records checked", "late calls"}
+    wanted.add("schemas checked")
     counts = Counter()
     for number in range(ATTEMPT_COUNT):
         counts += run_schedule(number)
@@ -46,8 +47,10 @@ def run_schedules():
             "after a success",
         ),
         ("cluster.writes.may_mean_done", lambda _: False, "after a success"),
+        ("state.metadata.schema_metadata._may_store", lambda *_: False, "have the schema"),
+        ("state.kinds.shards.has_missed_schemas", lambda *_: False, "the registry|KeyError"),
     ],
-    ids=["number", "wait", "wait of a retry"],
+    ids=["number", "wait", "wait of a retry", "wait for a schema", "missed schemas"],
 )
 def test_schedule_fails_without_rule(monkeypatch, rule, replacement, violation):
     monkeypatch.setattr(f"distlog.{rule}", replacement)
