@@ -30,6 +30,7 @@ from distlog.state.commands import (
     CommitOffsets,
     ConfigureGroup,
     ConfigureQueue,
+    ConfigureSchemas,
     ConfigureTopic,
     CreateTopic,
     DeleteOffsets,
@@ -39,6 +40,9 @@ from distlog.state.commands import (
     OpenProducer,
     ProducerStamp,
     RaiseLevel,
+    RegisterSchema,
+    RegisterShards,
+    RemoveShard,
     RemoveUser,
     SetOffsetLifetime,
     SettleRecords,
@@ -58,6 +62,7 @@ from distlog.state.machine import FIRST_INDEX
 from distlog.state.queues.rows import Row
 from distlog.state.results import ProducerOpened, TopicCreated
 from distlog.state.settings import SettingsChange
+from distlog.state.shards.records import ShardInfo
 from distlog.state.transaction_commands import (
     BeginTransaction,
     EndTransaction,
@@ -71,6 +76,7 @@ from distlog.storage.segment_files import SegmentLimits
 from tests.support.kafka_batches import kafka_batch
 from tests.support.node_files import NodeFiles
 from tests.support.paths import DATA
+from tests.support.registry import stored
 
 # The cluster level of each directory.  Its name begins with the version that first wrote it.
 LEVELS = {
@@ -283,6 +289,15 @@ def write_level_6(writer: Writer, cursor: int) -> None:
     writer.commit(ConfigureGroup("billing", GroupTiming(1000 * cursor, KEEP)))
 
 
+def write_level_7(writer: Writer, subject: str) -> None:
+    """Publish a schema and a setting for a data shard, which never fetches them."""
+    controller = ShardInfo(0, writer.node.configuration.cluster_id, level=7)
+    writer.commit(RegisterSchema(subject, 0, 0, stored(f'"{subject}"')))
+    # A new shard gets the whole registry.
+    writer.commit(RegisterShards((controller, ShardInfo(1, "data", level=7))))
+    writer.commit(ConfigureSchemas(subject, "FULL"))
+
+
 def write(path: Path, name: str) -> dict[str, Any]:
     """Write the directory with this name; return what it holds."""
     version = name.partition("-")[0]
@@ -326,6 +341,7 @@ def write(path: Path, name: str) -> dict[str, Any]:
         write_level_6(writer, 40)
     if level >= 7:
         writer.commit(RaiseLevel(7))
+        write_level_7(writer, "orders-value")
     # Another leader wins, and two uncommitted entries are truncated.
     block = Block.from_records([b"never committed"])
     for _ in range(2):
@@ -347,6 +363,10 @@ def write(path: Path, name: str) -> dict[str, Any]:
         write_level_5(writer, "after", 200)
     if level >= 6:
         write_level_6(writer, 45)
+    if level >= 7:
+        write_level_7(writer, "common")
+        # A controller writes entries by itself, and their time would expire the producers.
+        writer.commit(RemoveShard(1))
     node.close()
     for topic in writer.topics.values():
         topic["records"] = topic["records"][topic["start_offset"] :]
