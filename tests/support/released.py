@@ -112,6 +112,10 @@ class Release(importlib.abc.MetaPathFinder, importlib.abc.InspectLoader):
             self._found[name] = getattr(importlib.import_module(f"{self._package}.{module}"), name)
         return self._found[name]
 
+    def owns(self, value: Any) -> bool:
+        """Tell whether a value is of one of the release's classes."""
+        return type(value).__module__.startswith(f"{self._package}.")
+
     def translated(self, value: Any) -> Any:
         """Convert a value to the release's dataclasses and enums, without the newer fields."""
         home = type(value).__module__

@@ -7,6 +7,7 @@ They run in the machine's process, and fail when it dies.
 from __future__ import annotations
 
 import asyncio
+import functools
 from collections.abc import Callable
 from random import Random
 from types import SimpleNamespace
@@ -19,6 +20,7 @@ from distlog.client.transport.nodes import RemoteNode
 from distlog.errors import OutcomeUnknown
 from distlog.node.embedded.channel import InProcessChannel
 from distlog.server.grpc.services import Services
+from tests.support.released import RELEASES, Release
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.simulated_machine import Machine, PowerCut
 
@@ -26,25 +28,35 @@ KINDS = ("unary_unary", "unary_stream", "stream_stream")
 
 
 def client_of(
-    cluster: SimulatedCluster, is_offline: Callable[[], bool] = lambda: False, **options: Any
+    cluster: SimulatedCluster,
+    is_offline: Callable[[], bool] = lambda: False,
+    services: dict[str, MachineServices] | None = None,
+    **options: Any,
 ) -> Client:
     """Return a client with the addresses of `cluster`.  It also reaches the other shards.
 
     is_offline(): whether the client has no network.  Calls then fail, and streams end with their
         next message.
+    services: a cache that clients with the same `is_offline` may share, to start more quickly.
     """
     machines = {each.address: each for each in cluster.machines.values()}
     client = Client(list(machines), random=Random(cluster.random.getrandbits(64)), **options)
     client.needs_group_thread = False
-    client._routing.pool.nodes = Connections(cluster, is_offline)
+    client._routing.pool.nodes = Connections(cluster, is_offline, services)
     return client
 
 
 class Connections(dict[str, RemoteNode]):
     """A client's connections by address.  It has every machine, also one that is added later."""
 
-    def __init__(self, cluster: SimulatedCluster, is_offline: Callable[[], bool]) -> None:
+    def __init__(
+        self,
+        cluster: SimulatedCluster,
+        is_offline: Callable[[], bool],
+        services: dict[str, MachineServices] | None = None,
+    ) -> None:
         self._cluster = cluster
+        self._services = {} if services is None else services
         self._is_offline = is_offline
         self._add_machines()
 
@@ -56,7 +68,8 @@ class Connections(dict[str, RemoteNode]):
     def _add_machines(self) -> None:
         for machine in self._cluster.all_machines().values():
             if self.get(machine.address) is None:
-                in_process: Any = MachineServices(machine, self._is_offline)
+                new = MachineServices(machine, self._is_offline)
+                in_process: Any = self._services.setdefault(machine.address, new)
                 self[machine.address] = RemoteNode(machine.address, None, in_process=in_process)
 
 
@@ -66,10 +79,8 @@ class MachineServices:
     def __init__(self, machine: Machine, is_offline: Callable[[], bool]) -> None:
         self._machine = machine
         self._is_offline = is_offline
-        # While the machine is down, the services of another one supply the serializers.
-        logs = (each.log for each in machine.cluster.all_machines().values())
-        self._log = machine.log or next(filter(None, logs))
-        self._services = self._services_of(self._log)
+        self._log = None
+        self._services: Any = None
 
     def channel(self) -> InProcessChannel:
         services: Any = [self]
@@ -77,15 +88,16 @@ class MachineServices:
 
     def service(self, route: Any) -> Any:
         handlers = {kind: self._handler(route, kind) for kind in KINDS}
-        return SimpleNamespace(
-            response_serializer=self._find(route).response_serializer, **handlers
-        )
+        return SimpleNamespace(response_serializer=_serialized, **handlers)
 
-    def _services_of(self, log: Any) -> Services:
-        return Services(log, random_bytes=bytes, now=asyncio.get_running_loop().time)
+    def _services_of(self, log: Any) -> Any:
+        # The services of this version do not fit the shards of 0.5.0.
+        release = RELEASES["0.5.0"]
+        services = _released_services(release) if release.owns(log) else Services
+        return services(log, random_bytes=bytes, now=asyncio.get_running_loop().time)
 
     def _find(self, route: Any) -> Any:
-        return next(filter(None, (each.service(route) for each in self._services.handlers)))
+        return next(filter(None, (each.service(route) for each in self._services.handlers)), None)
 
     def _handler(self, route: Any, kind: str) -> Any:
         async def handle(request: Any, context: Any) -> Any:
@@ -93,7 +105,10 @@ class MachineServices:
                 if log is not self._log:
                     self._services = self._services_of(log)
                     self._log = log
-                return await getattr(self._find(route), kind)(request, context)
+                found = self._find(route)
+                if found is None:
+                    await context.abort(grpc.StatusCode.UNIMPLEMENTED, "the node is too old")
+                return await getattr(found, kind)(request, context)
 
             async def check_online() -> None:
                 if self._is_offline():
@@ -112,3 +127,23 @@ class MachineServices:
                 await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
 
         return handle
+
+
+def _serialized(response: Any) -> bytes:
+    return response if isinstance(response, bytes) else response.SerializeToString()
+
+
+@functools.cache
+def _released_services(release: Release) -> Any:
+    """Return a release's `Services`, without the calls that today's API has gained since."""
+    calls = release.find("Calls")
+    snake_case = release.find("snake_case")
+    handlers = calls.handlers
+
+    def known_handlers(self: Any, descriptor: Any, service: Any, **options: Any) -> Any:
+        methods = [each for each in descriptor.methods if hasattr(service, snake_case(each.name))]
+        known = SimpleNamespace(full_name=descriptor.full_name, methods=methods)
+        return handlers(self, known, service, **options)
+
+    calls.handlers = known_handlers
+    return release.find("Services")

@@ -68,11 +68,11 @@ def restore_group(new, repository, number, name, **options):
     return group
 
 
-async def restored(shards, repository, numbers=None, **options):
+async def restored(shards, repository, numbers=None, prefix="r", **options):
     """Restore all shards, or some, and wait until they have applied all metadata."""
     new = beside(shards)
     for number in numbers or shards.by_number:
-        await restore_group(new, repository, number, f"r{number}", **options).start()
+        await restore_group(new, repository, number, f"{prefix}{number}", **options).start()
     await new.ready()
     for group in new:
         await group.leader().ask(lambda log: log.shards.catch_up())

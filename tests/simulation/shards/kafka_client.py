@@ -24,6 +24,8 @@ class Kafka:
 
     async def connect(self, where):
         machine = self.shards[where].leader() if isinstance(where, int) else where
+        if machine is None:
+            raise ConnectionRefusedError(f"shard {where} has no leader")
         connection = await self._ports.connect(machine)
         software = {"client_software_name": "test", "client_software_version": "1"}
         await connection.call(encoded(SCHEMAS["ApiVersions"], 3, software))
@@ -33,6 +35,8 @@ class Kafka:
         connection = await self.connect(where)
         frame = await connection.call(encoded(SCHEMAS[api], version, values))
         connection.close()
+        if not frame:
+            raise ConnectionResetError(api)
         return decoded(SCHEMAS[api], version, frame)
 
     async def code(self, where, api, version, /, **values):

@@ -2,6 +2,7 @@
 
 import asyncio
 from random import Random
+from typing import NamedTuple
 
 from distlog.client.admin import routing_of
 from distlog.client.shard_admin import remove_shard, replace_shard
@@ -18,32 +19,54 @@ from tests.support.watch import Watch
 NOTICE_S = 6
 
 
+class Snapshot(NamedTuple):
+    """The disks of a group's machines, by name."""
+
+    leader: str
+    disks: dict
+    # How each node enters the group.
+    ways: dict
+
+
 def snapshot(group):
-    """Return a copy of the leader's disk, with the name of its machine."""
-    return group.leader().name, group.leader().disk.kill()
+    disks = {each.name: each.disk.kill() for each in group.used()}
+    return Snapshot(group.leader().name, disks, {each.name: each.way for each in group.used()})
+
+
+def alone(name, disk):
+    """Return the snapshot of a group that has only this disk."""
+    return Snapshot(name, {name: disk}, {name: "bootstrap"})
 
 
 async def roll_back(group, saved, *, recovers=False):
-    """Lose all nodes of a group, and start one from a `snapshot`."""
-    name, disk = saved
+    """Lose all nodes of a group, and start from a `snapshot`, or recover its leader."""
     group.kill_all()
-    machine = group.machines[name]
-    machine.disk = disk.kill()
-    group.unused = set(group.machines) - {name}
-    # Raft's invariants hold only within one history.
-    group.watch = Watch(group.counts, group.failures)
-    for each in group.machines:
-        group.watch.add(each)
     if recovers:
+        saved = alone(saved.leader, saved.disks[saved.leader].kill())
         random = Random(group.random.getrandbits(64))
-        force_new_cluster(machine.disk, "data", random=random, now=str(machine.incarnation))
-        machine.way = "bootstrap"
-    await machine.start()
+        now = str(group[saved.leader].incarnation)
+        force_new_cluster(saved.disks[saved.leader], "data", random=random, now=now)
+    group.unused = group.machines.keys() - saved.disks.keys()
+    for name, disk in saved.disks.items():
+        group[name].disk = disk.kill()
+        group[name].way = saved.ways[name]
+    forget_history(group)
+    await group.restart_all()
     return await led(group)
 
 
+def forget_history(group):
+    """Begin to watch a group anew, because Raft's invariants hold only within one history."""
+    group.watch = Watch(group.counts, group.failures)
+    for each in group.machines:
+        group.watch.add(each)
+
+
 async def recover(group, saved=None):
-    return await roll_back(group, saved or snapshot(group), recovers=True)
+    if saved is None:
+        await led(group)
+        saved = snapshot(group)
+    return await roll_back(group, saved, recovers=True)
 
 
 async def start_empty(shards, number):

@@ -28,6 +28,7 @@ from tests.simulation.shards.kafka_producer import Producer, begun
 from tests.simulation.shards.queue_jobs import state_of
 from tests.simulation.shards.recoveries import (
     NOTICE_S,
+    alone,
     plan,
     read,
     recover,
@@ -244,7 +245,7 @@ async def test_controller_regains_later_shards(shards, *, known_count):
 @two_shards
 async def test_empty_controller_must_raise_its_ids(shards):
     await write(shards, "t", b"a")
-    await roll_back(shards[0], ("n1", type(shards[0].leader().disk)()))
+    await roll_back(shards[0], alone("n1", type(shards[0].leader().disk)()))
     with pytest.raises(InvalidRequest, match="distlog recover"):
         await replace(shards, 0)
     await recover(shards[0])

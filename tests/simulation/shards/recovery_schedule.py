@@ -1,0 +1,412 @@
+"""A seeded schedule in which shards lose history, and an operator follows the runbooks.
+
+    calm -> one to three faults -> the runbooks -> calm -> ...
+
+After the runbooks, all shards are active.  Every acknowledged record that no fault or deletion
+destroyed is stored once at its offset, and reaches each reader.  No aborted record is read.  A
+group that has lost history acknowledges nothing, and no other group is fenced or told to recover.
+
+The model excuses only the gaps of fencing (distlog/cluster/shards/__init__.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections import Counter
+from contextlib import suppress
+from random import Random
+from typing import NamedTuple
+
+from distlog.backup.node_stream import NodeFailed
+from distlog.backup.restore import Target, restore
+from distlog.errors import InvalidRequest
+from distlog.storage.journal.durability import Durability
+from tests.simulation.backups.instants import ignore
+from tests.simulation.shards import recoveries
+from tests.simulation.shards.backups import back_up, beside, restored
+from tests.simulation.shards.recovery_clients import FAILURES, Programs
+from tests.simulation.shards.recovery_model import TOPIC, Model
+from tests.support.released import RELEASES
+from tests.support.simulated_client import client_of
+from tests.support.simulated_disk import SimulatedDisk
+from tests.support.simulated_shards import sharded
+
+EPISODE_COUNT = 3
+# Within this time both sides have seen a metadata record that follows the first writes.
+CALM_S = 7.0
+# With --durability os, a power cut may destroy the records of this last time.
+UNSYNCED_S = 1.5
+RUNBOOK_S = 150.0
+TOLD_TO_RECOVER = re.compile(r"stop the nodes of shard (\d+), run `distlog recover`")
+
+
+class Saved(NamedTuple):
+    """The disks of a shard at one instant, and what the model knew then."""
+
+    snapshot: recoveries.Snapshot
+    kept: dict
+    time_s: float
+
+
+class Backup(NamedTuple):
+    repository: object
+    kept: list
+    time_s: float
+
+
+def run_schedule(seed: int) -> Counter[str]:
+    """Run one schedule, and return its counts.  Raises AssertionError for a violation."""
+    random = Random(seed)
+    node_count = random.choice((1, 1, 1, 1, 3))
+    is_lazy = node_count == 1 and random.random() < 0.3
+    durability = Durability.OS if is_lazy else Durability.FSYNC
+    schedule = Schedule(random.choice((2, 2, 3)), durability, is_mixed=random.random() < 0.2)
+    sharded(schedule.run, 0, seed=seed, node_count=node_count, durabilities=(durability,))
+    return schedule.counts
+
+
+class Schedule:
+    def __init__(self, shard_count, durability, *, is_mixed):
+        self.counts = Counter()
+        self._numbers = range(shard_count)
+        self._durability = durability
+        # Whether some shards still run 0.5.0, so that nothing is fenced.
+        self._is_mixed = is_mixed
+        self._model = Model(shard_count)
+        self._saved = [[] for _ in self._numbers]
+        self._backups = []
+        # The start and the end of each calm time with fencing.
+        self._calms = []
+        # By shard: the time of the state that it went back to in this episode; None if it did not.
+        self._back_to_s = [None for _ in self._numbers]
+        # The shards whose present group has lost history, or is new.
+        self._may_recover = set()
+        # The shards that started from old disks in this episode, without `recover`.
+        self._rolled_back = set()
+        # The last state that the controller went back to.
+        self._controller_source = None
+        # Groups that run beside the cluster until the end of the episode.
+        self._strays = []
+        # What has happened, for the message of a failure.
+        self._story = []
+
+    async def run(self, shards):
+        self._shards = shards
+        self._random = shards.random
+        await self._start()
+        self._programs = Programs(shards, self._model)
+        self._programs.start(with_kafka=not self._is_mixed)
+        try:
+            for _ in range(EPISODE_COUNT):
+                await self._be_calm()
+                await self._episode()
+                self._check()
+                if self._is_mixed:
+                    await self._upgrade()
+            stored = await self._programs.finish()
+        finally:
+            await self._programs.stop()
+        self._model.check_stored(stored)
+        self._model.check_delivered(stored)
+        self._check()
+        self.counts["records checked"] += len(self._model.records())
+
+    def _check(self):
+        problems = [*self._model.violations, *self._shards.failures]
+        assert not problems, "\n".join([*problems[:3], *self._story])
+
+    def _note(self, event, detail=""):
+        self.counts[event] += 1
+        self._story.append(f"{self._now_s:.1f} {event} {detail}")
+
+    @property
+    def _now_s(self):
+        return self._shards.loop.time()
+
+    async def _start(self):
+        shards = self._shards
+        older = self._random.sample(self._numbers, len(self._numbers) - 1) if self._is_mixed else ()
+        for number in self._numbers:
+            group = shards.create()
+            for machine in group.machines.values():
+                machine.release = RELEASES["0.5.0"] if number in older else None
+            await group.start()
+        self._note("start", f"{len(shards[0].names)} nodes, {self._durability}, 0.5.0 on {older}")
+        await shards.ready()
+        async with client_of(shards[0]) as client:
+            await client.create_topic(TOPIC, shards=0)
+            for count in self._numbers[1:]:
+                await client.add_partitions(
+                    TOPIC, partition_count=count + 1, shards=count, allow_split=True
+                )
+
+    async def _upgrade(self):
+        self._note("upgrade")
+        machines = [each for group in self._shards for each in group.machines.values()]
+        for machine in self._random.sample(machines, len(machines)):
+            is_running = machine.node is not None
+            await machine.stop()
+            machine.release = None
+            if is_running:
+                await machine.start()
+                await self._shards.ready()
+        self._is_mixed = False
+        await self._programs.stop()
+        self._programs.start(with_kafka=True)
+
+    async def _be_calm(self):
+        """Take snapshots and backups, before and after a time in which the shards see writes."""
+        await self._save()
+        began_s = self._now_s
+        counts = list(self._model.acknowledged_counts)
+
+        def has_written():
+            return all(map(int.__lt__, counts, self._model.acknowledged_counts))
+
+        await self._shards.wait_until(has_written, "all shards take writes", step_s=0.5)
+        await asyncio.sleep(CALM_S)
+        if not self._is_mixed:
+            self._calms.append((began_s, self._now_s))
+        await self._save()
+
+    async def _save(self):
+        for number in self._numbers:
+            await asyncio.sleep(self._random.choice((0, 0, 1)) * self._random.random())
+            kept = dict(self._model.kept[number])
+            snapshot = recoveries.snapshot(self._shards[number])
+            self._saved[number].append(Saved(snapshot, kept, self._now_s))
+        if not self._is_mixed and self._random.random() < 0.4:
+            kept = list(map(dict, self._model.kept))
+            with suppress(NodeFailed):
+                self._backups.append(Backup(await back_up(self._shards), kept, self._now_s))
+
+    # --- Faults -----------------------------------------------------------------------------------
+
+    async def _episode(self):
+        random = self._random
+        self._back_to_s = [None for _ in self._numbers]
+        self._rolled_back.clear()
+        faults = [self._roll_back] * 4 + [self._recover] * 2 + [self._cut] * 2
+        faults += [self._restore, self._start_empty, self._cut_power, self._take_down]
+        if not self._is_mixed and random.random() < 0.15:
+            chosen = [random.choice((self._drill, self._start_copy, self._start_rival))]
+        else:
+            chosen = random.choices(faults, k=random.choice((1, 1, 2, 3)))
+        for fault in chosen:
+            await fault(random.choice(self._numbers))
+            self._note_gaps(is_alone=len(chosen) == 1)
+            await asyncio.sleep(random.choice((0, 2, 12)) * random.random())
+        if chosen == [self._roll_back]:
+            await self._require_fence()
+        await self._follow_runbooks()
+        for group in self._strays:
+            group.kill_all()
+        self._strays.clear()
+        if random.random() < 0.5:
+            await self._programs.stop()
+            self._programs.start(with_kafka=not self._is_mixed)
+
+    def _is_noticeable(self, number):
+        """Tell whether the other side has seen a metadata record that a rollback has undone."""
+        others = self._numbers[1:] if number == 0 else [0]
+        seen_s = max(self._back_to_s[each] or self._now_s for each in others)
+        lost_s = self._back_to_s[number]
+        return any(lost_s <= began_s and ended_s <= seen_s for began_s, ended_s in self._calms)
+
+    def _note_gaps(self, *, is_alone):
+        for number in self._rolled_back:
+            # A controller that serves before any shard reaches it takes commits of old positions.
+            if not self._is_noticeable(number) or (number == 0 and not is_alone):
+                self._model.excuse_skips(number)
+
+    async def _require_fence(self):
+        (number,) = self._rolled_back
+        if self._is_noticeable(number):
+            self._note("rollback that must be fenced")
+            await asyncio.sleep(CALM_S)
+            count = self._model.acknowledged_counts[number]
+            self._model.require(not count, "a group that has lost history acknowledges nothing")
+
+    def _go_back(self, number, kept, time_s):
+        self._model.lose(number, kept)
+        self._back_to_s[number] = time_s
+        self._may_recover.add(number)
+
+    async def _roll_back(self, number):
+        saved = self._random.choice(self._saved[number])
+        self._note("rollback", f"of {number} to {saved.time_s:.1f}")
+        self._rolled_back.add(number)
+        await self._bring_back(number, saved, recovers=False)
+
+    async def _recover(self, number):
+        saved = self._random.choice(self._saved[number])
+        self._note("recovery", f"of {number} from {saved.time_s:.1f}")
+        await self._bring_back(number, saved, recovers=True)
+
+    async def _bring_back(self, number, saved, *, recovers):
+        group = self._shards[number]
+        self._go_back(number, saved.kept, saved.time_s)
+        if number == 0:
+            self._controller_source = saved
+        await recoveries.roll_back(group, saved.snapshot, recovers=recovers)
+
+    async def _restore(self, number):
+        if not self._backups:
+            return
+        repository, kept, time_s = self._random.choice(self._backups)
+        self._note("restore", f"of {number} from {time_s:.1f}")
+        name = self._shards[number].names[0]
+        disk = SimulatedDisk()
+        contents = repository.contents(repository.choose(None), number)
+        random = Random(self._random.getrandbits(64))
+        restore(repository, contents, Target(disk, "data", name), random, ignore)
+        saved = Saved(recoveries.alone(name, disk), kept[number], time_s)
+        await self._bring_back(number, saved, recovers=False)
+
+    async def _start_empty(self, number):
+        self._note("empty start", f"of {number}")
+        group = self._shards[number]
+        saved = Saved(recoveries.alone(group.names[0], SimulatedDisk()), {}, 0.001)
+        # An empty controller starts where no client reaches it, and is then recovered.
+        self._programs.is_offline = number == 0
+        await self._bring_back(number, saved, recovers=False)
+        if number == 0:
+            saved = saved._replace(snapshot=recoveries.snapshot(group))
+            await self._bring_back(number, saved, recovers=True)
+        self._programs.is_offline = False
+
+    async def _cut(self, number):
+        other = self._random.choice([each for each in self._numbers if each != number])
+        self._note("cut", f"between {number} and {other}")
+        self._shards.cut(number, other)
+
+    async def _take_down(self, number):
+        self._note("kill", f"of {number}")
+        self._shards[number].kill_all()
+
+    async def _cut_power(self, number):
+        numbers = self._random.choice(([number], self._numbers))
+        self._note("power cut", f"of {numbers}")
+        for each in numbers:
+            group = self._shards[each]
+            for machine in group.machines.values():
+                machine.crash()
+            if self._durability is Durability.OS:
+                synced_s = self._now_s - UNSYNCED_S
+                kept = self._model.kept[each].items()
+                self._model.lose(each, {key: at_s for key, at_s in kept if at_s < synced_s})
+                self._model.excuse_skips(each)
+                recoveries.forget_history(group)
+        for each in numbers:
+            await self._shards[each].restart_all()
+
+    async def _drill(self, number):
+        """Restore a backup beside the cluster, and let a shard of it call the wrong shard 0."""
+        self._note("drill")
+        prefix = f"d{len(self._shards.groups)}s"
+        drill = await restored(self._shards, await back_up(self._shards), prefix=prefix)
+        await recoveries.write(drill, "probe")
+        for group in drill:
+            group.kill_all()
+        stray = drill[max(number, 1)]
+        stray.first_shard = self._shards[0].names
+        await stray.restart_all()
+        self._strays.append(stray)
+        await asyncio.sleep(recoveries.NOTICE_S)
+
+    async def _start_copy(self, number):
+        """Start an old copy of a data shard's disk beside that shard."""
+        number = max(number, 1)
+        saved = self._saved[number][-2].snapshot
+        if len(saved.disks) == 1:
+            self._note("copy", f"of {number}")
+            stray = self._create_stray(number)
+            (machine,) = stray.machines.values()
+            machine.node_id = saved.leader
+            machine.disk = saved.disks[saved.leader].kill()
+            await stray.start()
+            await asyncio.sleep(recoveries.NOTICE_S)
+
+    async def _start_rival(self, number):
+        """Take a shard for lost that is only cut off, and try to replace it."""
+        number = max(number, 1)
+        self._note("rival", f"of {number}")
+        for other in self._numbers:
+            if other != number:
+                self._shards.cut(other, number)
+        await self._create_stray(number).start()
+        await asyncio.sleep(2 * recoveries.NOTICE_S)
+        with suppress(InvalidRequest):
+            await self._replace(number)
+            self._model.require(False, "a group that still answers is not replaced")
+            self._check()
+
+    def _create_stray(self, number):
+        others = beside(self._shards)
+        others.by_number[0] = self._shards[0]
+        stray = others.create(number, names=(f"x{len(others.groups)}",))
+        self._strays.append(stray)
+        return stray
+
+    # --- The operator -----------------------------------------------------------------------------
+
+    async def _follow_runbooks(self):
+        self._shards.heal()
+        await self._shards.restart_all()
+        ends_s = self._now_s + RUNBOOK_S
+        healthy_count = 0
+        while healthy_count < 3 and not self._model.violations:
+            await asyncio.sleep(1)
+            seen = "shard 0 does not answer"
+            with suppress(*FAILURES):
+                seen = await self._take_a_step()
+            healthy_count = 0 if seen else healthy_count + 1
+            self._model.require(self._now_s < ends_s, f"the runbooks end: {seen}")
+        self._may_recover.clear()
+
+    async def _take_a_step(self):
+        """Do what the cluster asks for.  Return what is wrong with it, or ""."""
+        for group in self._shards:
+            # Only a fault brings back a retired group, and the newer one is gone then.
+            if group.leader() and "stop them" in group.leader().log.readiness().problem:
+                await self._run_recover(group.shard)
+        async with self._programs.client() as client:
+            listed = await client.list_shards()
+        problems = "; ".join(each.problem for each in listed if each.problem)
+        try:
+            if not await self._follow(problems):
+                for each in listed:
+                    if each.state == "unaccepted":
+                        await self._replace(each.number)
+                        break
+        except InvalidRequest as error:
+            await self._follow(error.problem)
+            return error.problem
+        is_ready = all(
+            each.log.readiness().is_ready for group in self._shards for each in group.used()
+        )
+        return problems or ("" if is_ready and len(listed) == len(self._numbers) else "not ready")
+
+    async def _follow(self, advice):
+        """Follow the advice to recover a shard, and tell whether there was any."""
+        if told := TOLD_TO_RECOVER.search(advice):
+            await self._run_recover(int(told[1]))
+            return True
+        if "same ids to different partitions" in advice:
+            self._note("conflict of ids")
+            await self._bring_back(0, self._controller_source, recovers=True)
+            return True
+        return False
+
+    async def _run_recover(self, number):
+        self._note("recover", f"of {number}")
+        invariant = f"a group that has lost nothing is not told to recover: shard {number}"
+        self._model.require(number in self._may_recover, invariant)
+        await recoveries.recover(self._shards[number])
+
+    async def _replace(self, number):
+        plan = await recoveries.plan(self._shards, number)
+        if not plan.is_done:
+            self._note("replace", f"{number}: {' '.join(plan.effects)}")
+            await recoveries.plan(self._shards, number, plan.plan_id)
