@@ -10,6 +10,8 @@ metadata records here, from shard 0's checkpoint.  It acknowledges them when it 
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 import msgspec
 
 from distlog.backup.manifest import Manifest, state_key
@@ -17,49 +19,62 @@ from distlog.backup.repository import Contents, Repository
 from distlog.base.object_store.interface import is_damage
 from distlog.base.shard_roles import CONTROLLER
 from distlog.errors import ObjectStoreFailed
-from distlog.state.commands import Entry
+from distlog.state.commands import Entry, RaiseLevel
 from distlog.state.kinds.shards import ApplyMetadata
+from distlog.state.levels import FIRST_LEVEL
 from distlog.state.machine import StateMachine
 from distlog.state.shards.table import MetadataLog, ShardTable
 from distlog.state.tables import METADATA_LOGS
 
 
-def metadata_log_for(
+@dataclass(frozen=True, slots=True)
+class PendingMetadata:
+    """The controller's metadata log for one shard, and the cluster level of its records."""
+
+    log: MetadataLog
+    level: int
+
+
+def pending_metadata(
     repository: Repository, contents: Contents, *, skips_damage: bool
-) -> MetadataLog:
+) -> PendingMetadata:
     """Return shard 0's metadata log for a shard of a backup.  Blocks.  Raises ObjectStoreFailed.
 
     The log is empty if shard 0 cannot be restored from this backup.
     """
     manifest = contents.manifest
     table = ShardTable()
+    level = FIRST_LEVEL
     if contents.shard != CONTROLLER and CONTROLLER in manifest.saved:
         try:
-            table.restore(
-                (), repository.contents(manifest, CONTROLLER).image.sections.get(METADATA_LOGS, ())
-            )
+            image = repository.contents(manifest, CONTROLLER).image
+            table.restore((), image.sections.get(METADATA_LOGS, ()))
+            level = image.level
         except ValueError as error:
             key = state_key(manifest.cluster_id, manifest.saved[CONTROLLER].checkpoint)
             raise repository.damaged(key, str(error)) from None
         except ObjectStoreFailed as error:
             if not (skips_damage and is_damage(error)):
                 raise
-    return table.metadata_logs.get(contents.shard, MetadataLog())
+    return PendingMetadata(table.metadata_logs.get(contents.shard, MetadataLog()), level)
 
 
-def isolate(machine: StateMachine, manifest: Manifest, log: MetadataLog) -> None:
+def isolate(machine: StateMachine, manifest: Manifest, pending: PendingMetadata) -> None:
     """Apply the pending metadata records, and forget all groups.  Does nothing without shards."""
-    _apply_pending(machine, log)
+    _apply_pending(machine, pending)
     for info in list(machine.shards.by_number.values()):
         machine.shards.put(msgspec.structs.replace(info, cluster_id=manifest.name, nodes=()))
 
 
-def _apply_pending(machine: StateMachine, log: MetadataLog) -> None:
+def _apply_pending(machine: StateMachine, pending: PendingMetadata) -> None:
     table = machine.shards
+    log = pending.log
     # A shard with another checksum had stopped applying metadata records before the backup.
     if log.checksum_at(table.applied) != table.checksum:
         return
     for number, (record, _) in enumerate(log.pending, log.truncated + 1):
         if number > table.applied:
-            entry = Entry(machine.now_ms, (ApplyMetadata(number, record),))
+            entry = Entry(
+                machine.now_ms, (RaiseLevel(pending.level), ApplyMetadata(number, record))
+            )
             machine.apply(machine.last_applied_index + 1, machine.last_applied_term, entry)

@@ -19,7 +19,7 @@ from itertools import groupby
 from random import Random
 
 from distlog.backup.download import copy_object, download, keep_downloads, put_checked
-from distlog.backup.isolation import isolate, metadata_log_for
+from distlog.backup.isolation import isolate, pending_metadata
 from distlog.backup.manifest import Manifest, is_complete
 from distlog.backup.repository import Contents, Meter, Progress, Repository
 from distlog.backup.salvage import Salvage
@@ -143,7 +143,7 @@ def restore(
     disk = target.disk
     if not target.skips_damage:
         repository.require_listed(contents)
-    metadata_log = metadata_log_for(repository, contents, skips_damage=target.skips_damage)
+    pending = pending_metadata(repository, contents, skips_damage=target.skips_damage)
     directory = DataDirectory.begin(
         disk, target.path, target.node_id, random, may_repeat=True, shard=contents.shard
     )
@@ -156,7 +156,7 @@ def restore(
         with contextlib.closing(
             StateMachine.open(disk, directory.topics_path, image, journal_first_index=0)
         ) as machine:
-            isolate(machine, contents.manifest, metadata_log)
+            isolate(machine, contents.manifest, pending)
             topics = [each for each in machine.topics() if each.own_partitions]
             local, archived = _divide(contents, target)
             restored = Restored(

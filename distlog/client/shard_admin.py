@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import dataclass
+
+import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client.responses import member_of
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.routing import Routing
+from distlog.client.transport.shards import view_of
 from distlog.client.values import Member
-from distlog.errors import OutcomeUnknown, ShardUnavailable
+from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable
+
+# A node that does not answer within this time counts as gone.
+PROBE_TIMEOUT_S = 3.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,7 +28,7 @@ class ShardSummary:
         number: The value of `--shard` on its nodes.
         cluster_id: The id of the group of nodes that is this shard.
         state: "ok"; "silent" if shard 0 does not hear from it; "stuck" if it applies no metadata of
-            shard 0; "unaccepted" if a group waits for `distlog shard replace`.
+            shard 0, or was rolled back; "unaccepted" if a group waits for `distlog shard replace`.
         problem: Explains any state but "ok".
         leader_id: The node that leads the shard; "" if none is known.
         members: Its nodes, without their progress.
@@ -98,7 +105,25 @@ async def remove_shard(routing: Routing, number: int, deadline: Deadline) -> boo
 async def replace_shard(
     routing: Routing, number: int, plan_id: str, deadline: Deadline
 ) -> log_pb2.ReplaceShardResponse:
-    """Return the plan to replace a shard, or execute the plan that has this id."""
+    """Return the plan to replace a shard, or execute the plan that has this id.
+
+    Raises InvalidRequest while a node of an old group answers.  The controller may be cut off from
+    a group that clients still reach, so this client looks for itself.
+    """
+    plan = await _call_replace(routing, number, "", deadline)
+    if plan.is_done:
+        return plan
+    addresses = dict.fromkeys((*plan.announced_addresses, *routing.addresses))
+    answers = await asyncio.gather(*(_group_at(routing, each) for each in addresses))
+    for address, group in zip(addresses, answers, strict=True):
+        if group.cluster_id in plan.old_cluster_ids:
+            raise _still_runs(address, group)
+    return await _call_replace(routing, number, plan_id, deadline) if plan_id else plan
+
+
+async def _call_replace(
+    routing: Routing, number: int, plan_id: str, deadline: Deadline
+) -> log_pb2.ReplaceShardResponse:
     request = log_pb2.ReplaceShardRequest(number=number, plan_id=plan_id)
     response: log_pb2.ReplaceShardResponse = await retries.write(
         routing,
@@ -106,3 +131,22 @@ async def replace_shard(
         deadline,
     )
     return response
+
+
+async def _group_at(routing: Routing, address: str) -> log_pb2.GetServersResponse:
+    """Return the group of the node at an address, without an id if no node answers."""
+    try:
+        node = routing.node(address)
+        response = await node.log.GetServers(log_pb2.GetServersRequest(), timeout=PROBE_TIMEOUT_S)
+    except grpc.aio.AioRpcError:
+        return log_pb2.GetServersResponse()
+    return view_of(response, response.shard)
+
+
+def _still_runs(address: str, group: log_pb2.GetServersResponse) -> InvalidRequest:
+    names = (f"{each.id} at {address}" for each in group.servers if each.rpc_addr == address)
+    problem = (
+        f"the old group of shard {group.shard} runs on {next(names, address)}, and may still "
+        "acknowledge records: stop its nodes first, or mend its network and keep it"
+    )
+    return InvalidRequest("shard", problem)

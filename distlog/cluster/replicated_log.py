@@ -69,6 +69,7 @@ from distlog.cluster.schemas.decoder import SchemaDecoder
 from distlog.cluster.schemas.job_queue import JobQueue
 from distlog.cluster.schemas.registry import SchemaRegistry
 from distlog.cluster.shards.controller_facts import ControllerFacts
+from distlog.cluster.shards.gate import ShardGate
 from distlog.cluster.shards.links import Links
 from distlog.cluster.shards.shards import Shards
 from distlog.cluster.shards.transactions import ShardTransactions
@@ -136,10 +137,12 @@ class ReplicatedLog:
         )
         self.reads = reads
         capacity = Capacity(attachment, self.clock)
+        gate = ShardGate(settings.shard, attachment, links, self.clock)
         writes = Writes(
             attachment,
             self.clock,
             settings,
+            gate,
             capacity.check_delays,
             capacity.count_delays,
         )
@@ -149,6 +152,7 @@ class ReplicatedLog:
             writes=writes,
             reads=reads,
             links=links,
+            gate=gate,
             clock=self.clock,
             settings=settings,
             shared_settings=host.shared_settings,
@@ -158,8 +162,8 @@ class ReplicatedLog:
             attachment, writes, peers, self.shards, settings.topic_defaults, host.leave
         )
         self.policy = ReplicatedPolicy(writes.execute, reads.confirm, self.admin.by_leader)
-        self.policy.set_closed(self.shards.closed_because)
-        self.shards.changed.append(lambda: self.policy.set_closed(self.shards.closed_because))
+        self._follow_shard_state()
+        self.shards.changed.append(self._follow_shard_state)
         self.users = ReplicatedUsers(writes.execute, reads.confirm)
         self.quotas = ReplicatedQuotas()
         self.groups, self.transactions = self._make_coordinators()
@@ -237,6 +241,10 @@ class ReplicatedLog:
             delegate=lambda command: attachment.replica.delegation.ask(RunCommand(command)),
         )
         return groups, transactions
+
+    def _follow_shard_state(self) -> None:
+        own = self.shards.own
+        self.policy.set_closed(None if own.serves_clients else own.message)
 
     def _controller_term(self) -> int:
         """As `Attachment.leading_term`, for the work that only shard 0 does."""
@@ -326,7 +334,8 @@ class ReplicatedLog:
 
     def ticked(self) -> None:
         """Run the periodic work of all parts."""
-        may_delete = self.is_leader and self.shards.is_accepted
+        self.shards.tick()
+        may_delete = self.is_leader and self.shards.own.deletes_records
         self._trimmer.tick(self._attachment.state, is_leader=may_delete)
         self.read_replicas.tick(self._attachment.replica.raft)
         if self._staleness.tick(self._attachment.replica.raft, self.clock.monotonic()):
@@ -341,10 +350,7 @@ class ReplicatedLog:
         if may_delete:
             self._finished_trimmer.tick(self._attachment.state)
             self.compactor.tick(self._attachment.state)
-        if self._attachment.is_leader:
-            self.shards.meter.tick()
-            if self.shards.is_sharded:
-                self.shards.tick()
+        if self._attachment.is_leader and self.shards.own.serves_clients:
             if self.shards.is_controller:
                 self.groups.tick()
                 self.transactions.tick()
@@ -365,6 +371,7 @@ class ReplicatedLog:
             self.groups.abandon(self._attachment.refusal())
         else:
             self.transactions.elected(self._attachment.replica.raft.term)
+        self.shards.own.update()
         self._role_changed.notify()
 
     async def execute_delegated(self, request: DelegatedWrite) -> int:
@@ -466,10 +473,12 @@ class ReplicatedLog:
         silent shard for dead.  Otherwise it names the last leaders that it knew.
         """
         found = {self.shards.number: self.nodes()}
-        is_lost = self.is_cut_off or self.links.is_silent(0)
-        has_lost_first = is_lost and not self.links.view(CONTROLLER).leader_id
+        is_lost = self.is_cut_off or self.links.is_silent(CONTROLLER)
+        has_lost_controller = is_lost and not self.links.view(CONTROLLER).leader_id
         for shard in self._attachment.state.shards.by_number.keys() - found.keys():
-            view = self.links.last_led_view(shard) if has_lost_first else self.links.view(shard)
+            view = (
+                self.links.last_led_view(shard) if has_lost_controller else self.links.view(shard)
+            )
             members = tuple(
                 KnownNode(
                     node_id=each.node_id,
@@ -517,13 +526,10 @@ class ReplicatedLog:
             waiting_for=self._host.waiting_for(),
             copy=self._host.files_status().get("copy"),
         )
-        closed_because = self.shards.closed_because
-        if closed_because and readiness.is_ready:
-            cause = (
-                (self.links.problem(CONTROLLER) or self.shards.problem)
-                if self.shards.is_data_shard
-                else ""
-            )
-            problem = f"{closed_because}; shard 0: {cause}" if cause else closed_because
-            return Readiness("forming", False, problem)
-        return readiness
+        own = self.shards.own
+        if own.serves_clients or not readiness.is_ready:
+            return readiness
+        problem = own.message
+        if self.shards.is_data_shard and (cause := self.links.problem(CONTROLLER) or own.stall):
+            problem += f"; shard 0: {cause}"
+        return Readiness("forming", False, problem)

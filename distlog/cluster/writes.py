@@ -59,11 +59,21 @@ class NewAppend(NamedTuple):
     expected_offset: int | None = None
 
 
-class ShardRules(Protocol):
-    """The rules that shards add to a command.  cluster/shards/shards.py implements them."""
+class OwnShard(Protocol):
+    """The state of this node's shard."""
 
-    # Why this shard takes no clients, or "".
-    closed_because: str
+    serves_clients: bool
+
+    @property
+    def message(self) -> str:
+        """Why the shard serves no clients."""
+
+
+class ShardRules(Protocol):
+    """The rules that shards add to a command.  cluster/shards/gate.py implements them."""
+
+    @property
+    def own(self) -> OwnShard: ...
 
     def admit(self, command: Command) -> None:
         """Raise unless this shard may propose a command now."""
@@ -83,6 +93,7 @@ class Writes:
         attachment: Attachment,
         clock: LeaderClock,
         settings: ReplicatedLogSettings,
+        shards: ShardRules,
         check_delays: Callable[[Partition, Block], None],
         count_delays: Callable[[Partition, Block], None],
     ) -> None:
@@ -98,8 +109,7 @@ class Writes:
         self._refused_batches = RefusedBatches()
         self._check_delays = check_delays
         self._count_delays = count_delays
-        # None in a cluster without shards.
-        self.shards: ShardRules | None = None
+        self._shards = shards
 
     def attach(self, replica: Replica) -> None:
         """Propose to `replica` from now on."""
@@ -156,9 +166,9 @@ class Writes:
             replica = attachment.attached
             if replica is None or attachment.is_closing or not replica.raft.is_ready_leader:
                 raise attachment.refusal()
-            if self.shards is not None and self.shards.closed_because:
-                # An open stream may have passed the gate before the shard was retired.
-                raise no_leader(self.shards.closed_because)
+            if not self._shards.own.serves_clients:
+                # An open stream may have been admitted before the shard closed.
+                raise no_leader(self._shards.own.message)
             found = replica.state_machine.partition_by_name(partition)
             if type(found) is not Partition:
                 found = attachment.partition(partition)
@@ -272,13 +282,6 @@ class Writes:
         Args:
             key: The key of the metadata records to wait for if `command` itself raises.
         """
-        if self.shards is None:
-            return await self._execute(command)
-        return await self._execute_and_wait(self.shards, command, key)
-
-    async def _execute_and_wait(
-        self, shards: ShardRules, command: Callable[[], Command], key: str
-    ) -> Any:
         version = self._attachment.state.shards.version
 
         def keyed() -> Command:
@@ -292,10 +295,10 @@ class Writes:
             result = await self._execute(keyed)
         except DistlogError as error:
             if key and may_mean_done(error):
-                await shards.settle(key, version)
+                await self._shards.settle(key, version)
             raise
         if key:
-            await shards.settle(key, version)
+            await self._shards.settle(key, version)
         return result
 
     async def _execute(self, command: Callable[[], Command]) -> Any:
@@ -315,8 +318,7 @@ class Writes:
 
         The caller has checked that this node leads.  Raises the errors of `propose_append`.
         """
-        if self.shards is not None:
-            self.shards.admit(command)
+        self._shards.admit(command)
         self._check_journal(self._attachment.replica)
         return self.proposals.submit(command)
 

@@ -390,7 +390,7 @@ def _announce_when_ready(
 
     def ready() -> None:
         nonlocal announced
-        if announced or not log.has_leader or log.policy.closed_because:
+        if announced or not log.has_leader or log.policy.is_closed:
             return
         announced = True
         if announce is None:

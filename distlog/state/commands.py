@@ -32,6 +32,7 @@ from distlog.state.kinds import (
     appends,
     archiving,
     cleaning,
+    fencing,
     finished,
     groups,
     levels,
@@ -52,6 +53,7 @@ from distlog.state.kinds.cleaning import (
     BeginCleaning,
     FinishCleaning,
 )
+from distlog.state.kinds.fencing import Fence, PublishNoOp
 from distlog.state.kinds.finished import TrimFinished, TrimFinishedUpTo
 from distlog.state.kinds.groups import (
     CommitOffsets,
@@ -123,7 +125,7 @@ KINDS: tuple[Kind[Any], ...] = (
          access.need_of_policy, access.check_policy, access.apply_policy,
          delegated_level=1, as_text=access.policy_text, metadata_key=access.metadata_key),
     Kind(8, RaiseLevel, 0, levels.RAISE,
-         always(NOTHING_NEW), accept, levels.apply_raise),
+         always(NOTHING_NEW), accept, levels.apply_raise, carries_metadata=True),
     Kind(9, AddPartitions, topics.FLAG_SHARDS, topics.ADD,
          topics.need_of_add, topics.check_add, topics.apply_add,
          delegated_level=4, takes_ids=True, metadata_key=topics.metadata_key),
@@ -184,7 +186,7 @@ KINDS: tuple[Kind[Any], ...] = (
          always(queues.QUEUES), queues.check_configure, queues.apply_configure, delegated_level=5,
          metadata_key=queues.configure_key),
     Kind(36, StartQueue, queues.FLAG_RESET, queues.START,
-         always(queues.QUEUES), queues.check_start, queues.apply_start),
+         always(queues.QUEUES), queues.check_start, queues.apply_start, carries_metadata=True),
     Kind(37, DeleteQueue, 0, queues.DELETE,
          always(queues.QUEUES), queues.check_exists, queues.apply_delete,
          metadata_key=queues.delete_key),
@@ -221,13 +223,15 @@ KINDS: tuple[Kind[Any], ...] = (
          always(groups.TIMINGS), groups.check_configure, groups.apply_configure, delegated_level=6,
          is_central=True),
     Kind(52, RegisterShards, shards.FLAG_ADDS | shards.FLAG_RESTORED, shards.REGISTER,
-         always(SHARDING), shards.check_register, shards.apply_register, is_central=True),
+         always(SHARDING), shards.check_register, shards.apply_register, is_central=True,
+         carries_metadata=True),
     Kind(53, TruncateMetadata, 0, fixed(TruncateMetadata, "<BQI"),
          always(SHARDING), accept, shards.apply_truncate, is_central=True, frees_space=True,
-         shown_as="ForgetOrders"),
+         shown_as="ForgetOrders", carries_metadata=True),
     Kind(54, ApplyMetadata, 0, shards.APPLY,
          shards.need_of_apply, accept, shards.apply_metadata, frees_space=True,
-         shown_as="Obey", as_text=shards.apply_text, as_json=shards.apply_fields),
+         shown_as="Obey", as_text=shards.apply_text, as_json=shards.apply_fields,
+         carries_metadata=True),
     Kind(56, StartOnShards, queues.FLAG_RESET, queues.ON_SHARDS,
          always(SHARDING), queues.check_on_shards, queues.apply_on_shards,
          metadata_key=queues.configure_key, as_json=queues.on_shards_fields),
@@ -239,17 +243,28 @@ KINDS: tuple[Kind[Any], ...] = (
     Kind(61, ReplaceShards, 0, replacing.REPLACE,
          replacing.need_of_replace, replacing.check_replace, replacing.apply_replace,
          is_central=True, creates_files=True, entry_size_max=cleaning.CLEANED_ENTRY_SIZE_MAX,
-         as_text=replacing.replace_text, as_json=replacing.replace_fields),
+         as_text=replacing.replace_text, as_json=replacing.replace_fields, carries_metadata=True),
     Kind(62, RemoveShard, 0, fixed(RemoveShard, "<B"),
-         always(SHARDING), replacing.check_remove, replacing.apply_remove, is_central=True),
+         always(SHARDING), replacing.check_remove, replacing.apply_remove, is_central=True,
+         carries_metadata=True),
     Kind(63, Retire, 0, replacing.RETIRE,
-         always(SHARDING), accept, replacing.apply_retire, finishes_work=True),
+         always(SHARDING), accept, replacing.apply_retire, finishes_work=True,
+         carries_metadata=True),
+    Kind(67, PublishNoOp, 0, fencing.NO_OP,
+         always(fencing.FENCING), accept, fencing.apply_no_op, is_central=True, frees_space=True,
+         carries_metadata=True),
+    Kind(68, Fence, 0, fencing.FENCE,
+         always(fencing.FENCING), accept, fencing.apply_fence, frees_space=True,
+         carries_metadata=True),
 )
 # fmt: on
 _BY_NUMBER = {each.number: each for each in KINDS}
 _BY_TYPE = {each.type: each for each in KINDS}
 APPEND = _BY_TYPE[Append].number
 ATOMIC = _BY_TYPE[Atomic].number
+_COMMANDS_START = bytes((ENTRY_TYPE_OPAQUE, ENTRY_VERSION, ENTRY_KIND_COMMANDS))
+_METADATA_NUMBERS = frozenset(each.number for each in KINDS if each.carries_metadata)
+_SHARDED_METADATA_NUMBERS = _METADATA_NUMBERS | {each.number for each in KINDS if each.metadata_key}
 
 # The body of an `Atomic`: the number of its parts, which follow it in the entry as commands; then a
 # PREVIOUS_OFFSET for each offset that it commits.
@@ -277,6 +292,20 @@ def stores_records(command: Command) -> bool:
     if isinstance(command, Atomic):
         return bool(command.appends)
     return isinstance(command, Append | SpillAborted) or kind_of(command).creates_files
+
+
+def carries_metadata(payload: bytes, *, is_sharded: bool) -> bool:
+    """Tell whether an entry may publish or apply a metadata record, without decoding it."""
+    if not payload.startswith(_COMMANDS_START):
+        return False
+    numbers = _SHARDED_METADATA_NUMBERS if is_sharded else _METADATA_NUMBERS
+    position = ENTRY_HEADER.size
+    while position + COMMAND_HEADER.size <= len(payload):
+        number, _, _, size = COMMAND_HEADER.unpack_from(payload, position)
+        if number in numbers:
+            return True
+        position += COMMAND_HEADER.size + size
+    return False
 
 
 def encode_entry(commands: Sequence[Command], timestamp_ms: int) -> bytes:

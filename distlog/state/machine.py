@@ -163,6 +163,7 @@ class StateMachine(State):
         self.producers.advance(entry.timestamp_ms)
         self.entry_ms = entry.timestamp_ms
         self._id_count = 0
+        self.command_count += len(entry.commands)
         results: list[Result] = []
         for number, command in enumerate(entry.commands):
             if isinstance(command, Append):

@@ -94,6 +94,8 @@ class State:
         self.appended_batch_count = 0
         self.appended_record_count = 0
         self.appended_size = 0
+        # The same total for all commands.
+        self.command_count = 0
         # The leader's time in the entry that is being applied.
         self.entry_ms = 0
         # The number of the current command within that entry.  Appends do not update it.

@@ -36,9 +36,11 @@ from distlog.state.commands import (
     DeleteOffsets,
     DeleteTopic,
     ExpireGroups,
+    Fence,
     FoldRecords,
     OpenProducer,
     ProducerStamp,
+    PublishNoOp,
     RaiseLevel,
     RegisterSchema,
     RegisterShards,
@@ -296,6 +298,8 @@ def write_level_7(writer: Writer, subject: str) -> None:
     # A new shard gets the whole registry.
     writer.commit(RegisterShards((controller, ShardInfo(1, "data", level=7))))
     writer.commit(ConfigureSchemas(subject, "FULL"))
+    writer.commit(PublishNoOp((1,), 7))
+    writer.commit(Fence("an earlier group"))
 
 
 def write(path: Path, name: str) -> dict[str, Any]:

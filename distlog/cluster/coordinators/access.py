@@ -51,9 +51,10 @@ class ReplicatedPolicy:
         self.began_as_member = False
         # Whether this node hears a leader, but lags too far (staleness.py).
         self.is_stale = False
-        # Why this node's shard must let no client in, or "".  Its rules are missing or obsolete.
+        # Whether this node's shard must let no client in, and why (cluster/shards/states.py).
+        self.is_closed = False
         self.closed_because = ""
-        # Notified on the event loop whenever this node's policy, `is_stale` or `closed_because` may
+        # Notified on the event loop whenever this node's policy, `is_stale` or `is_closed` may
         # have changed, and when the node has first caught up.
         self.changed: Listeners[[]] = Listeners()
 
@@ -79,9 +80,11 @@ class ReplicatedPolicy:
         self.is_stale = is_stale
         self.changed.notify()
 
-    def set_closed(self, because: str) -> None:
-        if because != self.closed_because:
-            self.closed_because = because
+    def set_closed(self, because: str | None) -> None:
+        """Let no client in, for this reason.  None ends that."""
+        if (because or "") != self.closed_because:
+            self.is_closed = because is not None
+            self.closed_because = because or ""
             self.changed.notify()
 
     def attach(self, state: StateMachine, *, has_joined: bool) -> None:

@@ -53,6 +53,7 @@ from distlog.state.configuration import (
     decode_configuration_entry,
 )
 from distlog.state.kinds.cleaning import CLEANED_ENTRY_SIZE_MAX
+from distlog.storage.journal.durability import Durability
 from distlog.storage.journal.journal import Journal, JournalEntry
 
 # The maximum number of replies that wait for an fsync.
@@ -93,6 +94,7 @@ class Raft:
         apply: Callable[[int, int, bytes], Any],
         checkpoint_needed: Callable[[int], None],
         traces: EntryTraces | None = None,
+        needs_sync: Callable[[bytes], bool] = lambda _payload: False,
     ) -> None:
         """Resume from the journal and the restore point.
 
@@ -103,6 +105,7 @@ class Raft:
                 payload.
             checkpoint_needed: Called with the leader's first retained index, repeatedly, while this
                 node needs older entries.
+            needs_sync: Tells by its payload whether an entry is synced even with durability OS.
 
         Raises:
             ConsensusViolated: The journal does not fit the restore point.
@@ -113,6 +116,7 @@ class Raft:
         self._rules = rules
         self._space = space
         self._apply = apply
+        self._needs_sync = needs_sync
         self._traces = traces or EntryTraces()
         # Written by the library's adapter (`Owner`).
         self.term = 0
@@ -407,6 +411,8 @@ class Raft:
             self.journal.roll()
         self.has_rolled = is_roll
         self.journal.append(payload, raft_index, term)
+        if self.journal.durability is Durability.OS and self._needs_sync(payload):
+            self.journal.require_sync()
         self._space.taken(raft_index, payload)
         if payload.startswith(CONFIGURATION_START):
             configuration, _ = decode_configuration_entry(payload, raft_index)

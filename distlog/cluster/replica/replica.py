@@ -54,6 +54,7 @@ from distlog.cluster.replica.stalls import Stalls
 from distlog.cluster.transport.limits import Channel
 from distlog.errors import LeadershipNotTransferred, PeerRefused
 from distlog.state.checkpoint import CheckpointImage
+from distlog.state.commands import carries_metadata
 from distlog.state.configuration import Configuration
 from distlog.state.machine import StateMachine
 from distlog.storage.journal.journal import Journal
@@ -276,7 +277,12 @@ class Replica:
             apply=self._apply,
             checkpoint_needed=interfaces.checkpoint_needed,
             traces=self.traces,
+            needs_sync=self._needs_sync,
         )
+
+    def _needs_sync(self, payload: bytes) -> bool:
+        """Tell whether another shard would take the loss of this entry for a rollback."""
+        return carries_metadata(payload, is_sharded=bool(self.state_machine.shards.by_number))
 
     def _watch_space(self) -> SpaceWatch:
         return SpaceWatch(

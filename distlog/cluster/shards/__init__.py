@@ -5,19 +5,46 @@
                    -- the next metadata records ------->  proposes `ApplyMetadata` for each
 
     shards.py      what the rest of a node knows about the shards: `ReplicatedLog.shards`
+    states.py      the states of a shard, and their rights; own_state.py gathers the facts
+    gate.py        admits commands, and lets them wait for the shards that contacts.py hears
     placement.py   chooses the shards of new partitions
     usage.py       measures a shard's free space and writes, which its polls report
     owners.py      asks other shards about their partitions
     transactions.py, controller_facts.py   serve Kafka's transactions, and its tools
-    trim_limits.py asks shard 0 which finished records the consumer groups still need
-    recovery.py    replaces and removes shards, with registration.py, merging.py and plans.py
+    trim_limits.py asks the controller which finished records the consumer groups still need
+    recovery.py    replaces and removes shards, with registration.py, waiting_groups.py, merging.py
+                   and plans.py
     schema_uploads.py, schema_merging.py   give a new controller the data shards' schemas
     links.py       carries all calls, on the peer port
 
+The states of one Raft group:
+
+    REGISTERING ---- applies its first image --------.
+    VERIFYING ------ its polls match, or 5 s pass ---+--> ACTIVE <--> STALLED
+    RESTORED ------- meets the shards of its backup -+      |           |
+    RECOVERED ------ `distlog shard replace` --------'      |           |
+        ^                                               a poll proves lost history
+        |                                                   |   (also while VERIFYING)
+        '----------- `distlog recover` --------------- DIVERGED
+
+    ACTIVE --------- a node that has just started leads -------> VERIFYING
+    any state ------ `distlog recover`, `distlog restore` -----> RECOVERED, RESTORED
+    any state ------ learns of its replacement or removal -----> RETIRED
+
+A data shard is stalled while it cannot apply metadata.  The controller is stalled while a group
+that it does not list shows it newer metadata.
+
 Invariants:
-- Shard 0 answers a client only after the shards concerned have applied the metadata records.  A
+- A group that has lost a metadata record which the other side has seen fences itself, until
+  `distlog recover`.  Only a registered group's poll is proof, after a read barrier on the side
+  that lacks the record.  Silence never is, and no group fences another.
+- While either side takes writes, a no-op record follows them every 2 s.  So a rollback shows.
+- The controller answers a client only after the shards concerned have applied the metadata.  A
   retry waits, too, also if its answer is "exists" or "not found".
-- A shard whose metadata records differ from its metadata log stops applying metadata records, and
-  goes on serving.
 - No append waits for another shard, except the first of a transaction.
+
+Fencing has three gaps (docs/decisions/0096-a-shard-fences-itself.md):
+- A loss of only the writes since the last no-op record goes unnoticed.
+- A shard that was rolled back serves while it cannot reach the other side.
+- A group that was replaced still acknowledges writes while it reaches no other shard.
 """

@@ -9,8 +9,9 @@ from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.coordinators.group_coordinator import GroupCoordinator
 from distlog.cluster.reads.status import NodeReport
 from distlog.cluster.replica.attachment import Attachment
+from distlog.cluster.shards.gate import RETRY_DELAY_S
 from distlog.cluster.shards.links import Method, Origin
-from distlog.cluster.shards.shards import CATCH_UP_S, RETRY_DELAY_S, Shards
+from distlog.cluster.shards.shards import CATCH_UP_S, Shards
 from distlog.errors import OutcomeUnknown, ShardUnavailable
 from distlog.state.groups.timing import GroupTiming
 

@@ -12,8 +12,19 @@ from distlog.base.throttle import Throttle
 from distlog.cluster.maintenance.job import Job
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.links import Links
-from distlog.cluster.shards.polls import FIRST_FLAGS, POLL, POLL_WAIT_S, Poll, PollReply, own_info
+from distlog.cluster.shards.own_state import OwnState
+from distlog.cluster.shards.polls import (
+    FIRST_FLAGS,
+    POLL,
+    POLL_WAIT_S,
+    Poll,
+    PollReply,
+    has_data,
+    own_info,
+    write_count,
+)
 from distlog.cluster.shards.registration import RegistrationClient
+from distlog.cluster.shards.states import ShardState
 from distlog.cluster.shards.usage import Usage
 from distlog.cluster.writes import Writes
 from distlog.errors import (
@@ -23,8 +34,8 @@ from distlog.errors import (
     StorageFull,
     UpgradeNeeded,
 )
-from distlog.state.commands import ApplyMetadata
-from distlog.state.levels import SHARDING
+from distlog.state.commands import ApplyMetadata, Fence
+from distlog.state.levels import FENCING_LEVEL, SHARDING
 from distlog.state.shards.records import decode_metadata
 
 logger = logging.getLogger("distlog.consensus.shards")
@@ -43,18 +54,19 @@ class MetadataFetcher:
 
     def __init__(
         self,
-        number: int,
         attachment: Attachment,
         writes: Writes,
         links: Links,
         clock: Clock,
         shared_settings: Callable[[], dict[str, str]],
+        own: OwnState,
         registration: RegistrationClient,
         usage: Callable[[], Usage],
     ) -> None:
         self._usage = usage
         self._registration = registration
-        self._number = number
+        self._own = own
+        self._number = own.number
         self._attachment = attachment
         self._writes = writes
         self._links = links
@@ -62,8 +74,6 @@ class MetadataFetcher:
         self._shared_settings = shared_settings
         self._job = Job(clock, interval_s=0.0)
         self._throttle = Throttle(LOG_INTERVAL_S)
-        # Why this leader applies no metadata records although shard 0 answers, or "".
-        self.problem = ""
         # The bytes of all partitions, which take too long to count for each poll.
         self._size = 0
         self._size_due_at = 0.0
@@ -74,7 +84,6 @@ class MetadataFetcher:
 
     def stop(self) -> None:
         self._job.stop()
-        self.problem = ""
 
     async def _run(self) -> None:
         answered_at = self._clock.monotonic()
@@ -95,7 +104,7 @@ class MetadataFetcher:
                 await asyncio.sleep(RETRY_DELAY_S)
             else:
                 answered_at = self._clock.monotonic()
-                self.problem = ""
+                self._own.set_stall(None)
 
     async def _poll_once(self) -> None:
         level = self._attachment.replica.level
@@ -114,9 +123,13 @@ class MetadataFetcher:
             raise InvalidRequest("shard", problem)
         if self._attachment.leading_term() < reply.term_min:
             self._attachment.replica.jump_to(reply.term_min)
+        elif self._own.state is ShardState.DIVERGED:
+            await self._fence(reply)
+            await asyncio.sleep(REFUSED_DELAY_S)
         elif reply.records is None:
-            await self._confirm_difference(poll)
+            await self._judge_difference(poll, reply)
         else:
+            self._own.poll_matched()
             await self._propose(_commands(poll, reply))
 
     def _poll(self) -> Poll:
@@ -126,12 +139,7 @@ class MetadataFetcher:
         if now >= self._size_due_at:
             self._size_due_at = now + POLL_WAIT_S
             self._size = sum(each.size for each in state.partitions())
-        has_data = (
-            state.shards.applied > 0
-            or len(state.topics()) > 1
-            or state.has_access_control
-            or any(each.log.next_offset for each in state.partitions())
-        )
+        is_stalled = self._own.stall is not None and self._own.state is not ShardState.DIVERGED
         settings = self._shared_settings()
         return Poll(
             info=own_info(self._number, replica, self._links),
@@ -139,24 +147,37 @@ class MetadataFetcher:
             applied=state.shards.applied,
             checksum=state.shards.checksum,
             size=self._size,
-            has_data=has_data,
+            has_data=has_data(state),
             settings={flag: text for flag, text in settings.items() if flag in FIRST_FLAGS},
             later_settings={
                 flag: text for flag, text in settings.items() if flag not in FIRST_FLAGS
             },
-            problem=self.problem,
+            problem=self._own.stall or "",
+            state=(ShardState.STALLED if is_stalled else self._own.state).value,
+            write_count=write_count(state),
             usage=self._usage(),
         )
 
-    async def _confirm_difference(self, poll: Poll) -> None:
-        """Raise InvalidRequest, unless the poll was only out of date."""
+    async def _judge_difference(self, poll: Poll, reply: PollReply) -> None:
+        """Fence this group, or raise InvalidRequest, unless the poll was only out of date."""
         await self._attachment.replica.reads.wait()
-        if self._attachment.state.shards.applied == poll.applied:
+        applied = self._attachment.state.shards.applied
+        if applied < reply.seen:
+            self._own.fall_behind()
+            await self._fence(reply)
+        elif applied == poll.applied:
             problem = (
                 f"shard {self._number} has applied other metadata than shard 0 has published, so "
                 "one of the two was rolled back: see `distlog shard list`"
             )
             raise InvalidRequest("shard", problem)
+
+    async def _fence(self, reply: PollReply) -> None:
+        """Replicate the verdict.  Below its level, each leader finds the proof for itself."""
+        state = self._attachment.state
+        own_id = self._attachment.replica.configuration.cluster_id
+        if state.shards.fenced_id != own_id and max(reply.level, state.level) >= FENCING_LEVEL:
+            await self._writes.propose_as_leader(Fence(own_id))
 
     async def _propose(self, commands: list[ApplyMetadata]) -> None:
         """Propose the commands together, and raise the first error."""
@@ -181,7 +202,7 @@ class MetadataFetcher:
             )
 
     def _report(self, problem: str) -> None:
-        self.problem = problem
+        self._own.set_stall(problem)
         if self._throttle.allows(self._clock.monotonic(), problem):
             logger.error(
                 "this shard gets no cluster metadata: see the problem shard=%d problem=%s",

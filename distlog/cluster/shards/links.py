@@ -311,6 +311,16 @@ class Links:
         remote = self._remotes.get(shard)
         return (remote and remote.last_led_view) or self.view(shard)
 
+    def answering(self, shard: int) -> list[str]:
+        """Return the nodes of another shard's registered group to which this node has a link."""
+        remote = self._remotes.get(shard)
+        return [] if remote is None else remote.answering()
+
+    def client_addresses(self) -> list[str]:
+        """Return the last client address that each node of another shard has announced."""
+        views = (remote.view for shard, remote in self._remotes.items() if shard != self._shard)
+        return [node.client_address for view in views for node in view.nodes if node.client_address]
+
     def is_silent(self, shard: int) -> bool:
         """Tell whether this node has lost its links to all nodes of another shard."""
         remote = self._remotes.get(shard)

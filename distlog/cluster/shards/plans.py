@@ -21,6 +21,7 @@ from distlog.cluster.shards.merging import (
     newest_copy,
 )
 from distlog.cluster.shards.schema_merging import MergedSchemas, merge_schemas
+from distlog.cluster.shards.states import RECOVER_FIRST
 from distlog.errors import InvalidRequest, ShardUnavailable
 from distlog.state.access import decode_change
 from distlog.state.ids import index_of, shard_of
@@ -49,10 +50,6 @@ from distlog.state.tables import State
 RETRY_DELAY_S = 0.5
 # The most names in one sentence.  Deleted topics are all named.
 NAME_COUNT_MAX = 100
-RECOVER_FIRST = (
-    "stop the nodes of shard {number}, run `distlog recover` on one of them, start that node, "
-    "and run `distlog shard replace {number}`"
-)
 
 
 class Plan(NamedTuple):
@@ -219,6 +216,8 @@ def _registrant(
 ) -> Registrant:
     """Complete a group's description of itself by comparing the copies of the metadata."""
     registrant = group.registrant
+    if group.request.safe_ends is not None:
+        registrant = replace(registrant, ends=group.request.safe_ends)
     if group.has_other_history(state):
         # Any committed offset may count other records than the group has.
         registrant = replace(registrant, ends=group.request.starts)

@@ -13,7 +13,7 @@ from distlog.cluster.shards.links import Links, Method
 from distlog.cluster.shards.usage import Usage
 from distlog.state.levels import HIGHEST_LEVEL
 from distlog.state.shards.records import Count, ShardInfo
-from distlog.state.tables import TERM_JUMP
+from distlog.state.tables import TERM_JUMP, State
 
 # Shard 0 holds a poll for this long if it has no metadata record.
 POLL_WAIT_S = 2.0
@@ -43,12 +43,15 @@ class Poll(msgspec.Struct, frozen=True):
     has_data: bool
     # Flag -> digest, of the settings that must be the same on all shards.
     settings: dict[str, str]
-    # Why the shard applies no metadata records, or "".
+    # Why the shard applies no metadata, for operators.
     problem: str
     # Shards of 0.5.0 do not send it.
     usage: Usage = Usage()
     # As `settings`, for all other flags.  Shards of 0.5.0 do not send it.
     later_settings: dict[str, str] = {}
+    # The value of its `ShardState`, and its `write_count`.  Shards of 0.5.0 send neither.
+    state: str = ""
+    write_count: Count = 0
 
 
 class PollReply(msgspec.Struct, frozen=True):
@@ -62,6 +65,8 @@ class PollReply(msgspec.Struct, frozen=True):
     founder_id: str = ""
     # The shard gets no metadata records until it has reached this term.
     term_min: Count = 0
+    # The shard has acknowledged this many metadata records.  A shard 0 of 0.5.0 does not send it.
+    seen: Count = 0
 
 
 POLL = Method("Orders", Poll, PollReply)
@@ -81,6 +86,21 @@ def own_info(number: int, replica: Replica, links: Links) -> ShardInfo:
     )
     epoch = replica.raft.term // TERM_JUMP
     return ShardInfo(number, replica.configuration.cluster_id, nodes, level, epoch)
+
+
+def has_data(state: State) -> bool:
+    """Tell whether a group has anything that a new group lacks."""
+    return (
+        state.shards.applied > 0
+        or len(state.topics()) > 1
+        or state.has_access_control
+        or any(each.log.next_offset for each in state.partitions())
+    )
+
+
+def write_count(state: State) -> int:
+    """Count the commands that this node has applied, without those that only carry metadata."""
+    return state.command_count - state.shards.upkeep_count
 
 
 class Progress:

@@ -1,4 +1,4 @@
-"""On the leader of shard 0: collects registration requests, and replaces and removes shards.
+"""On the leader of shard 0: lists, replaces and removes shards.
 
     refused group -- Petition, each second --> plan (plans.py) -> the operator agrees
                   -> one command (state/kinds/replacing.py) -> the group's next poll succeeds
@@ -21,10 +21,11 @@ from distlog.base.runtime import Clock
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.maintenance.job import Job
 from distlog.cluster.replica.attachment import Attachment
+from distlog.cluster.shards.contacts import SILENCE_S, ShardReport
+from distlog.cluster.shards.gate import ShardGate
 from distlog.cluster.shards.links import Links, Origin, ShardView
 from distlog.cluster.shards.merging import WaitingGroup
 from distlog.cluster.shards.plans import (
-    RECOVER_FIRST,
     RETRY_DELAY_S,
     Plan,
     group_text,
@@ -33,27 +34,23 @@ from distlog.cluster.shards.plans import (
     plan_data_shard,
 )
 from distlog.cluster.shards.polls import own_info
-from distlog.cluster.shards.publisher import SILENCE_S, MetadataPublisher, ShardReport
+from distlog.cluster.shards.publisher import MetadataPublisher
 from distlog.cluster.shards.registration import REGISTER, RegistrationClient, RegistrationRequest
+from distlog.cluster.shards.states import RECOVER_FIRST, ShardState, message_of, rule_of
 from distlog.cluster.shards.usage import Usage
 from distlog.cluster.writes import Writes
 from distlog.errors import (
     DistlogError,
     InvalidRequest,
     OutcomeUnknown,
-    Overloaded,
     ShardUnavailable,
 )
 from distlog.state.commands import RemoveShard, ReplaceShards
-from distlog.state.ids import SHARD_COUNT_MAX
-from distlog.state.shards.records import is_backup_name
 from distlog.state.shards.table import replaced_key
+from distlog.state.tables import State
 
 logger = logging.getLogger("distlog.consensus.shards")
 
-# A group that has not repeated its registration request for this long has stopped.
-REQUEST_AGE_MAX_S = 5.0
-REQUEST_COUNT_MAX = 2 * SHARD_COUNT_MAX
 # How long a call waits for an accepted group to apply its metadata records.
 ACCEPTANCE_WAIT_S = 3.0
 # How often a group without polls asks other shards whether it was replaced.
@@ -75,11 +72,20 @@ class ShardStatus(NamedTuple):
     differing_flags: tuple[str, ...] = ()
 
 
+class OldGroups(NamedTuple):
+    """The groups that a plan retires, and where the operator's command may still reach them."""
+
+    cluster_ids: tuple[str, ...] = ()
+    client_addresses: tuple[str, ...] = ()
+
+
 class ReplaceResult(NamedTuple):
     # The group that is the shard, or would become it.
     cluster_id: str
     is_done: bool
     plan: Plan | None
+    # Only with a plan that is not done.
+    old_groups: OldGroups = OldGroups()
 
 
 class ShardRecovery:
@@ -91,6 +97,7 @@ class ShardRecovery:
         writes: Writes,
         links: Links,
         clock: Clock,
+        gate: ShardGate,
         publisher: MetadataPublisher,
         registration: RegistrationClient,
         own_usage: Callable[[], Usage],
@@ -99,12 +106,11 @@ class ShardRecovery:
         self._attachment = attachment
         self._writes = writes
         self._links = links
-        self._clock = clock
+        self._own = gate.own
+        self._contacts = gate.contacts
+        self._waiting = gate.waiting
         self._publisher = publisher
         self._registration = registration
-        # Cluster id -> the time of the group's last registration request, and that registration
-        # request.
-        self._requests: dict[str, tuple[float, RegistrationRequest]] = {}
         self._inquiry = Job(clock, INQUIRY_INTERVAL_S)
         links.serve(REGISTER, self._take_request, is_open=True)
 
@@ -114,7 +120,6 @@ class ShardRecovery:
 
     def stop(self) -> None:
         self._inquiry.stop()
-        self._requests.clear()
 
     async def _inquire(self) -> None:
         for shard in self._shards_to_ask():
@@ -128,102 +133,12 @@ class ShardRecovery:
         table = self._attachment.state.shards
         if table.is_data_shard and self._links.problem(CONTROLLER):
             return sorted(table.by_number.keys() - {CONTROLLER, table.number})
-        reports = self._publisher.reports().items()
+        reports = self._contacts.reports().items()
         return [shard for shard, report in reports if report.is_silent or report.size is None]
 
-    # --- Registration requests -------------------------------------------------------------------
-
     async def _take_request(self, origin: Origin, request: RegistrationRequest) -> None:
-        info = request.group.info
-        is_itself = (info.number, info.cluster_id) == (origin.shard, origin.cluster_id)
-        is_related = self._attachment.state.shards.identity.may_continue(request.identity)
-        has_foreign_data = request.poll.has_data and not request.group.applied
-        if not (info.number != CONTROLLER and is_itself and is_related) or has_foreign_data:
-            raise InvalidRequest("shard", "this group cannot become a shard of this cluster")
-        self._expire()
-        if info.cluster_id not in self._requests and len(self._requests) >= REQUEST_COUNT_MAX:
-            raise Overloaded("groups that wait to become shards", REQUEST_COUNT_MAX)
-        self._requests[info.cluster_id] = self._clock.monotonic(), request
-
-    def _expire(self) -> None:
-        oldest = self._clock.monotonic() - REQUEST_AGE_MAX_S
-        self._requests = {key: each for key, each in self._requests.items() if each[0] >= oldest}
-
-    def _current_requests(self) -> list[RegistrationRequest]:
-        """Return the requests of the groups that nobody knows to be retired, by number."""
-        self._expire()
-        requests = [each for _, each in self._requests.values()]
-        retired = set(self._attachment.state.shards.identity.retired_ids)
-        retired.update(*(each.identity.retired_ids for each in requests))
-        current = [each for each in requests if each.group.info.cluster_id not in retired]
-        return sorted(current, key=lambda each: each.group.info.number)
-
-    def successors(self, number: int) -> list[RegistrationRequest]:
-        """Return the registration requests of the new groups that wait to become a data shard."""
-        table = self._attachment.state.shards
-        return [
-            each
-            for each in self._current_requests()
-            if each.group.info.number == number
-            and each.group.is_new
-            and not table.is_registered(number, each.group.info.cluster_id)
-        ]
-
-    # --- Shard 0 itself --------------------------------------------------------------------------
-
-    @property
-    def is_unaccepted(self) -> bool:
-        """Tell whether this group has yet to become the shard 0 of the shards that it has."""
-        table = self._attachment.state.shards
-        if not table.by_number:
-            # The state is empty, or older than the first shard.
-            return any(each.identity.founder_id for each in self._current_requests())
-        return not table.is_registered(
-            CONTROLLER, self._attachment.replica.configuration.cluster_id
-        )
-
-    @property
-    def _awaited_backup(self) -> str:
-        """The backup that shard 0 was restored from, while no other shard calls; otherwise ""."""
-        own = self._attachment.state.shards.by_number.get(CONTROLLER)
-        if own is None or not is_backup_name(own.cluster_id) or self._current_requests():
-            return ""
-        return own.cluster_id
-
-    @property
-    def frozen_because(self) -> str:
-        """Why shard 0 must not change the cluster metadata, with the remedy; otherwise ""."""
-        if backup := self._awaited_backup:
-            return (
-                f"shard 0 was restored from the backup {backup}, and no other shard has called "
-                "it: start the other shards from that backup. Only if they have kept their data, "
-                "check their --first-shard, and run `distlog shard replace 0`"
-            )
-        if self.is_unaccepted:
-            return (
-                "shard 0 has begun a new history, and other shards may have newer topics and "
-                "rules: run `distlog shard replace 0`"
-            )
-        if self._publisher.is_rolled_back or self._has_lost_shard():
-            return _rolled_back(0)
-        return ""
-
-    def _has_lost_shard(self) -> bool:
-        """Tell whether a group that shard 0 does not list has had later metadata than it knows."""
-        table = self._attachment.state.shards
-        for each in self._current_requests():
-            info = each.group.info
-            if each.group.is_new or table.is_registered(info.number, info.cluster_id):
-                continue
-            registered = table.by_number.get(info.number)
-            # The versions alone cannot tell, because shard 0 may have counted on since.
-            if (
-                registered is None
-                or is_backup_name(registered.cluster_id)
-                or each.version >= table.version
-            ):
-                return True
-        return False
+        self._waiting.add(origin, request)
+        self._own.update()
 
     # --- The commands ----------------------------------------------------------------------------
 
@@ -235,7 +150,8 @@ class ShardRecovery:
         first = ShardStatus(
             0,
             self._attachment.replica.configuration.cluster_id,
-            *self._own_condition(),
+            rule_of(CONTROLLER, self._own.state).listed_as,
+            self._own.message,
             view=self._links.view(CONTROLLER),
             partition_count=counts[0],
             size=sum(each.size for each in state.partitions()),
@@ -251,25 +167,23 @@ class ShardRecovery:
                 size=report.size,
                 usage=report.usage,
                 orders_behind=report.metadata_lag,
-                differing_flags=report.differing_flags,
+                differing_flags=self._differing_flags(number),
             )
-            for number, report in self._publisher.reports().items()
+            for number, report in self._contacts.reports().items()
         ]
         return [first, *further]
 
-    def _own_condition(self) -> tuple[str, str]:
-        if problem := self.frozen_because:
-            needs_command = self.is_unaccepted and not self._awaited_backup
-            return "unaccepted" if needs_command else "stuck", problem
-        return "ok", ""
+    def _differing_flags(self, number: int) -> tuple[str, ...]:
+        poll = self._contacts.of(number).poll
+        return self._publisher.differing_flags(poll) if poll else ()
 
     def _condition(self, number: int, report: ShardReport) -> tuple[str, str]:
-        """Return the state of a data shard, and its problem."""
+        """Return the listed state of a data shard, and its problem."""
         is_led = bool(self._links.view(number).leader_id)
-        callers = [each.group.info.number for each in self._current_requests()]
-        if self.frozen_because and number in callers:
+        callers = [each.group.info.number for each in self._waiting.current()]
+        if not self._own.changes_metadata and number in callers:
             return "stuck", "it waits for `distlog shard replace 0`"
-        if not is_led and (requests := self.successors(number)):
+        if not is_led and (requests := self._waiting.successors(number)):
             names = " and ".join(group_text(each.group.info) for each in requests)
             return "unaccepted", f"{names} would take its place"
         missed = ""
@@ -279,9 +193,10 @@ class ShardRecovery:
             missed += "; it lacks a change of users or rules"
         if report.is_silent or not is_led:
             return "silent", (self._links.problem(number) or "it fetches no metadata") + missed
-        if self._publisher.has_rolled_back(number):
-            return "stuck", _rolled_back(number)
-        return ("stuck", report.problem + missed) if report.problem else ("ok", "")
+        listed_as = rule_of(number, report.state).listed_as
+        if listed_as == "ok":
+            return listed_as, ""
+        return listed_as, message_of(number, report.state, cause=report.problem) + missed
 
     async def remove(self, number: int) -> bool:
         """Remove a shard without partitions, and tell whether it existed."""
@@ -290,7 +205,7 @@ class ShardRecovery:
         if has_existed or number == CONTROLLER:
             await self._writes.execute(lambda: RemoveShard(number))
             logger.info("removed a shard shard=%d", number)
-            await self._publisher.spread()
+            await self._contacts.spread()
         return has_existed
 
     async def replace(self, number: int, plan_id: str) -> ReplaceResult:
@@ -315,7 +230,7 @@ class ShardRecovery:
             cluster_id = (
                 plan.replacement.groups[0].info.cluster_id if number != CONTROLLER else own_id
             )
-            return ReplaceResult(cluster_id, False, plan)
+            return ReplaceResult(cluster_id, False, plan, self._old_groups(plan))
         if plan is not None:
             if plan_id != plan.plan_id:
                 raise InvalidRequest("plan_id", "the plan has changed: run the command again")
@@ -324,21 +239,32 @@ class ShardRecovery:
         table = self._attachment.state.shards
         cluster_id = table.by_number[number].cluster_id if number != CONTROLLER else own_id
         for shard in [number] if number != CONTROLLER else list(table.metadata_logs):
-            await self._publisher.confirm_applied(replaced_key(shard), ACCEPTANCE_WAIT_S)
-        await self._publisher.spread()
+            await self._contacts.confirm_applied(replaced_key(shard), ACCEPTANCE_WAIT_S)
+        await self._contacts.spread()
         return ReplaceResult(cluster_id, True, plan)
+
+    def _old_groups(self, plan: Plan) -> OldGroups:
+        replacement = plan.replacement
+        retired = replacement.expected.retired_ids
+        cluster_ids = [each for each in replacement.identity.retired_ids if each not in retired]
+        addresses = self._links.client_addresses()
+        addresses += [each for request in self._waiting.current() for each in request.addresses]
+        return OldGroups(tuple(cluster_ids), tuple(dict.fromkeys(addresses)))
 
     def _plan_controller(self) -> Plan | None:
         """Return None if this group is shard 0 already."""
         state = self._attachment.state
-        if self.is_unaccepted:
+        if self._own.state in (ShardState.RESTORED, ShardState.RECOVERED):
             info = own_info(CONTROLLER, self._attachment.replica, self._links)
-            return plan_controller(state, info, self._checked(self._current_requests()))
+            groups = self._checked(self._waiting.current())
+            for group in groups:
+                _require_history(state, group)
+            return plan_controller(state, info, groups)
         self._require_sound()
         if not state.shards.by_number:
             problem = "no data shard has called it: check --first-shard on their nodes"
             raise ShardUnavailable(problem, RETRY_DELAY_S, shard=CONTROLLER)
-        for shard, report in self._publisher.reports().items():
+        for shard, report in self._contacts.reports().items():
             # Only a poll shows that shard 0 was not rolled back.
             if report.size is None and not report.is_silent:
                 raise no_group_waits(shard)
@@ -347,20 +273,19 @@ class ShardRecovery:
     def _plan_data_shard(self, number: int) -> Plan | None:
         """Return None if the shard's group runs, and no other group waits."""
         self._require_sound()
-        report = self._publisher.reports().get(number)
+        report = self._contacts.reports().get(number)
         if report is None:
             raise InvalidRequest("shard", f"there is no shard {number}: see `distlog shard list`")
-        leader_id = self._links.view(number).leader_id
-        groups = self._checked(self.successors(number))
+        groups = self._checked(self._waiting.successors(number))
         if not groups:
-            if self._publisher.has_rolled_back(number):
-                raise InvalidRequest("shard", _rolled_back(number))
-            if not leader_id or report.is_silent:
+            if report.is_silent or not self._links.view(number).leader_id:
                 raise no_group_waits(number)
+            if report.state is ShardState.DIVERGED:
+                raise InvalidRequest("shard", message_of(number, report.state))
             return None
-        if leader_id:
+        for node_id in self._links.answering(number):
             problem = (
-                f"the old group of shard {number} runs, led by {leader_id}: stop one of the two"
+                f"the old group of shard {number} runs on {node_id}: stop one of the two groups"
             )
             raise InvalidRequest("shard", problem)
         if not report.is_silent:
@@ -369,8 +294,8 @@ class ShardRecovery:
         return plan_data_shard(self._attachment.state, groups[0])
 
     def _require_sound(self) -> None:
-        if problem := self.frozen_because:
-            raise InvalidRequest("shard", problem)
+        if not self._own.changes_metadata:
+            raise InvalidRequest("shard", self._own.message)
 
     def _checked(self, requests: Sequence[RegistrationRequest]) -> list[WaitingGroup]:
         """Raise unless each shard has one group, whose flags and version fit."""
@@ -388,7 +313,12 @@ class ShardRecovery:
         return [WaitingGroup(each, self._registration.schema_uploads) for each in requests]
 
 
-def _rolled_back(number: int) -> str:
-    return (
-        f"shard {number} was rolled back to an earlier state: {RECOVER_FIRST.format(number=number)}"
-    )
+def _require_history(state: State, group: WaitingGroup) -> None:
+    """Raise InvalidRequest if a running group was rolled back while no controller could tell it."""
+    log = state.shards.metadata_logs.get(group.number)
+    lacks_records = log is not None and group.registrant.applied < log.truncated
+    is_behind = lacks_records and not group.has_other_history(state)
+    is_fenced = group.request.poll.state == ShardState.DIVERGED.value
+    if not group.registrant.is_new and (is_behind or is_fenced):
+        problem = f"shard {group.number} was rolled back to an earlier state, too: "
+        raise InvalidRequest("shard", problem + RECOVER_FIRST.format(number=group.number))

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import zlib
 from contextlib import suppress
+from typing import Annotated
 
 import msgspec
 
@@ -17,18 +18,22 @@ from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.links import Links, Method, Origin
 from distlog.cluster.shards.polls import Poll
 from distlog.cluster.shards.schema_uploads import EncodedRegistry, SchemaUploads
+from distlog.cluster.transport.handshake import VOTER_COUNT_MAX, NameOrNone
 from distlog.cluster.transport.limits import CALL_SIZE_MAX, MIB
 from distlog.cluster.writes import Writes
 from distlog.errors import DistlogError, InvalidRequest
 from distlog.state.commands import Retire
+from distlog.state.ids import SHARD_COUNT_MAX
 from distlog.state.metadata.changes import image_for
 from distlog.state.metadata.replacement import Registrant
 from distlog.state.schemas import SchemaTable
 from distlog.state.shards.records import Change, ClusterIdentity, Count
+from distlog.state.tables import State
 
 logger = logging.getLogger("distlog.consensus.shards")
 
 CALL_TIMEOUT_S = 5.0
+ADDRESS_COUNT_MAX = SHARD_COUNT_MAX * VOTER_COUNT_MAX
 # The metadata must fit the entry of `ReplaceShards`, and compressed, a call.  Both have other
 # parts.
 METADATA_SIZE_MAX = 44 * MIB
@@ -49,8 +54,15 @@ class RegistrationRequest(msgspec.Struct, frozen=True):
     level: Count
     # Partition id -> start offset.
     starts: dict[Count, Count]
+    # Groups of 0.5.0 send none of the other fields.
     # The digest of its copy of the schema registry, which it uploads first; empty without a copy.
     schemas_digest: bytes = b""
+    # Of a new group: partition id -> an offset below which no offset was used twice.
+    safe_ends: dict[Count, Count] | None = None
+    # The shard epoch of its controller.
+    controller_epoch: Count = 0
+    # The client addresses of the other shards' nodes, as far as it knows them.
+    addresses: Annotated[tuple[NameOrNone, ...], msgspec.Meta(max_length=ADDRESS_COUNT_MAX)] = ()
 
     def unpack_metadata(self) -> bytes:
         """Return the encoded changes of the metadata.  Raises InvalidRequest and ValueError."""
@@ -122,6 +134,7 @@ class RegistrationClient:
             self._metadata_number = table.applied
         is_new = not table.is_registered(poll.info.number, poll.info.cluster_id)
         partitions = state.partitions() if is_new else ()
+        controller = table.by_number.get(CONTROLLER)
         rows = state.transactions.open_rows()
         group = Registrant(
             info=poll.info,
@@ -143,7 +156,26 @@ class RegistrationClient:
             level=state.level,
             starts={each.partition_id: each.start_offset for each in state.partitions()},
             schemas_digest=self._schemas.digest,
+            safe_ends=_safe_ends(state) if is_new else None,
+            controller_epoch=controller.epoch if controller else 0,
+            addresses=tuple(self._links.client_addresses()),
         )
+
+
+def _safe_ends(state: State) -> dict[int, int] | None:
+    """Return the ends at the last no-op record; None if the group has never applied one.
+
+    The present ends will not do: after a rollback, the group may have used lost offsets again.
+    """
+    ends = state.shards.ends_at_no_op
+    if ends is None:
+        return None
+    return {
+        each.partition_id: min(
+            max(ends.get(each.partition_id, 0), each.start_offset), each.log.next_offset
+        )
+        for each in state.partitions()
+    }
 
 
 def _pack(changes: tuple[Change, ...]) -> bytes:

@@ -144,6 +144,10 @@ class RemoteShard:
                 endpoint = Endpoint(place, self._network, self._random, self._changed)
                 self._endpoints[address] = endpoint
 
+    def answering(self) -> list[str]:
+        """Return the nodes of the registered group that have a link to this node."""
+        return [each.origin.node_id for _, each in self._reports() if self._is_registered(each)]
+
     @property
     def is_silent(self) -> bool:
         """Whether no node of the registered group has a link to this node."""

@@ -18,8 +18,9 @@ from distlog.cluster.coordinators.transaction_coordinator import HeldBack, Trans
 from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.relay import COUNT_MAX
 from distlog.cluster.replica.attachment import Attachment
+from distlog.cluster.shards.gate import RETRY_DELAY_S
 from distlog.cluster.shards.links import Method, Origin
-from distlog.cluster.shards.shards import RETRY_DELAY_S, Shards
+from distlog.cluster.shards.shards import Shards
 from distlog.cluster.writes import Writes
 from distlog.errors import (
     DistlogError,
@@ -106,10 +107,9 @@ class ShardTransactions:
             raise Overloaded(ABORTED_QUEUE, limit)
 
     async def _join(self, join: Join) -> None:
-        if problem := self._shards.problem:
-            # No copy would arrive, and the transaction could not even abort.  This shard may also
-            # have admitted the producer by outdated rules.
-            raise ShardUnavailable(problem, RETRY_DELAY_S, shard=self._shards.number)
+        # Otherwise no copy would arrive, and the transaction could not even abort.  This shard may
+        # also have admitted the producer by outdated rules.
+        self._shards.require_current()
         if self._join_count >= JOIN_COUNT_MAX:
             raise Overloaded("transactions that wait for shard 0", JOIN_COUNT_MAX)
         self._join_count += 1

@@ -50,4 +50,6 @@ class TrimLimits:
 
     async def _answer(self, _origin: Origin, next_offsets: dict[int, int]) -> dict[int, int]:
         await self._shards.catch_up()
+        # A controller that was rolled back has forgotten some readers.
+        self._shards.require_current()
         return needed_by_groups(self._attachment.state, next_offsets)

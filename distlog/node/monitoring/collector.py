@@ -599,9 +599,10 @@ def _peers(samples: MetricSamples, node: Node) -> None:
 
 def _shards(samples: MetricSamples, log: ReplicatedLog, replica: Replica) -> None:
     shards = log.shards
-    samples.put("shard_accepted", shards.is_accepted)
+    samples.put("shard_accepted", shards.own.deletes_records)
     if shards.is_data_shard and log.is_leader:
-        samples.put("shard_obeying", not shards.problem and not shards.links.problem(CONTROLLER))
+        is_linked = not shards.links.problem(CONTROLLER)
+        samples.put("shard_obeying", shards.own.changes_metadata and is_linked)
     for number, report in shards.reports().items():
         samples.put("shard_silent", report.is_silent, str(number))
         samples.put("shard_orders_behind", report.metadata_lag, str(number))

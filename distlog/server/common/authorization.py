@@ -248,7 +248,7 @@ async def follow_policy(
         may_decide = policy.has_caught_up or (seems_open and is_member)
         authorizer.staleness = STALE if policy.is_stale else policy.closed_because
         authorizer.is_behind = bool(authorizer.staleness) or not may_decide
-        is_guarded = bool(policy.closed_because and authorizer.file)
+        is_guarded = policy.is_closed and bool(authorizer.file)
         authorizer.is_joining = authorizer.is_behind and seems_open and not is_guarded
         authorizer.replace(None if authorizer.file else PolicyEnforcer(policy.current))
 

@@ -50,6 +50,7 @@ from distlog.server.grpc.requests import check_count, check_topic, check_transac
 from distlog.server.grpc.rpc_operations import (
     GROUP_TOPICS,
     LEAVE,
+    LIST_SHARDS,
     LIST_TOPICS,
     OPERATIONS,
     REGISTER_SCHEMA,
@@ -317,8 +318,9 @@ class Calls:
         operation = operation_of(method, request)
         if operation.is_administrative:
             await self._catch_up_for(method)
-        elif method == STATUS and self._gate.authorizer.is_joining:
-            # Operators must see why a node does not join, or is stale.  The response has no topics.
+        elif method in (STATUS, LIST_SHARDS) and self._gate.authorizer.is_joining:
+            # Operators must see why a node does not join, is stale or is fenced.  The responses
+            # have no topics.
             return None
         elif operation.needs_permission and self._gate.authorizer.staleness:
             if operation not in READS:

@@ -109,7 +109,7 @@ class LogService:
         )
         controller = listed.pop(CONTROLLER, log_pb2.ShardServers())
         # A restored or retired group may know an old id, which would outvote shard 0 at a client.
-        is_outdated = shards.is_data_shard and not shards.is_accepted
+        is_outdated = shards.is_data_shard and not shards.own.serves_clients
         response.cluster_id = "" if is_outdated else controller.cluster_id
         del response.servers[:]
         response.servers.extend(controller.servers)

@@ -12,6 +12,7 @@ from distlog.security.operations import Operation
 from distlog.state.queues.settings import DEAD_LETTER_TOPIC
 
 STATUS = "log.v1.Cluster.Status"
+LIST_SHARDS = "log.v1.Cluster.ListShards"
 LEAVE = "log.v1.Cluster.Leave"
 REMOVE_MEMBER = "log.v1.Cluster.RemoveMember"
 LIST_TOPICS = "log.v1.Cluster.ListTopics"
@@ -60,7 +61,7 @@ OPERATIONS: dict[str, Operation] = {
     "log.v1.Cluster.AbortTransaction": Operation.ABORT_TRANSACTION,
     "log.v1.Cluster.RemoveShard": Operation.CHANGE_MEMBERS,
     "log.v1.Cluster.ReplaceShard": Operation.CHANGE_MEMBERS,
-    "log.v1.Cluster.ListShards": Operation.DESCRIBE_CLUSTER,
+    LIST_SHARDS: Operation.DESCRIBE_CLUSTER,
     "log.v1.Cluster.Backup": Operation.BACK_UP,
     "log.v1.Groups.AttendGroup": Operation.SUBSCRIBE,
     "log.v1.Groups.LeaveGroup": Operation.BE_MEMBER,

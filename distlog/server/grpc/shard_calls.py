@@ -47,6 +47,8 @@ class ShardCalls:
             is_done=result.is_done,
             plan_id=result.plan.plan_id if result.plan else "",
             effects=result.plan.effects if result.plan else (),
+            old_cluster_ids=result.old_groups.cluster_ids,
+            announced_addresses=result.old_groups.client_addresses,
         )
 
 

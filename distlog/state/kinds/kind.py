@@ -62,6 +62,9 @@ class Kind(Generic[C]):
     # `apply` gives metadata records to data shards, under this key.  The command is central, too,
     # and its client waits for these metadata records.
     metadata_key: Callable[[State, C], str] | None = None
+    # The command has no such key, but may publish or apply a metadata record, or close its shard.
+    # Shards sync all these commands even with --durability os, so that a power cut fences none.
+    carries_metadata: bool = False
     # A cluster with full disks accepts the command.
     # Otherwise only another program could free space.
     frees_space: bool = False

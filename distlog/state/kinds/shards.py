@@ -18,6 +18,7 @@ from distlog.state.shards.records import (
     CloseCopy,
     ClusterIdentity,
     Image,
+    NoOp,
     OpenCopy,
     Part,
     PutShard,
@@ -118,6 +119,7 @@ class TruncateMetadata(Command):
 
 
 def apply_truncate(state: State, command: TruncateMetadata) -> Done:
+    state.shards.upkeep_count += 1
     log = state.shards.metadata_logs.get(command.shard)
     if log is None or log.checksum_at(command.number) != command.checksum:
         return Done()
@@ -164,6 +166,7 @@ def is_next(state: State, command: ApplyMetadata) -> bool:
 def apply_metadata(state: State, command: ApplyMetadata) -> Done | InvalidRequest:
     """Apply the next metadata record, unless it would hide records.  Ignore any other."""
     table = state.shards
+    table.upkeep_count += 1
     if not is_next(state, command):
         return Done()
     version, record = decode_metadata(command.record)
@@ -178,6 +181,8 @@ def apply_metadata(state: State, command: ApplyMetadata) -> Done | InvalidReques
     match record:
         case Part():
             pass
+        case NoOp():
+            table.ends_at_no_op = _ends_of(state)
         case Image():
             apply_image(state, record)
         case OpenCopy():
@@ -188,6 +193,10 @@ def apply_metadata(state: State, command: ApplyMetadata) -> Done | InvalidReques
             apply_change(state, record)
     table.progressed.notify()
     return Done()
+
+
+def _ends_of(state: State) -> dict[int, int]:
+    return {each.partition_id: end for each in state.partitions() if (end := each.log.next_offset)}
 
 
 def apply_fields(command: ApplyMetadata) -> dict[str, object]:

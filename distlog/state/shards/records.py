@@ -225,7 +225,14 @@ class CloseCopy(Stored, frozen=True, tag=31):
     is_commit: bool
 
 
-MetadataRecord = Change | Image | Part | OpenCopy | CloseCopy
+class NoOp(Stored, frozen=True, tag=42):
+    """Change no metadata.  A side that loses this record has lost the writes before it, too."""
+
+    # Random, so that a controller that was rolled back cannot repeat the checksum.
+    nonce: Count
+
+
+MetadataRecord = Change | Image | Part | OpenCopy | CloseCopy | NoOp
 
 _decoder: msgspec.msgpack.Decoder[tuple[int, MetadataRecord]] = msgspec.msgpack.Decoder(
     tuple[Count, MetadataRecord]

@@ -38,6 +38,7 @@ RIGHTS = "rights"
 QUOTAS = "quotas"
 SHARDS = "shards"
 IDENTITY = "lineage"
+NO_OPS = "no-op"
 
 Row = TypeVar("Row")
 
@@ -147,6 +148,12 @@ class ShardTable:
         self.parts: list[bytes] = []
         # On a data shard: the newest partition that shard 0 has announced.
         self.newest_id = 0
+        # On a data shard: the end of each partition that had records at the last `NoOp`, by id.
+        self.ends_at_no_op: dict[int, int] | None = None
+        # The id of the group that has fenced itself.  A recovered group has another id.
+        self.fenced_id = ""
+        # The commands since this state was opened that only carried metadata.  Not replicated.
+        self.upkeep_count = 0
         # Notified whenever a log changes, or this shard applies a metadata record.
         self.progressed: Listeners[[]] = Listeners()
 
@@ -181,7 +188,7 @@ class ShardTable:
         """Tell all data shards of a change of the cluster metadata.
 
         Args:
-            binding: The shards that must apply the metadata record before a client is answered.
+            awaited_by: The shards that must apply the metadata record before a client is answered.
             is_forced: These shards get the metadata record even if their logs are full.
         """
         if key != SHARDS:
@@ -221,8 +228,8 @@ class ShardTable:
     # --- Checkpoint ------------------------------------------------------------------------------
 
     def capture(self) -> tuple[list[bytes], list[bytes]]:
-        """Return the rows for the checkpoint: one for the table, and one for each log."""
-        if not (self.by_number or self.applied or self.identity.retired_ids):
+        """Return the rows for the checkpoint: those of the table, and one for each log."""
+        if not (self.by_number or self.applied or self.identity.retired_ids or self.fenced_id):
             return [], []
         head = _Head(
             number=self.number,
@@ -236,11 +243,14 @@ class ShardTable:
             identity=self.identity,
         )
         metadata_logs = [msgspec.msgpack.encode(each) for each in self.metadata_logs.items()]
-        return [msgspec.msgpack.encode(head)], metadata_logs
+        rows = [msgspec.msgpack.encode(head)]
+        if self.ends_at_no_op is not None or self.fenced_id:
+            rows.append(msgspec.msgpack.encode(_Fencing(self.ends_at_no_op, self.fenced_id)))
+        return rows, metadata_logs
 
     def restore(self, heads: Sequence[bytes], metadata_logs: Sequence[bytes]) -> None:
         """Fill an empty table from the result of `capture`.  Raises ValueError."""
-        for row in heads:
+        for row in heads[:1]:
             head = decode_stored(row, _Head)
             self.number = head.number
             self.by_number = {each.number: each for each in head.shards}
@@ -251,6 +261,10 @@ class ShardTable:
             self.parts = head.parts
             self.newest_id = head.newest_id
             self.identity = head.identity
+        for row in heads[1:]:
+            fencing = decode_stored(row, _Fencing)
+            self.ends_at_no_op = fencing.ends_at_no_op
+            self.fenced_id = fencing.fenced_id
         self.metadata_logs = dict(
             decode_stored(row, tuple[ShardNumber, MetadataLog]) for row in metadata_logs
         )
@@ -266,6 +280,13 @@ class _Head(Stored, frozen=True):
     parts: list[bytes]
     newest_id: Count
     identity: ClusterIdentity
+
+
+class _Fencing(Stored, frozen=True):
+    """The second row of the table.  Only level 7 has values for it."""
+
+    ends_at_no_op: dict[Count, Count] | None
+    fenced_id: str
 
 
 def own_number(heads: Sequence[bytes]) -> int:

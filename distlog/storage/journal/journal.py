@@ -148,6 +148,8 @@ class Journal:
         # Invariant: every term and vote up to acknowledgeable_sequence is durable.
         self.acknowledgeable_sequence = 0
         self.acknowledgeable_index = 0
+        # The last operation before a call of `require_sync`.
+        self._required_sequence = 0
         # The size of the retained files, including queued operations.
         self.size = 0
         # Bytes that are written but not yet synced.
@@ -322,6 +324,10 @@ class Journal:
         self.first_index = self.first_index or raft_index
         self.last_index = raft_index
 
+    def require_sync(self) -> None:
+        """Make the operations so far acknowledgeable only after a sync, at any durability."""
+        self._required_sequence = self.sequence
+
     def roll(self) -> None:
         """Begin a new file with the next operation, so that `compact` can delete the last file."""
         self._tail = None
@@ -398,7 +404,7 @@ class Journal:
         """Tell whether the queued operations need a sync, and not just a write."""
         return (
             self.durability is Durability.FSYNC
-            or self.vote_sequence > self.durable_sequence
+            or max(self.vote_sequence, self._required_sequence) > self.durable_sequence
             or any(batch.position == 0 for batch in self.queue)
         )
 

@@ -55,6 +55,14 @@ async def roll_back(group, saved, *, recovers=False):
     return await led(group)
 
 
+async def roll_back_unseen(shards, saved):
+    """Roll the controller back while shard 1 cannot reach it, and wait until it serves."""
+    shards.cut(0, 1)
+    log = await roll_back(shards[0], saved)
+    await shards.wait_until(lambda: log.shards.own.serves_clients, "the end of the verification")
+    return log
+
+
 def forget_history(group):
     """Begin to watch a group anew, because Raft's invariants hold only within one history."""
     group.watch = Watch(group.counts, group.failures)
@@ -80,6 +88,14 @@ async def start_empty(shards, number):
 async def plan(shards, number, plan_id=""):
     async with client_of(shards[0]) as client:
         return await replace_shard(routing_of(client), number, plan_id, Deadline(30))
+
+
+async def replace_unseen(shards, number):
+    """Replace a shard whose old group the operator's command cannot reach."""
+    recovery = (await led(shards[0])).shards.recovery
+    found = await recovery.replace(number, "")
+    await recovery.replace(number, found.plan.plan_id)
+    return "\n".join(found.plan.effects)
 
 
 async def replace(shards, number):

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import json
 from collections import defaultdict
 from contextlib import suppress
 
-from distlog.errors import DistlogError, TopicExists, TopicNotFound
+from distlog.errors import DistlogError, SchemaNotFound, TopicExists, TopicNotFound
 from tests.simulation.shards.kafka_client import Kafka
 from tests.simulation.shards.kafka_producer import Producer
 from tests.simulation.shards.python_clients import records_in
@@ -21,7 +22,9 @@ DRAIN_S = 200.0
 
 
 class Programs:
-    def __init__(self, shards, model):
+    def __init__(self, shards, model, *, is_quiet):
+        """is_quiet: no program causes metadata records, which would reveal a rollback too."""
+        self._is_quiet = is_quiet
         self._shards = shards
         self._model = model
         self._random = shards.random
@@ -30,6 +33,7 @@ class Programs:
         # By the name of a short-lived topic: the values that were sent to it.
         self._sent = defaultdict(set)
         self._tasks = []
+        self._has_new_nodes = False
         self._services = {}
         self.is_offline = False
 
@@ -38,10 +42,13 @@ class Programs:
             self._shards[0], lambda: self.is_offline, self._services, timeout_s=timeout_s
         )
 
-    def start(self, *, with_kafka):
-        programs = [self._read, self._work, self._use_topics]
+    def start(self, *, has_new_nodes, with_readers=True):
+        """has_new_nodes: no node runs 0.5.0, so there are transactions and copies of schemas."""
+        self._has_new_nodes = has_new_nodes
+        programs = [self._read, self._work] if with_readers else []
         programs += [lambda shard=each.shard: self._write(shard) for each in self._shards]
-        programs += [self._transact] if with_kafka else []
+        if not self._is_quiet:
+            programs += [self._use_topics, self._transact] if has_new_nodes else [self._use_topics]
         self._tasks = [asyncio.create_task(self._keep_running(each)) for each in programs]
 
     async def stop(self):
@@ -76,6 +83,7 @@ class Programs:
         offset = await client.produce(topic, value, partition=partition)
         record = Written(topic, partition, offset, value)
         self._model.acknowledged(shard, record, loss_count, self._shards.loop.time())
+        return value
 
     async def _use_topics(self):
         """Create a topic and write to it, or delete one."""
@@ -89,13 +97,41 @@ class Programs:
                 await client.create_topic(name, shards=self._random.randrange(len(self._shards)))
             losses = list(self._model.loss_counts)
             (shard,) = (await client.describe_topic(name)).shards
+            schema = await self._register(client, name) if self._has_new_nodes else None
             if losses == self._model.loss_counts:
-                await self._produce(client, name, 0, shard)
+                value = await self._produce(client, name, 0, shard)
+                if schema is not None:
+                    self._model.schemas[value] = schema
+
+    async def _register(self, client, topic):
+        """Register a new version, which is compatible with all others."""
+        field = {"name": f"f{next(self._numbers)}", "type": "long", "default": 0}
+        text = json.dumps({"type": "record", "name": "Row", "fields": [field]})
+        return await client.register_schema(f"{topic}-value", text)
+
+    async def _check_schemas(self, client):
+        for record in self._model.records():
+            if registered := self._model.schemas.get(record.value):
+                text = None
+                with suppress(SchemaNotFound):
+                    text = (await client.get_schema(schema_id=registered.schema_id)).text
+                self._model.require(text == registered.text, f"a record keeps its schema: {record}")
 
     async def _delete(self, client, name):
-        self._model.deleted |= self._sent[name]
+        self.give_up([name])
         with suppress(TopicNotFound):
             await client.delete_topic(name)
+
+    def give_up(self, topics):
+        """Expect none of the records that were sent to these topics so far."""
+        for name in topics:
+            self._model.deleted |= self._sent[name]
+
+    def give_up_lost(self):
+        """Expect no destroyed record of a short-lived topic, even if an old disk brings it back."""
+        kept = {each.value for each in self._model.records()}
+        for name in self._sent.keys() - {TOPIC}:
+            self._model.deleted |= self._sent[name] - kept
 
     async def _transact(self):
         producer = Producer(self._kafka, self._random.choice((1, 2)))
@@ -153,6 +189,7 @@ class Programs:
                 await asyncio.sleep(1)
                 error_code = await Producer(self._kafka, 1).open()
             async with client_of(self._shards[0]) as client:
+                await self._check_schemas(client)
                 await self._pass_excused_offsets(client)
                 await self._read(end="latest")
                 await self._work(until_empty=True)

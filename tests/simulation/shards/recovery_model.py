@@ -35,6 +35,8 @@ class Model:
         self.deleted = set()
         # The values of transactions that nobody has asked to commit.
         self.uncommitted = set()
+        # By value: the schema that was registered for it.
+        self.schemas = {}
         # By reader: the values that it has got.
         self.delivered = defaultdict(set)
         # By shard: the acknowledgements since its last loss.

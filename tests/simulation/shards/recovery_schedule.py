@@ -3,8 +3,9 @@
     calm -> one to three faults -> the runbooks -> calm -> ...
 
 After the runbooks, all shards are active.  Every acknowledged record that no fault or deletion
-destroyed is stored once at its offset, and reaches each reader.  No aborted record is read.  A
-group that has lost history acknowledges nothing, and no other group is fenced or told to recover.
+destroyed is stored once at its offset, reaches each reader, and keeps its schema.  No aborted
+record is read.  A group that has lost history acknowledges nothing, and no other group is fenced or
+told to recover.
 
 The model excuses only the gaps of fencing (distlog/cluster/shards/__init__.py).
 """
@@ -14,12 +15,14 @@ from __future__ import annotations
 import asyncio
 import re
 from collections import Counter
+from collections.abc import Sequence
 from contextlib import suppress
 from random import Random
 from typing import NamedTuple
 
 from distlog.backup.node_stream import NodeFailed
 from distlog.backup.restore import Target, restore
+from distlog.cluster.shards.states import ShardState
 from distlog.errors import InvalidRequest
 from distlog.storage.journal.durability import Durability
 from tests.simulation.backups.instants import ignore
@@ -38,7 +41,23 @@ CALM_S = 7.0
 # With --durability os, a power cut may destroy the records of this last time.
 UNSYNCED_S = 1.5
 RUNBOOK_S = 150.0
+# The methods of `Schedule` that are faults, with their weights.
+FAULTS = {
+    "roll_back": 5,
+    "recover": 2,
+    "cut": 2,
+    "recover_controller": 1,
+    "restore": 1,
+    "start_empty": 1,
+    "cut_power": 1,
+    "take_down": 1,
+    "serve_after_rollback": 1,
+}
+# These faults destroy nothing, and each has an episode of its own.
+STRAYS = ("drill", "start_copy", "start_rival")
 TOLD_TO_RECOVER = re.compile(r"stop the nodes of shard (\d+), run `distlog recover`")
+BECOMES = re.compile(r"Shard (\d+) becomes")
+NAMESAKES = re.compile(r"Of two topics with one name.*: (.*)\.")
 
 
 class Saved(NamedTuple):
@@ -55,22 +74,29 @@ class Backup(NamedTuple):
     time_s: float
 
 
-def run_schedule(seed: int) -> Counter[str]:
-    """Run one schedule, and return its counts.  Raises AssertionError for a violation."""
+def run_schedule(seed: int, only: Sequence[tuple[str, int]] = ()) -> Counter[str]:
+    """Run one schedule, and return its counts.  Raises AssertionError for a violation.
+
+    only: the faults of every episode, each with its shard, on small and quiet shards with slow
+        links.  By default the seed chooses them.
+    """
     random = Random(seed)
-    node_count = random.choice((1, 1, 1, 1, 3))
-    is_lazy = node_count == 1 and random.random() < 0.3
+    node_count = 1 if only else random.choice((1, 1, 1, 1, 1, 3))
+    is_lazy = "cut_power" in dict(only) or (node_count == 1 and random.random() < 0.3)
     durability = Durability.OS if is_lazy else Durability.FSYNC
-    schedule = Schedule(random.choice((2, 2, 3)), durability, is_mixed=random.random() < 0.2)
+    shard_count = 2 if only else random.choice((2, 2, 3))
+    is_mixed = not only and random.random() < 0.2
+    schedule = Schedule(shard_count, durability, only, is_mixed=is_mixed)
     sharded(schedule.run, 0, seed=seed, node_count=node_count, durabilities=(durability,))
     return schedule.counts
 
 
 class Schedule:
-    def __init__(self, shard_count, durability, *, is_mixed):
+    def __init__(self, shard_count, durability, only, *, is_mixed):
         self.counts = Counter()
         self._numbers = range(shard_count)
         self._durability = durability
+        self._only = only
         # Whether some shards still run 0.5.0, so that nothing is fenced.
         self._is_mixed = is_mixed
         self._model = Model(shard_count)
@@ -80,6 +106,8 @@ class Schedule:
         self._calms = []
         # By shard: the time of the state that it went back to in this episode; None if it did not.
         self._back_to_s = [None for _ in self._numbers]
+        # By shard: when it last became another group.
+        self._renewed_at_s = [0.0 for _ in self._numbers]
         # The shards whose present group has lost history, or is new.
         self._may_recover = set()
         # The shards that started from old disks in this episode, without `recover`.
@@ -95,8 +123,10 @@ class Schedule:
         self._shards = shards
         self._random = shards.random
         await self._start()
-        self._programs = Programs(shards, self._model)
-        self._programs.start(with_kafka=not self._is_mixed)
+        shards.call_delay_s = 0.4 if self._only else self._random.choice((0, 0, 0.4))
+        is_quiet = bool(self._only) or self._random.random() < 0.3
+        self._programs = Programs(shards, self._model, is_quiet=is_quiet)
+        self._programs.start(has_new_nodes=not self._is_mixed)
         try:
             for _ in range(EPISODE_COUNT):
                 await self._be_calm()
@@ -138,7 +168,7 @@ class Schedule:
             await client.create_topic(TOPIC, shards=0)
             for count in self._numbers[1:]:
                 await client.add_partitions(
-                    TOPIC, partition_count=count + 1, shards=count, allow_split=True
+                    TOPIC, partition_count=count + 1, shards=count, force=True
                 )
 
     async def _upgrade(self):
@@ -152,8 +182,7 @@ class Schedule:
                 await machine.start()
                 await self._shards.ready()
         self._is_mixed = False
-        await self._programs.stop()
-        self._programs.start(with_kafka=True)
+        await self._restart_programs()
 
     async def _be_calm(self):
         """Take snapshots and backups, before and after a time in which the shards see writes."""
@@ -187,37 +216,50 @@ class Schedule:
         random = self._random
         self._back_to_s = [None for _ in self._numbers]
         self._rolled_back.clear()
-        faults = [self._roll_back] * 4 + [self._recover] * 2 + [self._cut] * 2
-        faults += [self._restore, self._start_empty, self._cut_power, self._take_down]
-        if not self._is_mixed and random.random() < 0.15:
-            chosen = [random.choice((self._drill, self._start_copy, self._start_rival))]
-        else:
-            chosen = random.choices(faults, k=random.choice((1, 1, 2, 3)))
-        for fault in chosen:
-            await fault(random.choice(self._numbers))
-            self._note_gaps(is_alone=len(chosen) == 1)
+        faults = self._only or self._choose_faults()
+        # A reader that is away notices no shorter log.
+        has_readers = random.random() < 0.6
+        if not has_readers:
+            await self._restart_programs(with_readers=False)
+        for name, number in faults:
+            await getattr(self, f"_{name}")(number)
+            self._note_gaps(is_reached=name == "roll_back" and len(faults) == 1)
             await asyncio.sleep(random.choice((0, 2, 12)) * random.random())
-        if chosen == [self._roll_back]:
+        if [name for name, _ in faults] == ["roll_back"]:
             await self._require_fence()
         await self._follow_runbooks()
         for group in self._strays:
             group.kill_all()
         self._strays.clear()
-        if random.random() < 0.5:
-            await self._programs.stop()
-            self._programs.start(with_kafka=not self._is_mixed)
+        if not has_readers or random.random() < 0.5:
+            await self._restart_programs()
+
+    def _choose_faults(self):
+        """Return the name of each fault, with its shard."""
+        random = self._random
+        if not self._is_mixed and random.random() < 0.15:
+            names = [random.choice(STRAYS)]
+        else:
+            names = random.choices(list(FAULTS), FAULTS.values(), k=random.choice((1, 1, 2, 3)))
+        return [(name, random.choice(self._numbers)) for name in names]
+
+    async def _restart_programs(self, *, with_readers=True):
+        await self._programs.stop()
+        self._programs.start(has_new_nodes=not self._is_mixed, with_readers=with_readers)
 
     def _is_noticeable(self, number):
         """Tell whether the other side has seen a metadata record that a rollback has undone."""
-        others = self._numbers[1:] if number == 0 else [0]
-        seen_s = max(self._back_to_s[each] or self._now_s for each in others)
         lost_s = self._back_to_s[number]
+        # Only the poll of a group that the controller lists is proof.
+        listed = [each for each in self._numbers[1:] if self._renewed_at_s[each] < lost_s]
+        others = listed if number == 0 else [0]
+        seen_s = max((self._back_to_s[each] or self._now_s for each in others), default=0)
         return any(lost_s <= began_s and ended_s <= seen_s for began_s, ended_s in self._calms)
 
-    def _note_gaps(self, *, is_alone):
+    def _note_gaps(self, *, is_reached):
         for number in self._rolled_back:
             # A controller that serves before any shard reaches it takes commits of old positions.
-            if not self._is_noticeable(number) or (number == 0 and not is_alone):
+            if not self._is_noticeable(number) or (number == 0 and not is_reached):
                 self._model.excuse_skips(number)
 
     async def _require_fence(self):
@@ -225,6 +267,12 @@ class Schedule:
         if self._is_noticeable(number):
             self._note("rollback that must be fenced")
             await asyncio.sleep(CALM_S)
+            if self._random.random() < 0.5:
+                # The verdict outlasts a restart, after which no poll could repeat the proof.
+                self._isolate(number)
+                self._shards[number].kill_all()
+                await self._shards[number].restart_all()
+                await asyncio.sleep(2 * CALM_S)
             count = self._model.acknowledged_counts[number]
             self._model.require(not count, "a group that has lost history acknowledges nothing")
 
@@ -239,10 +287,23 @@ class Schedule:
         self._rolled_back.add(number)
         await self._bring_back(number, saved, recovers=False)
 
+    async def _serve_after_rollback(self, number):
+        """Roll a shard back while no other shard can tell it, so that it uses offsets again."""
+        self._isolate(number)
+        await self._roll_back(number)
+        await asyncio.sleep(3 * CALM_S)
+
     async def _recover(self, number):
         saved = self._random.choice(self._saved[number])
         self._note("recovery", f"of {number} from {saved.time_s:.1f}")
         await self._bring_back(number, saved, recovers=True)
+
+    async def _recover_controller(self, _number):
+        """Recover the controller from its present disk, as after the loss of its other nodes."""
+        self._note("recovery", "of 0")
+        await self._shards[0].restart_all()
+        self._may_recover.add(0)
+        await recoveries.recover(self._shards[0])
 
     async def _bring_back(self, number, saved, *, recovers):
         group = self._shards[number]
@@ -313,7 +374,10 @@ class Schedule:
         stray.first_shard = self._shards[0].names
         await stray.restart_all()
         self._strays.append(stray)
+        if self._random.random() < 0.5:
+            await self._take_down(stray.shard)
         await asyncio.sleep(recoveries.NOTICE_S)
+        await self._take_a_step()
 
     async def _start_copy(self, number):
         """Start an old copy of a data shard's disk beside that shard."""
@@ -332,15 +396,18 @@ class Schedule:
         """Take a shard for lost that is only cut off, and try to replace it."""
         number = max(number, 1)
         self._note("rival", f"of {number}")
-        for other in self._numbers:
-            if other != number:
-                self._shards.cut(other, number)
+        self._isolate(number)
         await self._create_stray(number).start()
         await asyncio.sleep(2 * recoveries.NOTICE_S)
         with suppress(InvalidRequest):
             await self._replace(number)
             self._model.require(False, "a group that still answers is not replaced")
             self._check()
+
+    def _isolate(self, number):
+        for other in self._numbers:
+            if other != number:
+                self._shards.cut(other, number)
 
     def _create_stray(self, number):
         others = beside(self._shards)
@@ -358,16 +425,24 @@ class Schedule:
         healthy_count = 0
         while healthy_count < 3 and not self._model.violations:
             await asyncio.sleep(1)
-            seen = "shard 0 does not answer"
-            with suppress(*FAILURES):
+            try:
                 seen = await self._take_a_step()
+            except FAILURES as error:
+                seen = repr(error)
             healthy_count = 0 if seen else healthy_count + 1
             self._model.require(self._now_s < ends_s, f"the runbooks end: {seen}")
         self._may_recover.clear()
+        self._programs.give_up_lost()
 
     async def _take_a_step(self):
         """Do what the cluster asks for.  Return what is wrong with it, or ""."""
         for group in self._shards:
+            is_innocent = group.shard not in self._may_recover
+            for machine in filter(lambda each: each.log, group.used()):
+                is_fenced = (
+                    not machine.release and machine.log.shards.own.state is ShardState.DIVERGED
+                )
+                self._model.require(not (is_fenced and is_innocent), "only a loss fences a group")
             # Only a fault brings back a retired group, and the newer one is gone then.
             if group.leader() and "stop them" in group.leader().log.readiness().problem:
                 await self._run_recover(group.shard)
@@ -384,7 +459,9 @@ class Schedule:
             await self._follow(error.problem)
             return error.problem
         is_ready = all(
-            each.log.readiness().is_ready for group in self._shards for each in group.used()
+            each.log and each.log.readiness().is_ready
+            for group in self._shards
+            for each in group.used()
         )
         return problems or ("" if is_ready and len(listed) == len(self._numbers) else "not ready")
 
@@ -409,4 +486,12 @@ class Schedule:
         plan = await recoveries.plan(self._shards, number)
         if not plan.is_done:
             self._note("replace", f"{number}: {' '.join(plan.effects)}")
+            for effect in plan.effects:
+                if renewed := BECOMES.match(effect):
+                    self._renewed_at_s[int(renewed[1])] = self._now_s
+                # A controller that served after its rollback has used a name again.
+                if namesakes := NAMESAKES.match(effect):
+                    self._programs.give_up(namesakes[1].split(", "))
+                if effect.startswith("These schemas are LOST, because another schema has their id"):
+                    self._model.schemas.clear()
             await recoveries.plan(self._shards, number, plan.plan_id)

@@ -193,9 +193,9 @@ async def test_only_one_group_of_the_same_backup_is_accepted(shards):
         group.first_shard = first.names
         await group.start()
         log = await led(group)
-        await shards.wait_until(lambda: log.shards.problem, "a refusal")
-        assert "was restored from" in log.shards.closed_because
-        problem = log.shards.problem
+        await shards.wait_until(lambda: log.shards.own.stall, "a refusal")
+        assert "was restored from" in log.shards.own.message
+        problem = log.shards.own.stall
         group.kill_all()
         return problem
 

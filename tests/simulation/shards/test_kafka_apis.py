@@ -231,7 +231,7 @@ async def test_node_that_has_not_replayed_its_metadata_disowns_no_client(shards)
     node_id = leader_of(shards[1])[0]
     shards[1].kill_all()
     await machine.start()
-    assert machine.log.shards.closed_because
+    assert not machine.log.shards.own.serves_clients
     software = {"client_software_name": "test", "client_software_version": "1"}
     expected = {"cluster_id": known["cluster_id"], "node_id": node_id}
     assert await kafka.code(machine, "ApiVersions", 5, **software, **expected) == 0

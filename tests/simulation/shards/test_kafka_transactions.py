@@ -10,7 +10,7 @@ import pytest
 
 from distlog.cli.admin.transaction import describe_transaction, list_transactions
 from distlog.cluster.shards import link_connection, transactions
-from distlog.cluster.shards.publisher import SILENCE_S
+from distlog.cluster.shards.contacts import SILENCE_S
 from distlog.cluster.shards.transactions import ShardTransactions
 from distlog.errors import OutcomeUnknown, TransactionStateInvalid
 from distlog.server.kafka.wire.error_codes import Code

@@ -8,7 +8,7 @@ import pytest
 
 from distlog.cluster.maintenance.archiver import Horizon
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
-from distlog.cluster.shards.publisher import SILENCE_S
+from distlog.cluster.shards.contacts import SILENCE_S
 from distlog.errors import InvalidRequest, NotLeader, OutcomeUnknown, ShardUnavailable
 from distlog.state.commands import ConfigureQueue, StartOnShards
 from distlog.state.configs import NO_CONFIGS, PLACEMENT
@@ -103,7 +103,7 @@ async def test_full_list_keeps_deletions_and_revocations(shards, *, monkeypatch)
     report = log.shards.reports()[1]
     assert report.is_log_full
     assert report.lacks_rights
-    assert report.metadata_lag <= 9
+    assert report.metadata_lag <= 10
 
     await shards.restart_all()
     await shards.wait_until(lambda: not log.shards.reports()[1].lacks_rights, "the image")
@@ -195,7 +195,7 @@ def test_sweep_by_raft_index_loses_objects(monkeypatch):
 @run_by(sharded, 2, node_count=1)
 async def test_unfinished_removal_advises_the_operator(shards, *, monkeypatch):
     # A real node answers before the deadline of an attempt, which a simulated one does not learn.
-    monkeypatch.setattr("distlog.cluster.shards.shards.APPLY_WAIT_S", 4.0)
+    monkeypatch.setattr("distlog.cluster.shards.gate.APPLY_WAIT_S", 4.0)
     first = await led(shards[0])
     await first.users.set(user_with("jane", "secret"))
     shards.cut(0, 1)

@@ -42,7 +42,7 @@ def run_schedules():
     [
         ("state.kinds.shards.is_next", lambda *_: True, "a copy equals"),
         (
-            "cluster.shards.publisher.MetadataPublisher.confirm_applied",
+            "cluster.shards.contacts.Contacts.confirm_applied",
             lambda *_: asyncio.sleep(0),
             "after a success",
         ),

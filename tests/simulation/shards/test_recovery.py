@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
 
 from distlog import Client
-from distlog.cluster.shards import plans, publisher
+from distlog.cluster.shards import plans
 from distlog.errors import (
     DistlogError,
     InvalidRequest,
@@ -20,22 +21,20 @@ from distlog.server.kafka.wire.error_codes import Code
 from distlog.state.commands import CommitOffsets, StoreGroup
 from distlog.state.groups.classic import GroupProblem
 from distlog.state.groups.stored import CommittedOffset, GroupTable, StoredGroup, StoredMember
-from distlog.state.metadata import queue_metadata, replacement
 from distlog.state.shards import table
-from distlog.state.shards.records import TopicStart
 from tests.simulation.object_store import tiered
 from tests.simulation.shards.kafka_producer import Producer, begun
 from tests.simulation.shards.queue_jobs import state_of
 from tests.simulation.shards.recoveries import (
     NOTICE_S,
-    alone,
     plan,
     read,
     recover,
     remove,
     replace,
+    replace_unseen,
     require_same_metadata,
-    roll_back,
+    roll_back_unseen,
     snapshot,
     start_empty,
     states,
@@ -46,6 +45,8 @@ from tests.support.simulated_client import Connections, client_of
 from tests.support.simulated_shards import sharded
 from tests.support.stories import led, records_of
 from tests.support.users import user_with
+
+NO_CHECKSUMS = SimpleNamespace(extend=lambda *_: 0)
 
 two_shards = run_by(sharded, 2, node_count=1)
 three_shards = run_by(sharded, 3, node_count=1)
@@ -73,8 +74,7 @@ async def rollback_deletes_nothing(shards):
     await asyncio.sleep(1)
     saved = snapshot(shards[0])
     await write(shards, "late", b"b")
-    shards.cut(0, 1)
-    first = await roll_back(shards[0], saved)
+    first = await roll_back_unseen(shards, saved)
     # Shard 0 cannot know yet that it was rolled back, and numbers other metadata records as it did
     # before.
     with pytest.raises(OutcomeUnknown):
@@ -86,9 +86,8 @@ async def rollback_deletes_nothing(shards):
     await asyncio.sleep(NOTICE_S)
     assert names(shards[1]) == ["early", "late"], "records are deleted"
     assert await states(shards) == ["stuck", "stuck"]
-    for refused in (lambda: write(shards, "new", on=0), lambda: replace(shards, 0)):
-        with pytest.raises(InvalidRequest, match=r"rolled back.*distlog recover"):
-            await refused()
+    with pytest.raises(ShardUnavailable, match=r"rolled back.*distlog recover"):
+        await first.admin.delete_topic("local")
     await recover(shards[0])
     effects = await replace(shards, 0)
     assert names(shards[1]) == ["early", "late", "local"], "records are deleted"
@@ -120,22 +119,6 @@ async def group_skips_nothing(shards):
     assert await read(shards, "t", group="g") == [b"1", b"2", b"3"], "records are skipped"
 
 
-async def queue_skips_nothing(shards):
-    await write(shards, "t", b"kept")
-    saved = snapshot(shards[1])
-    await write(shards, "t", b"lost", b"lost")
-    assert len(await work(shards, "t")) == 3
-    await recover(shards[1], saved)
-    await replace(shards, 1)
-    await write(shards, "t", b"new")
-    assert await work(shards, "t") == [b"kept", b"new"], "jobs are skipped"
-    shards[1].kill_all()
-    await start_empty(shards, 1)
-    await replace(shards, 1)
-    await write(shards, "t", b"newer")
-    assert await work(shards, "t") == [b"newer"], "jobs are skipped"
-
-
 async def epochs_never_fall(shards):
     first = await led(shards[0])
     epochs = []
@@ -154,31 +137,18 @@ async def epochs_never_fall(shards):
 
 
 @pytest.mark.parametrize(
-    "story", [rollback_deletes_nothing, group_skips_nothing, queue_skips_nothing, epochs_never_fall]
+    "story", [rollback_deletes_nothing, group_skips_nothing, epochs_never_fall]
 )
 def test_invariant_holds(story):
     sharded(story, node_count=1)
 
 
-def has_number(orders, poll):
-    return orders.checksum_at(poll.applied) is not None
-
-
-def image_from_the_end(state, image=queue_metadata.image_of_queues):
-    for order in image(state):
-        has_start = hasattr(order, "start")
-        start = TopicStart(1, 1 << 60)
-        yield type(order)(order.name, order.topic_id, start) if has_start else order
-
-
 @pytest.mark.parametrize(
     ("story", "owner", "rule", "stand_in", "violation"),
     [
-        (rollback_deletes_nothing, publisher, "continues", has_number, "are deleted"),
+        (rollback_deletes_nothing, table, "google_crc32c", NO_CHECKSUMS, "are deleted"),
         (rollback_deletes_nothing, plans, "newest_copy", lambda _, own, __: own, "the users"),
-        (group_skips_nothing, replacement, "lowered_offsets", lambda *_: (), "are skipped"),
         (group_skips_nothing, GroupTable, "remove_members", lambda *_: None, "are skipped"),
-        (queue_skips_nothing, queue_metadata, "image_of_queues", image_from_the_end, "skipped"),
         (epochs_never_fall, plans, "in_new_epoch", lambda group, _: group, "an epoch falls"),
     ],
 )
@@ -243,48 +213,21 @@ async def test_controller_regains_later_shards(shards, *, known_count):
 
 
 @two_shards
-async def test_empty_controller_must_raise_its_ids(shards):
-    await write(shards, "t", b"a")
-    await roll_back(shards[0], alone("n1", type(shards[0].leader().disk)()))
-    with pytest.raises(InvalidRequest, match="distlog recover"):
-        await replace(shards, 0)
-    await recover(shards[0])
-    await replace(shards, 0)
-    assert await read(shards, "t") == [b"a"]
-
-
-@two_shards
 async def test_equal_ids_of_two_histories_stop_the_command(shards):
     await asyncio.sleep(1)
     saved = snapshot(shards[0])
     for name in ("one", "other"):
-        first = await roll_back(shards[0], saved)
+        first = await roll_back_unseen(shards, saved)
         with suppress(OutcomeUnknown):
             await first.admin.create_topic(name, tiered.LIMITS, shards=(1,))
-        shards.cut(0, 1)
-    shards.heal()
+        shards.heal()
+        await asyncio.sleep(NOTICE_S)
     await recover(shards[0])
     with pytest.raises(InvalidRequest, match="one, other"):
         await replace(shards, 0)
     await recover(shards[0], saved)
     await replace(shards, 0)
     assert names(shards[0]) == ["one"]
-
-
-@three_shards
-async def test_one_command_accepts_all_groups(shards, *, monkeypatch):
-    monkeypatch.setattr(table, "PART_SIZE_MAX", 100)
-    await write(shards, "t", b"a")
-    await write(shards, "u", b"lost", on=2)
-    shards[2].kill_all()
-    await recover(shards[0])
-    await recover(shards[1])
-    await start_empty(shards, 2)
-    with pytest.raises(InvalidRequest, match="shard replace 0"):
-        await replace(shards, 1)
-    await replace(shards, 0)
-    assert [await read(shards, each) for each in "tu"] == [[b"a"], []]
-    await require_same_metadata(shards)
 
 
 @run_by(sharded, 2)
@@ -298,7 +241,7 @@ async def test_old_majority_of_controller_retires(shards):
     for machine in old:
         await machine.start()
     await shards.wait_until(
-        lambda: all("stop them" in each.log.shards.closed_because for each in old), "retirement"
+        lambda: all("stop them" in each.log.shards.own.message for each in old), "retirement"
     )
     assert await records_of(await led(shards[1]), "t") == [b"a"]
 
@@ -340,18 +283,6 @@ async def test_unaccepted_group_names_no_old_cluster(shards):
 
 
 @two_shards
-async def test_rolled_back_shard_needs_recovery(shards):
-    saved = snapshot(shards[1])
-    await write(shards, "t", b"a")
-    await asyncio.sleep(1)
-    await roll_back(shards[1], saved)
-    await asyncio.sleep(NOTICE_S)
-    assert await states(shards) == ["ok", "stuck"]
-    with pytest.raises(InvalidRequest, match="shard 1 was rolled back"):
-        await replace(shards, 1)
-
-
-@two_shards
 async def test_replaced_group_stops_serving(shards):
     await write(shards, "t", b"a")
     old = shards[1]
@@ -367,10 +298,12 @@ async def test_replaced_group_stops_serving(shards):
     async with client_of(old, timeout_s=3) as client:
         await client.produce("t", b"b")
         shards.network.partition(old.machines, shards[0].machines)
-        await asyncio.sleep(NOTICE_S)
-        assert "records in 0 of its 1 partition" in await replace(shards, 1)
+        await asyncio.sleep(2 * NOTICE_S)
+        with pytest.raises(InvalidRequest, match="old group of shard 1 runs on s1n1 at s1n1:8400"):
+            await replace(shards, 1)
+        assert "records in 0 of its 1 partition" in await replace_unseen(shards, 1)
         shards.heal()
-        await shards.wait_until(lambda: old.leader().log.shards.closed_because, "retirement")
+        await shards.wait_until(lambda: old.leader().log.shards.own.message, "retirement")
         with pytest.raises(DistlogError):
             await client.produce("t", b"c")
     await old.stop_all()

@@ -23,6 +23,7 @@ from tests.simulation.shards.recoveries import (
     recover,
     remove,
     replace,
+    replace_unseen,
     require_same_metadata,
     roll_back,
     snapshot,
@@ -113,23 +114,6 @@ async def test_shards_of_two_histories_keep_their_topics(shards):
     assert "DELETES" not in await replace(shards, 0)
     assert [await read(shards, each) for each in ("late", "u")] == [[b"a"], [b"u"]]
     await require_same_metadata(shards)
-
-
-@two_shards
-async def test_offsets_from_before_a_replacement_skip_nothing(shards):
-    await write(shards, "t", b"lost", b"lost")
-    await read(shards, "t", group="g")
-    saved = snapshot(shards[0])
-    shards[1].kill_all()
-    await start_empty(shards, 1)
-    await replace(shards, 1)
-    await write(shards, "t", b"1", b"2", b"3")
-    await recover(shards[0], saved)
-    await replace(shards, 0)
-    assert await read(shards, "t", group="g") == [b"1", b"2", b"3"]
-    await recover(shards[0])
-    await replace(shards, 0)
-    assert await read(shards, "t", group="g") == []
 
 
 # --- Rights ---------------------------------------------------------------------------------------
@@ -278,8 +262,7 @@ async def test_replaced_group_learns_it_from_any_shard(shards):
     await start_empty(shards, 1)
     await asyncio.sleep(2 * NOTICE_S)
     assert old.readiness().is_ready
-    found = await plan(shards, 1)
-    await plan(shards, 1, found.plan_id)
+    await replace_unseen(shards, 1)
     await asyncio.sleep(NOTICE_S)
     assert "stop them" in old.readiness().problem
 

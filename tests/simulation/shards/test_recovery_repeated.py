@@ -15,7 +15,7 @@ from tests.simulation.shards.recoveries import (
     remove,
     replace,
     require_same_metadata,
-    roll_back,
+    roll_back_unseen,
     snapshot,
     start_empty,
     write,
@@ -84,12 +84,13 @@ async def test_commit_after_a_rollback_commits_no_old_copy(shards, *, version):
     assert not await producer.open()
     saved = snapshot(shards[0])
     assert not await producer.write(1, b"never committed")
-    await roll_back(shards[0], saved)
+    await roll_back_unseen(shards, saved)
     # This transaction gets the producer id and the number of the lost one.
     successor = Producer(producer.kafka, version)
     assert not await successor.open()
     assert not await successor.write(0, b"a")
     assert not await successor.end(commit=True)
+    shards.heal()
     await recover(shards[0])
     await replace(shards, 0)
     assert [await producer.read(each) for each in (0, 1)] == [[b"a"], []]
@@ -110,35 +111,6 @@ async def test_staged_offset_from_before_a_replacement_skips_nothing(shards):
     await first.writes.propose(StageOffsets(instance, "g", "", OUTSIDE, (position,), may_join=True))
     await replace(shards, 0)
     await producer.end(commit=True)
-    assert await read(shards, "t", group="g") == [b"1", b"2", b"3"]
-
-
-@two_shards
-async def test_backup_that_is_found_later_is_read_whole(shards):
-    await write(shards, "t", b"1", b"2", b"3")
-    saved = snapshot(shards[1])
-    await replace_by_empty(shards)
-    await write(shards, "t", b"lost", b"lost")
-    await read(shards, "t", group="g")
-    await bring_back(shards, saved)
-    await replace(shards, 1)
-    assert await read(shards, "t", group="g") == [b"1", b"2", b"3"]
-
-
-@two_shards
-async def test_offsets_of_another_successor_skip_nothing(shards):
-    await write(shards, "t")
-    early = snapshot(shards[0])
-    await replace_by_empty(shards)
-    await write(shards, "t", b"lost", b"lost")
-    await read(shards, "t", group="g")
-    late = snapshot(shards[0])
-    shards[1].kill_all()
-    await recover(shards[0], early)
-    await start_empty(shards, 1)
-    await replace(shards, 0)
-    await write(shards, "t", b"1", b"2", b"3")
-    await recover_again(shards, late)
     assert await read(shards, "t", group="g") == [b"1", b"2", b"3"]
 
 

@@ -97,7 +97,7 @@ def upgrade(monkeypatch):
 @three_shards
 async def test_registration_waits_only_for_the_shards_of_its_topic(shards, *, monkeypatch):
     # A simulated call does not tell the node its deadline.
-    monkeypatch.setattr("distlog.cluster.shards.shards.APPLY_WAIT_S", 2.0)
+    monkeypatch.setattr("distlog.cluster.shards.gate.APPLY_WAIT_S", 2.0)
     for number in range(3):
         await write(shards, f"on{number}", on=number)
     await settled(shards)

@@ -1361,16 +1361,20 @@ class ReplaceShardRequest(_message.Message):
     def __init__(self, number: _Optional[int] = ..., plan_id: _Optional[str] = ...) -> None: ...
 
 class ReplaceShardResponse(_message.Message):
-    __slots__ = ("cluster_id", "is_done", "plan_id", "effects")
+    __slots__ = ("cluster_id", "is_done", "plan_id", "effects", "old_cluster_ids", "announced_addresses")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     IS_DONE_FIELD_NUMBER: _ClassVar[int]
     PLAN_ID_FIELD_NUMBER: _ClassVar[int]
     EFFECTS_FIELD_NUMBER: _ClassVar[int]
+    OLD_CLUSTER_IDS_FIELD_NUMBER: _ClassVar[int]
+    ANNOUNCED_ADDRESSES_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     is_done: bool
     plan_id: str
     effects: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, cluster_id: _Optional[str] = ..., is_done: _Optional[bool] = ..., plan_id: _Optional[str] = ..., effects: _Optional[_Iterable[str]] = ...) -> None: ...
+    old_cluster_ids: _containers.RepeatedScalarFieldContainer[str]
+    announced_addresses: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, cluster_id: _Optional[str] = ..., is_done: _Optional[bool] = ..., plan_id: _Optional[str] = ..., effects: _Optional[_Iterable[str]] = ..., old_cluster_ids: _Optional[_Iterable[str]] = ..., announced_addresses: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class BackupRequest(_message.Message):
     __slots__ = ("step", "segment", "position", "skipped", "keeps_open", "reports_damage", "as_is", "shard")

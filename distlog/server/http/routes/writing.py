@@ -256,8 +256,8 @@ class WriteRoutes:
             # A new leader may not have applied the newest rules and topics yet.
             await confirm(self._log, limits.read_timeout_s)
         shards = self._log.shards
-        if shards.closed_because:
-            raise ShardUnavailable(shards.closed_because, RETRY_DELAY_S, shards.number)
+        if not shards.own.serves_clients:
+            raise ShardUnavailable(shards.own.message, RETRY_DELAY_S, shards.number)
         if shards.is_data_shard and self._is_outdated(request.topic, call):
             await shards.catch_up()
         access = self._gateway.access(caller, call.method, Operation.WRITE_RECORDS)

@@ -41,8 +41,8 @@ async def describe_cluster(
         return DescribeClusterResponse(
             error_code=request.note(code), error_message=ONLY_BROKERS, cluster_id=""
         )
-    if context.log.shards.closed_because:
-        return hang_up(context, request, context.log.shards.closed_because)
+    if not context.log.shards.own.serves_clients:
+        return hang_up(context, request, context.log.shards.own.message)
     shards = all_brokers(context, request.caller.listener)
     if is_dead_end(context, shards):
         return hang_up(context, request, NO_WAY_OUT)

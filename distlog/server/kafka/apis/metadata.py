@@ -50,9 +50,9 @@ AIOKAFKA_VERSION_MAX = 5
 async def metadata(
     context: KafkaContext, request: Request, body: MetadataRequest
 ) -> MetadataResponse | Parts:
-    if context.log.shards.closed_because:
+    if not context.log.shards.own.serves_clients:
         # This node would name the wrong cluster and brokers.
-        return hang_up(context, request, context.log.shards.closed_because)
+        return hang_up(context, request, context.log.shards.own.message)
     await _meet_peers(context)
     may_lack_topics = _may_lack_topics(context, request)
     # Version 0 has no null: an empty list means all topics.

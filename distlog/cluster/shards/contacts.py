@@ -1,0 +1,233 @@
+"""On the controller's leader: remembers the polls of the data shards, and waits for them."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from distlog.base.runtime import Clock
+from distlog.cluster.replica.attachment import Attachment
+from distlog.cluster.shards.links import Links
+from distlog.cluster.shards.polls import POLL_WAIT_S, Poll, Progress
+from distlog.cluster.shards.states import ShardState
+from distlog.cluster.shards.usage import Usage
+from distlog.errors import OutcomeUnknown
+from distlog.state.shards.table import RIGHTS, MetadataLog
+
+# A shard that has not polled for this long is silent.
+SILENCE_S = 10.0
+# A shard counts as in step for this long after a poll that its metadata log continues.
+IN_STEP_S = 2 * POLL_WAIT_S
+# How long a change waits for the shards that it does not concern.
+SPREAD_WAIT_S = 1.0
+
+
+class ShardReport(NamedTuple):
+    """A data shard, as the controller's leader knows it."""
+
+    # The state in its last poll.
+    state: ShardState
+    # The cause, if it is stalled.
+    problem: str
+    metadata_lag: int
+    is_silent: bool
+    # The bytes of its partitions; None until it has reported them to this leader.
+    size: int | None
+    usage: Usage
+    is_log_full: bool
+    # Whether a change of users or rules has not reached the shard.
+    lacks_rights: bool
+
+
+@dataclass(slots=True)
+class Contact:
+    """This leader's memory of the polls for one metadata log."""
+
+    log: MetadataLog
+    heard_at: float
+    # A lower bound of the metadata records that the shard has applied.
+    applied: int
+    # The newest poll, and the state that it shows.
+    poll: Poll | None = None
+    state: ShardState = ShardState.ACTIVE
+    # The time of the last poll that the log continued.
+    in_step_at: float = -math.inf
+    # Whether the shard has applied a metadata record that the log has never had.
+    is_ahead: bool = False
+    # The writes on both sides that the last no-op has followed, and when the next one may come.
+    covered_writes: tuple[int, ...] = ()
+    no_op_due_at: float = 0.0
+
+
+class Contacts:
+    """The data shards' progress.  It is empty unless this node leads the controller."""
+
+    def __init__(self, attachment: Attachment, links: Links, clock: Clock) -> None:
+        self._attachment = attachment
+        self._links = links
+        self._clock = clock
+        self._by_shard: dict[int, Contact] = {}
+        self.progress = Progress()
+
+    def clear(self) -> None:
+        """Forget the polls, because this node no longer leads."""
+        self._by_shard.clear()
+        self.progress.notify()
+
+    @property
+    def _logs(self) -> dict[int, MetadataLog]:
+        return self._attachment.state.shards.metadata_logs
+
+    def of(self, shard: int) -> Contact:
+        log = self._logs[shard]
+        contact = self._by_shard.get(shard)
+        # The acknowledgements of an earlier group do not count for the log of its successor.
+        if contact is None or contact.log is not log:
+            contact = Contact(log, self._clock.monotonic(), log.truncated)
+            self._by_shard[shard] = contact
+        return contact
+
+    def all(self) -> dict[int, Contact]:
+        """Return the contact of each data shard, by number."""
+        if not self._attachment.is_leader:
+            return {}
+        return {shard: self.of(shard) for shard in sorted(self._logs)}
+
+    def note(self, shard: int, poll: Poll) -> None:
+        """Note a poll of a shard's registered group."""
+        contact = self.of(shard)
+        if self._is_copy(shard, poll):
+            return
+        contact.heard_at = self._clock.monotonic()
+        state = reported_state(contact.log, poll)
+        # A shard that was rolled back has a lower term, and must still be heard.
+        is_deposed = contact.poll is not None and poll.term < contact.poll.term
+        if not is_deposed or state is not ShardState.ACTIVE:
+            contact.poll = poll
+            contact.state = state
+        if continues(contact.log, poll):
+            contact.in_step_at = contact.heard_at
+            if poll.applied > contact.applied:
+                contact.applied = poll.applied
+                self.progress.notify()
+
+    def _is_copy(self, shard: int, poll: Poll) -> bool:
+        """Tell whether a poll comes from an old copy of a shard that runs, or is only late."""
+        return self.is_in_step(shard) and not continues(self._logs[shard], poll)
+
+    # --- Facts -----------------------------------------------------------------------------------
+
+    def is_in_step(self, shard: int) -> bool:
+        """Tell whether the registered group of a shard polls, and its metadata log continues it."""
+        if shard not in self._logs:
+            return False
+        return self._clock.monotonic() - self.of(shard).in_step_at < IN_STEP_S
+
+    @property
+    def are_all_in_step(self) -> bool:
+        return all(map(self.is_in_step, self._logs))
+
+    @property
+    def is_any_ahead(self) -> bool:
+        """Whether a poll has proved that the controller has lost a metadata record."""
+        return any(each.is_ahead for each in self.all().values())
+
+    def is_silent(self, shard: int) -> bool:
+        """Tell whether a data shard has stopped polling, or applying metadata."""
+        if shard not in self._logs or not self._attachment.is_leader:
+            return False
+        contact = self.of(shard)
+        is_stuck = contact.state in (ShardState.STALLED, ShardState.DIVERGED)
+        return is_stuck or self._is_unheard(contact)
+
+    def _is_unheard(self, contact: Contact) -> bool:
+        return self._clock.monotonic() - contact.heard_at > SILENCE_S
+
+    def usage(self, shard: int) -> Usage:
+        """Return the last report of a data shard's space and writes, unless it is outdated."""
+        if shard not in self._logs or not self._attachment.is_leader:
+            return Usage()
+        contact = self.of(shard)
+        return Usage() if contact.poll is None or self._is_unheard(contact) else contact.poll.usage
+
+    def reports(self) -> dict[int, ShardReport]:
+        """Describe each data shard."""
+        return {shard: self._report(shard, each) for shard, each in self.all().items()}
+
+    def _report(self, shard: int, contact: Contact) -> ShardReport:
+        poll = contact.poll
+        return ShardReport(
+            state=contact.state,
+            problem=poll.problem if poll else "",
+            metadata_lag=contact.log.published - contact.applied,
+            is_silent=self._is_unheard(contact),
+            size=poll.size if poll else None,
+            usage=self.usage(shard),
+            is_log_full=contact.log.is_full,
+            lacks_rights=shard in self.awaited(RIGHTS),
+        )
+
+    # --- Waiting ---------------------------------------------------------------------------------
+
+    def awaited(self, key: str) -> list[int]:
+        """Return the shards that may not have applied an awaited metadata record with this key."""
+        return [
+            shard
+            for shard, log in self._logs.items()
+            if log.awaited.get(key, 0) > self.of(shard).applied
+        ]
+
+    async def confirm_applied(self, key: str, timeout_s: float) -> None:
+        """Wait until no shard is `awaited`.  Raises OutcomeUnknown, which names the shards."""
+        # Later metadata records with the same key do not prolong the wait.
+        needed = {shard: self._logs[shard].awaited[key] for shard in self.awaited(key)}
+
+        def missing() -> list[int]:
+            awaited = self.awaited(key)
+            return [each for each in awaited if self.of(each).applied < needed.get(each, 0)]
+
+        if not needed:
+            return
+        await self.progress.until(
+            lambda: not self._attachment.is_leader or not missing(), timeout_s
+        )
+        if not self._attachment.is_leader:
+            raise OutcomeUnknown("leadership was lost before the other shards had the change")
+        if shards := missing():
+            raise _not_applied(key, shards)
+
+    async def spread(self) -> None:
+        """Give the shards that are in reach a moment to apply all metadata records so far."""
+        needed = [
+            (self.of(shard), log.published)
+            for shard, log in self._logs.items()
+            if not self.is_silent(shard) and self._links.view(shard).leader_id
+        ]
+        await self.progress.until(
+            lambda: all(contact.applied >= number for contact, number in needed), SPREAD_WAIT_S
+        )
+
+
+def continues(log: MetadataLog, poll: Poll) -> bool:
+    """Tell whether a log continues the metadata records that its shard has applied."""
+    return log.checksum_at(poll.applied) == poll.checksum
+
+
+def reported_state(log: MetadataLog, poll: Poll) -> ShardState:
+    """Return the state that a poll names.  Guess it for a shard of another version."""
+    for state in ShardState:
+        if state.value == poll.state:
+            return state
+    if not poll.problem:
+        return ShardState.ACTIVE
+    return ShardState.DIVERGED if poll.applied < log.truncated else ShardState.STALLED
+
+
+def _not_applied(key: str, shards: list[int]) -> OutcomeUnknown:
+    names = " and ".join(f"shard {each}" for each in shards)
+    effect = ", where the old users and rules still hold" if key == RIGHTS else ""
+    return OutcomeUnknown(
+        f"shard 0 has the change, but it has not reached {names}{effect}",
+        advice="start those nodes or mend the network, and see `distlog shard list`",
+    )
