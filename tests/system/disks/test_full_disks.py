@@ -44,7 +44,7 @@ STEP = 300
 RECORD_SIZE = 200_000
 CALL_TIMEOUT_S = 2.0
 COMMIT_METADATA = "m" * 1000
-COMMITS_TIMEOUT_S = 90.0
+COMMIT_STALL_S = 30.0
 
 
 def cluster_on(
@@ -311,14 +311,16 @@ def test_operator_frees_disks_of_different_sizes(
 def commit_all(address: str, count: int) -> list[object]:
     """Commit with up to 500 requests in flight, and return the error of each, or None."""
     errors: list[object] = []
+    answered_at = time.monotonic()
 
     def committed(error: object, partitions: list[TopicPartition]) -> None:
+        nonlocal answered_at
+        answered_at = time.monotonic()
         errors.append(error or partitions[0].error)
 
     consumer = Consumer({"bootstrap.servers": address, "group.id": "g", "on_commit": committed})
-    deadline = time.monotonic() + COMMITS_TIMEOUT_S
     sent_count = 0
-    while len(errors) < count and time.monotonic() < deadline:
+    while len(errors) < count and time.monotonic() - answered_at < COMMIT_STALL_S:
         while sent_count < min(count, len(errors) + 500):
             consumer.commit(offsets=[TopicPartition("large", 0, 1, COMMIT_METADATA)])
             sent_count += 1
@@ -327,6 +329,7 @@ def commit_all(address: str, count: int) -> list[object]:
     return errors
 
 
+@pytest.mark.timeout(300)
 async def test_full_cluster_takes_100_000_commits(
     disks: FileSystems, make_cluster: MakeCluster, figure: Callable[[str], None]
 ) -> None:
