@@ -53,7 +53,7 @@ FREE_JOURNAL_SPACE = (
 METADATA_LAG_MAX = 1000
 # The commands in remedies that need `--shard` on a data shard.
 SHARD_COMMAND = re.compile(r"`distlog (cluster remove|serve)")
-STUCK_SHARD = "Follow that advice, or correct the cause. Until then, its topics, users and rules cannot change."
+STUCK_SHARD = "Correct the cause. Until then, its topics, users and rules cannot change."
 START_ALIKE = "Start the nodes of all shards alike: each node judges by its own flags."
 # By the state of a shard.
 SHARD_REMEDIES = {
@@ -399,7 +399,7 @@ def _object_store(status: log_pb2.StatusResponse) -> Iterator[Finding]:
     if cause := status.vitals.object_store_problem:
         problem = f"Tiered storage fails on {status.node_id}: {cause}."
         remedy = (
-            "Follow that advice, or correct the cause. Until then, records stay on the nodes' disks, and readers of "
+            "Correct the cause. Until then, records stay on the nodes' disks, and readers of "
             "archived records may wait."
         )
         yield Finding("store", "error", status.node_id, problem, remedy)
@@ -555,7 +555,7 @@ def _queue(queue: log_pb2.QueueSummary) -> Iterator[Finding]:
             "error",
             name,
             problem,
-            "Follow that advice, or correct the cause. Until then, the failed jobs stay unfinished.",
+            "Correct the cause. Until then, the failed jobs stay unfinished.",
         )
     elif queue.dead_letter_risk:
         problem = f"In the queue {name}, {queue.dead_letter_risk}."
