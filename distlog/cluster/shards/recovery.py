@@ -186,6 +186,9 @@ class ShardRecovery:
         if not is_led and (requests := self._waiting.successors(number)):
             names = " and ".join(group_text(each.group.info) for each in requests)
             return "unaccepted", f"{names} would take its place"
+        if not is_led and (group := self._waiting.former_group(number)):
+            advice = RECOVER_FIRST.format(number=number)
+            return "silent", f"{group} has called in its place. If it runs on old disks, {advice}"
         missed = ""
         if report.is_log_full:
             missed += "; its metadata log is full"

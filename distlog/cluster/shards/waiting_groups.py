@@ -94,18 +94,31 @@ class WaitingGroups:
     def newer_group(self, contacts: Contacts) -> str | None:
         """Describe a group that has had later metadata than the controller; None if none calls."""
         table = self._attachment.state.shards
-        for each in self.current():
+        for each in self._unlisted():
             info = each.group.info
-            is_unlisted = not (
-                each.group.is_new or table.is_registered(info.number, info.cluster_id)
-            )
-            if not is_unlisted or contacts.is_in_step(info.number) or self._is_foreign(each):
+            if contacts.is_in_step(info.number):
                 continue
             listed = table.by_number.get(info.number)
             # The versions alone cannot tell, because the controller may have counted on since.
             if listed is None or is_backup_name(listed.cluster_id) or each.version >= table.version:
                 return f"{group_text(info)}, which calls as shard {info.number},"
         return None
+
+    def former_group(self, number: int) -> str | None:
+        """Describe an earlier group of a data shard that calls again; None if none calls."""
+        infos = (each.group.info for each in self._unlisted())
+        return next((group_text(each) for each in infos if each.number == number), None)
+
+    def _unlisted(self) -> list[RegistrationRequest]:
+        """Return the requests of the groups that take themselves for shards of this cluster."""
+        table = self._attachment.state.shards
+        return [
+            each
+            for each in self.current()
+            if not each.group.is_new
+            and not table.is_registered(each.group.info.number, each.group.info.cluster_id)
+            and not self._is_foreign(each)
+        ]
 
     def _follows_this_group(self, request: RegistrationRequest) -> bool:
         origin = self._by_id[request.group.info.cluster_id].origin

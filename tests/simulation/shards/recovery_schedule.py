@@ -41,6 +41,8 @@ CALM_S = 7.0
 # With --durability os, a power cut may destroy the records of this last time.
 UNSYNCED_S = 1.5
 RUNBOOK_S = 150.0
+# The time of an empty state: before all others.
+EMPTY_S = 0.001
 # The methods of `Schedule` that are faults, with their weights.
 FAULTS = {
     "roll_back": 5,
@@ -326,9 +328,12 @@ class Schedule:
         await self._bring_back(number, saved, recovers=False)
 
     async def _start_empty(self, number):
+        if EMPTY_S in self._back_to_s:
+            # Nothing would be left of a cluster of two shards.
+            return
         self._note("empty start", f"of {number}")
         group = self._shards[number]
-        saved = Saved(recoveries.alone(group.names[0], SimulatedDisk()), {}, 0.001)
+        saved = Saved(recoveries.alone(group.names[0], SimulatedDisk()), {}, EMPTY_S)
         # An empty controller starts where no client reaches it, and is then recovered.
         self._programs.is_offline = number == 0
         await self._bring_back(number, saved, recovers=False)

@@ -18,6 +18,7 @@ from tests.simulation.shards.kafka_producer import Producer
 from tests.simulation.shards.queue_jobs import create, drain, put, state_of, stored
 from tests.simulation.shards.recoveries import (
     NOTICE_S,
+    alone,
     plan,
     read,
     recover,
@@ -34,6 +35,7 @@ from tests.simulation.shards.recoveries import (
 from tests.support.faulty_store import FaultyStore
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
+from tests.support.simulated_disk import SimulatedDisk
 from tests.support.simulated_shards import sharded
 from tests.support.stories import led
 from tests.support.users import user_with
@@ -276,6 +278,23 @@ async def test_removed_group_learns_it_from_any_shard(shards):
     await remove(shards, 1)
     await asyncio.sleep(NOTICE_S)
     assert "stop them" in old.readiness().problem
+
+
+@two_shards
+async def test_forgotten_group_gets_advice(shards):
+    early = snapshot(shards[0])
+    shards[1].kill_all()
+    await start_empty(shards, 1)
+    await replace(shards, 1)
+    forgotten = snapshot(shards[1])
+    await roll_back(shards[1], alone(forgotten.leader, SimulatedDisk()))
+    await recover(shards[0], early)
+    await replace(shards, 0)
+    await create_several(shards)
+    await roll_back(shards[1], forgotten)
+    await asyncio.sleep(NOTICE_S)
+    async with client_of(shards[0]) as client:
+        assert "run `distlog recover`" in (await client.list_shards())[1].problem
 
 
 @two_shards
