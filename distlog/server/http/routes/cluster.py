@@ -19,7 +19,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.base.runtime import Clock, Network
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.relay import RelayedCall
-from distlog.errors import DistlogError, InvalidRequest, QuotaExceeded
+from distlog.errors import DistlogError, InvalidRequest, OutcomeUnknown, QuotaExceeded
 from distlog.security.operations import Operation
 from distlog.server.common.findings import (
     SHARD_REMEDIES,
@@ -210,7 +210,16 @@ class ClusterRoutes:
             if body.shard not in self._gateway.log.shards.data_shards:
                 raise InvalidRequest("shard", f"there is no shard {body.shard}: see /v1/shards")
         request = log_pb2.TransferLeadershipRequest(node_id=body.node_id)
-        found = await self._gateway.call(call.caller, request, shard=body.shard)
+        links = self._gateway.log.links
+        former_id = links.view(body.shard).leader_id
+        try:
+            found = await self._gateway.call(call.caller, request, shard=body.shard)
+        except OutcomeUnknown:
+            # The news of the successor can overtake the reply, and ends calls to the old leader.
+            leader_id = links.view(body.shard).leader_id
+            if leader_id in ("", former_id) or body.node_id not in ("", leader_id):
+                raise
+            return schemas.Leader(leader_id)
         return schemas.Leader(found.leader_id)
 
     def _check(self, call: Call) -> None:
