@@ -10,7 +10,7 @@ import asyncio
 
 import pytest
 
-from distlog.cluster.shards.shards import Shards
+from distlog.cluster.shards.gate import ShardGate
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
 from distlog.state.kinds import transactions as kinds
@@ -182,13 +182,13 @@ def test_each_input_has_one_result_on_all_shards(seed):
 
 
 def answers_do_not_wait(monkeypatch):
-    settle = Shards.settle
+    settle = ShardGate.settle
 
-    async def hasty(shards, key, version):
+    async def hasty(gate, key, version):
         if not key.startswith(KEY_PREFIX):
-            await settle(shards, key, version)
+            await settle(gate, key, version)
 
-    monkeypatch.setattr(Shards, "settle", hasty)
+    monkeypatch.setattr(ShardGate, "settle", hasty)
 
 
 def timeouts_give_no_orders(monkeypatch):
