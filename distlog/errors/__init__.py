@@ -241,10 +241,7 @@ class ShardUnavailable(NoLeader):
     """
 
     reason = "SHARD_UNAVAILABLE"
-    text = (
-        "shard {shard} is not available ({problem}): start its nodes or mend the network, and "
-        "see `distlog doctor`"
-    )
+    text = "shard {shard} is not available ({problem}): see `distlog doctor` for the remedy"
     shard: int
 
 

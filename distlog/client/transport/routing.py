@@ -254,7 +254,8 @@ class Routing:
         if type(error) is Unreachable:
             problem = f"no answer from {error.addresses}: {error.problem}"
         elif type(error) is NoLeader:
-            problem = f"it has no leader: {error.problem}"
+            # A shard that has a leader refuses in the same way while it is closed.
+            problem = error.problem
         else:
             return error
         return ShardUnavailable(problem, self._retry_pause_s, self.shard)
@@ -397,7 +398,7 @@ class Routing:
         self._leader_address = leader_of(answers)
         if not self._leader_address:
             nodes = "1 node" if len(answers) == 1 else f"{len(answers)} nodes"
-            problem = f"{nodes} answered and none knows one"
+            problem = f"{nodes} answered and none knows a leader"
             if self._node_problem:
                 problem += f"; one of them says: {self._node_problem}"
             raise NoLeader(problem=problem, retry_delay_s=self._retry_pause_s)

@@ -34,6 +34,7 @@ from tests.simulation.shards.recoveries import (
     replace,
     replace_unseen,
     require_same_metadata,
+    roll_back,
     roll_back_unseen,
     snapshot,
     start_empty,
@@ -429,3 +430,17 @@ async def test_full_controller_names_the_way_to_a_replacement(shards):
         await client.delete_topic("large")
     await replace(shards, 1)
     assert await read(shards, "t") == [b"kept"]
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_client_of_a_fenced_shard_gets_one_remedy(shards):
+    await write(shards, "orders", b"a")
+    saved = snapshot(shards[1])
+    await write(shards, "late", b"b")
+    await asyncio.sleep(NOTICE_S)
+    await roll_back(shards[1], saved)
+    await asyncio.sleep(NOTICE_S)
+    async with client_of(shards[0]) as client:
+        with pytest.raises(ShardUnavailable, match=r"available \(shard 1 was rolled") as raised:
+            await client.produce("orders", b"c")
+    assert "network" not in str(raised.value)

@@ -228,12 +228,12 @@ async def test_no_leader_times_out_without_writing() -> None:
     async with FakeCluster() as cluster, client_of(cluster, timeout_s=0.1) as client:
         cluster.leader = None
         cluster.election_rounds = 1_000_000
-        with pytest.raises(NoLeader, match="3 nodes answered and none knows one"):
+        with pytest.raises(NoLeader, match="3 nodes answered and none knows a leader"):
             await client.produce(b"a")
         with pytest.raises(NoLeader):
             await client.describe_topic()
         cluster.problem = "no majority: start n3"
-        with pytest.raises(NoLeader, match="knows one; one of them says: no majority: start n3"):
+        with pytest.raises(NoLeader, match="a leader; one of them says: no majority: start n3"):
             await client.produce(b"a")
         assert cluster.log == []
 
