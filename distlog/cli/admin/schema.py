@@ -15,7 +15,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from distlog.base.display import printable
+from distlog.base.display import count_text, printable
 from distlog.base.texts import decode_text
 from distlog.cli.common.arguments import add_action, count
 from distlog.cli.common.connecting import ActionResult, print_action
@@ -189,7 +189,8 @@ async def import_registry(client: Client, namespace: argparse.Namespace) -> Acti
     login = text_of(namespace.source_login_file).strip() if namespace.source_login_file else ""
     source = SourceRegistry(namespace.url, login, namespace.timeout)
     result = await import_schemas(client, source)
-    text = f"imported {result.imported:,} versions; {result.present:,} were here already"
+    versions = count_text(result.imported, "version")
+    text = f"imported {versions}; {result.present:,} were here already"
     return asdict(result), text
 
 
