@@ -17,7 +17,7 @@ from tests.system.deploy.containers import DEPLOY
 PAGE = DEPLOY.parent / "docs" / "operate" / "deploy.md"
 ENGINES = Path(__file__).with_name("engines")
 TEXT = PAGE.read_text("utf-8") + PAGE.with_name("kubernetes.md").read_text("utf-8")
-BLOCKS = "\n".join(re.findall(r"^```\n(.*?)^```$", TEXT, re.M | re.S))
+BLOCKS = "\n".join(re.findall(r"^```\w*\n(.*?)^```$", TEXT, re.M | re.S))
 # Commands in code blocks, and complete commands in the text.
 COMMANDS = [
     *re.findall(r"^distlog (.+)$", BLOCKS, re.M),
