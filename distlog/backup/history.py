@@ -75,13 +75,13 @@ def restore_history(
     archives = decode_archives(current_state().sections.get(ARCHIVES, ()))
     result = HistoryResult()
     for segment in lost:
-        archive = archives.get(segment.partition_id)
+        archive = archives.get(segment.log_id)
         first = segment.row.listing.base_offset
         end = segment.row.listing.next_offset
         if archive is not None and archive.start_offset < end:
             offsets = range(max(first, archive.start_offset), end)
             table = result.restored if segment.key in restored else result.missing
-            table[segment.key] = Offsets.of(image, segment.partition_id, offsets)
+            table[segment.key] = Offsets.of(image, segment.log_id, offsets)
     return result
 
 
@@ -89,6 +89,6 @@ def _intact_copies(
     store: ObjectStore, cluster_ids: Sequence[str], lost: LostSegment
 ) -> Iterator[str]:
     for cluster_id in cluster_ids:
-        key = segment_key(cluster_id, LogSegment(lost.partition_id, lost.row.listing))
+        key = segment_key(cluster_id, LogSegment(lost.log_id, lost.row.listing))
         if is_intact(check_object, store, key, lost.row.listing):
             yield key

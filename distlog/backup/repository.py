@@ -58,7 +58,7 @@ class Contents:
     manifest: Manifest
     shard: int
     image: CheckpointImage
-    # By partition id.
+    # By log id.
     archives: Mapping[int, Archive]
     segments: Sequence[LogSegment]
     # The remains that an incomplete backup has in place of its damaged segments.
@@ -83,8 +83,7 @@ class Offsets:
     @classmethod
     def of(cls, image: CheckpointImage, log_id: int, offsets: range) -> Offsets:
         """Name these offsets of a log, which may be a hidden one."""
-        owners = {each.log_id: each.partition_id for each in image.hidden_logs}
-        partition_id = owners.get(log_id, log_id)
+        partition_id = image.partition_ids()[log_id]
         name = next(each.name for each in image.partitions if each.partition_id == partition_id)
         return cls(*name, offsets.start, offsets.stop - 1)
 

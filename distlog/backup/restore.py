@@ -287,7 +287,7 @@ def _losses(
 ) -> Iterator[Loss]:
     clean_ids = {each.partition_id: each.log_id for each in image.hidden_logs}
     for partition in machine.partitions():
-        log_ids = (clean_ids.get(partition.partition_id, -1), partition.partition_id)
+        log_ids = (clean_ids.get(partition.partition_id, -1), partition.log_id)
         own = [salvages[each] for each in log_ids if each in salvages]
         lost = _inclusive(each for salvage in own for each in salvage.lost)
         hidden = _inclusive(each for salvage in own for each in salvage.hidden)

@@ -85,8 +85,9 @@ class Salvage:
         self._spills: dict[int, bytes] = {}
         # The offsets of intact records that count as aborted, because their outcome is lost.
         self.hidden: list[range] = []
+        partition_id = contents.image.partition_ids()[log_id]
         for row in contents.image.sections.get(ABORTED_RANGES, ()):
-            if PARTITION_ID.unpack_from(row) == (log_id,):
+            if PARTITION_ID.unpack_from(row) == (partition_id,):
                 self._follow(split_rows(row[PARTITION_ID.size :]))
         self.hidden = _joined(self.hidden)
 

@@ -34,7 +34,10 @@ def selected(contents: Contents, topics: Collection[str]) -> Contents:
         for each in image.own_partitions
         if topics and each.name.topic not in topics
     }
-    image = with_marks(image, lambda log_id, mark: _emptied(mark) if log_id in emptied else mark)
+    emptied_logs = {each.log_id for each in image.own_partitions if each.partition_id in emptied}
+    image = with_marks(
+        image, lambda log_id, mark: _emptied(mark) if log_id in emptied_logs else mark
+    )
     hidden_logs = tuple(
         each
         for each in image.hidden_logs
@@ -45,7 +48,7 @@ def selected(contents: Contents, topics: Collection[str]) -> Contents:
         rows = sections.get(kind, ())
         sections[kind] = [row for row in rows if PARTITION_ID.unpack_from(row)[0] not in emptied]
     image = replace(image, hidden_logs=hidden_logs, sections=sections)
-    kept = image.marks().keys() - emptied
+    kept = image.marks().keys() - emptied_logs
     archives = {key: each for key, each in contents.archives.items() if key in kept}
     segments = [each for each in contents.segments if each.log_id in kept]
     return replace(contents, image=image, archives=archives, segments=segments)
@@ -61,7 +64,7 @@ def with_marks(
 ) -> CheckpointImage:
     """Replace the mark of each log by `marked(log_id, mark)`."""
     partitions = tuple(
-        each._replace(mark=marked(each.partition_id, each.mark))
+        each._replace(mark=marked(each.log_id, each.mark))
         if isinstance(each, PartitionImage)
         else each
         for each in image.partitions

@@ -43,7 +43,6 @@ from distlog.state.commands import (
     TrimTopic,
     encode_entry,
 )
-from distlog.state.ids import shard_of
 from distlog.state.results import (
     PartitionsAdded,
     TopicConfigured,
@@ -262,7 +261,9 @@ class ClusterAdmin:
                 f"{len(encoded)} bytes exceed the limit of {DELEGATED_SIZE_MAX}: split the request"
             )
             raise InvalidRequest("command", problem)
-        owner = shard_of(command.partition_id) if isinstance(command, TrimTopic) else CONTROLLER
+        owner = CONTROLLER
+        if isinstance(command, TrimTopic):
+            owner = self._attachment.state.ownership.shard_of(command.partition_id)
         if owner != self._shards.number:
             request = Forwarded(encoded, self._attachment.state.shards.version)
             result = await self._shards.links.call(owner, RUN_COMMAND, request, FORWARD_TIMEOUT_S)

@@ -21,7 +21,7 @@ from distlog.errors import CorruptJournal, DiskFailed, EntryCorrupt, EntryUnknow
 from distlog.offline.shard_state import MetadataReplay
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
-from distlog.state.checkpoint import CheckpointImage
+from distlog.state.checkpoint import CheckpointImage, ownership_in
 from distlog.state.commands import (
     NO_OP,
     AddPartitions,
@@ -43,7 +43,8 @@ from distlog.state.ids import PARTITION_ID_SHIFT, placed
 from distlog.state.kinds.shards import ApplyMetadata
 from distlog.state.kinds.topics import PARTITION_COUNT_MAX
 from distlog.state.settings import TopicSettings
-from distlog.state.shards.records import PutTopic
+from distlog.state.shards.ownership import OwnershipTable
+from distlog.state.shards.records import PutOwnership, PutTopic
 from distlog.storage.invariants import Fault, Invariant, unreadable
 from distlog.storage.journal.format import Operation, OperationKind, decode_vote, file_path
 from distlog.storage.journal.journal import JournalEntry
@@ -111,6 +112,17 @@ class JournalSurvey:
                             (partition_id, TopicPartition(record.name, number))
                             for number, partition_id in enumerate(record.partition_ids)
                         ]
+
+    def ownership(self, image: CheckpointImage | None) -> OwnershipTable:
+        """Return a checkpoint's ownership table, with the metadata records after it."""
+        table = ownership_in(image)
+        replay = MetadataReplay(image)
+        for raft_index, commands in self.created.items():
+            if image is None or raft_index > image.raft_index:
+                for record in itertools.chain.from_iterable(map(replay.effects_of, commands)):
+                    if isinstance(record, PutOwnership):
+                        table.put(record)
+        return table
 
     def provenance(self, last_applied: int, *, has_entry_terms: bool = True) -> Provenance:
         """Return a function that finds the rows that came from no entry of the journal.

@@ -21,7 +21,6 @@ from distlog.records.kafka import KafkaRecord
 from distlog.records.kafka.header import ATTRIBUTES_POSITION, TRANSACTIONAL
 from distlog.records.partitions import TopicPartition
 from distlog.state.checkpoint import Role, read_checkpoint
-from distlog.state.ids import shard_of
 from distlog.state.topics import LOG_NAME
 from distlog.state.transactions.aborted import ATTRIBUTES_AND_PRODUCER
 from distlog.storage.log_mark import MarkFile
@@ -71,20 +70,22 @@ def logs_and_placement(disk: Disk, path: str) -> tuple[list[KeptLog], dict[Topic
     with suppress(CorruptCheckpoint, DiskFailed):
         image = read_checkpoint(disk, f"{path}/checkpoint")
     journal = survey_journal(disk, f"{path}/journal", image, deep=True)
-    names = {log_id: name for log_id, (name, _) in partition_names(image, journal).items()}
+    names = {each: name for each, (name, _) in partition_names(image, journal).items()}
+    partition_ids = image.partition_ids() if image else {}
     hidden = {each.log_id: each for each in image.hidden_logs} if image else {}
     places = []
     for entry in filter(LOG_NAME.fullmatch, disk.list_directory(topics_path)):
         log_id = int(entry)
         if log_id in hidden and hidden[log_id].role is Role.CLEANING:
             continue
-        partition_id = hidden[log_id].partition_id if log_id in hidden else log_id
+        partition_id = partition_ids.get(log_id, log_id)
         log_path = f"{topics_path}/{entry}"
         marks = MarkFile.open(disk, log_path)
         start_offset = marks.mark.start_offset if marks and marks.mark else 0
         log = KeptLog(log_path, log_id, names.get(partition_id), start_offset)
         places.append((partition_id, log_id not in hidden, log))
-    placement = {name: shard_of(partition_id) for partition_id, name in names.items()}
+    ownership = journal.ownership(image)
+    placement = {name: ownership.shard_of(partition_id) for partition_id, name in names.items()}
     return [log for _, _, log in sorted(places)], placement
 
 

@@ -25,9 +25,8 @@ from distlog.offline.shard_state import shard_table
 from distlog.offline.stored_records import batches_of
 from distlog.records.partitions import TopicPartition, log_name
 from distlog.state.archive import Archive, decode_archives
-from distlog.state.checkpoint import CheckpointImage, Role, read_checkpoint
+from distlog.state.checkpoint import CheckpointImage, Role, ownership_in, read_checkpoint
 from distlog.state.configuration import Configuration
-from distlog.state.ids import shard_of
 from distlog.state.machine import DEFAULT_TOPIC, FIRST_INDEX
 from distlog.state.shards.table import ShardTable
 from distlog.state.tables import ARCHIVES
@@ -71,6 +70,8 @@ class PartitionSurvey:
     gap_count: int = 0
     # The segments in the object store, as of the checkpoint.
     archive: Archive | None = None
+    # The id in the directory's name; None outside a data directory.
+    log_id: int | None = None
 
     @property
     def record_count(self) -> int:
@@ -362,8 +363,12 @@ def _check_partitions(
     marks = checkpoint.marks() if checkpoint else {}
     hidden = {each.log_id: each for each in checkpoint.hidden_logs} if checkpoint else {}
     on_disk = {int(name) for name in _log_directories(disk, directory)}
-    names = partition_names(checkpoint, directory_survey.journal)
-    directory_survey.placement = {name: shard_of(each) for each, (name, _) in names.items()}
+    journal = directory_survey.journal
+    names = partition_names(checkpoint, journal)
+    ownership = journal.ownership(checkpoint) if journal else ownership_in(checkpoint)
+    directory_survey.placement = {
+        name: ownership.shard_of(each) for each, (name, _) in names.items()
+    }
     if directory_survey.is_sharded:
         directory_survey.notes.append(
             f"{directory.path} belongs to shard {directory.shard}: it has only its own partitions"
@@ -371,11 +376,11 @@ def _check_partitions(
     archives = _archives(directory_survey, directory)
     checked = 0
     places = {partition_id: place for place, partition_id in enumerate(names)}
-    owners = {partition_id: partition_id for partition_id in names}
-    owners |= {log_id: each.partition_id for log_id, each in hidden.items()}
+    partition_ids = {partition_id: partition_id for partition_id in names}
+    partition_ids |= checkpoint.partition_ids() if checkpoint else {}
     # Hidden logs come before their partition's own log, which has the later offsets.
-    known = [*hidden, *names]
-    known.sort(key=lambda each: places[owners[each]])
+    known = [*hidden, *(each for each in partition_ids if each not in hidden)]
+    known.sort(key=lambda each: places[partition_ids[each]])
     for log_id in [*known, *sorted(on_disk.difference(known))]:
         path = directory.partition_path(log_id)
         mark = marks.get(log_id)
@@ -391,9 +396,12 @@ def _check_partitions(
         if log is None:
             continue
         checked += log.store_size
-        name, count = names.get(owners.get(log_id, log_id), (None, 1))
+        partition_id = partition_ids.get(log_id, log_id)
+        name, count = names.get(partition_id, (None, 1))
         gap_count = _gap_count(disk, log) if role and not log.faults else 0
-        partition = PartitionSurvey(name, log_id, log, count, role, gap_count, archives.get(log_id))
+        shown_id = log_id if role else partition_id
+        archive = archives.get(log_id)
+        partition = PartitionSurvey(name, shown_id, log, count, role, gap_count, archive, log_id)
         directory_survey.partitions.append(partition)
         _note_strangers(disk, directory_survey, path, LOG_FILES)
         if mark is None and checkpoint is not None:
@@ -401,16 +409,16 @@ def _check_partitions(
 
 
 def _archives(directory_survey: DirectorySurvey, directory: DataDirectory) -> dict[int, Archive]:
-    """Return the checkpoint's archives by partition id, and check that each reaches its log."""
+    """Return the checkpoint's archives by log id, and check that each reaches its log."""
     checkpoint = directory_survey.checkpoint
     if checkpoint is None:
         return {}
     try:
         archives = decode_archives(checkpoint.sections.get(ARCHIVES, ()))
         marks = checkpoint.marks()
-        for partition_id, archive in archives.items():
-            if partition_id not in marks or marks[partition_id].start_offset > archive.end_offset:
-                raise ValueError(f"the archive of partition {partition_id} does not reach its log")
+        for log_id, archive in archives.items():
+            if log_id not in marks or marks[log_id].start_offset > archive.end_offset:
+                raise ValueError(f"the archive of partition {log_id} does not reach its log")
     except (struct.error, ValueError) as error:
         fault = Fault(directory.checkpoint_path, 0, None, str(error), Invariant.CHECKPOINT_READABLE)
         directory_survey.faults.append(fault)

@@ -93,12 +93,12 @@ class Archive:
 
 
 def encode_archives(archives: Mapping[int, Archive]) -> list[bytes]:
-    """Return the rows of the checkpoint's section, for archives by partition id."""
-    return [archive.row(partition_id) for partition_id, archive in archives.items()]
+    """Return the rows of the checkpoint's section, for archives by log id."""
+    return [archive.row(log_id) for log_id, archive in archives.items()]
 
 
 def decode_archives(rows: Iterable[bytes]) -> dict[int, Archive]:
-    """Return the archives by partition id.  Raises struct.error or ValueError."""
+    """Return the archives by log id.  Raises struct.error or ValueError."""
     found = {}
     for row in rows:
         partition_id, start_offset = PARTITION_START.unpack_from(row)

@@ -30,7 +30,7 @@ from distlog.state.configuration import (
     decode_configuration,
     encode_configuration,
 )
-from distlog.state.ids import shard_of
+from distlog.state.ids import first_owner_of
 from distlog.state.image import (
     CheckpointImage,
     ForeignImage,
@@ -39,11 +39,12 @@ from distlog.state.image import (
     Role,
     StableRows,
 )
-from distlog.state.levels import FIRST_LEVEL, HIGHEST_LEVEL
+from distlog.state.levels import FENCING_LEVEL, FIRST_LEVEL, HIGHEST_LEVEL
 from distlog.state.producers import HEAD as PRODUCER_HEAD
 from distlog.state.producers import row_size
+from distlog.state.shards.ownership import OwnershipTable
 from distlog.state.shards.table import own_number
-from distlog.state.tables import SECTIONS, SHARD_TABLE
+from distlog.state.tables import OWNERSHIP, SECTIONS, SHARD_TABLE
 from distlog.storage.journal.journal import JournalEntry
 from distlog.storage.log_mark import EMPTY_MARK, LogMark
 from distlog.storage.retention import Retention
@@ -81,7 +82,12 @@ ROW_SIZE = struct.Struct("<I")
 # The section of hidden logs.  A row: log_id, partition_id, role; then the mark, as in PARTITION.
 HIDDEN_LOGS = 9
 HIDDEN_LOG = struct.Struct("<QQBQQqQQ")
-KNOWN_SECTIONS = {HIDDEN_LOGS, *(kind for each in SECTIONS for kind in each.kinds)}
+# The section of the partitions whose log on this shard is not the first owner's.
+# A row: partition_id, log_id.
+LOG_IDS = 28
+LOG_ID = struct.Struct("<QQ")
+NO_LOG = 0
+KNOWN_SECTIONS = {HIDDEN_LOGS, LOG_IDS, *(kind for each in SECTIONS for kind in each.kinds)}
 # How many rows are joined at once: about 1 MiB, so that the worker never holds the GIL for
 # milliseconds.
 ROWS_PER_PART = 4096
@@ -185,6 +191,29 @@ def _body_parts(image: CheckpointImage) -> Iterator[bytes]:
                 for log_id, partition_id, role, mark in image.hidden_logs
             ]
             yield from _section_parts(HIDDEN_LOGS, rows)
+    if image.level >= FENCING_LEVEL and (rows := _log_id_rows(image)):
+        yield from _section_parts(LOG_IDS, rows)
+
+
+def _log_id_rows(image: CheckpointImage) -> list[bytes]:
+    shard = own_number(image.sections.get(SHARD_TABLE, ()))
+    rows = []
+    for each in image.partitions:
+        log_id = each.log_id if isinstance(each, PartitionImage) else NO_LOG
+        if log_id != _first_log_id(each.partition_id, shard):
+            rows.append(LOG_ID.pack(each.partition_id, log_id))
+    return rows
+
+
+def _first_log_id(partition_id: int, shard: int) -> int:
+    return partition_id if first_owner_of(partition_id) == shard else NO_LOG
+
+
+def ownership_in(image: CheckpointImage | None) -> OwnershipTable:
+    """Return the ownership table of a checkpoint.  Raises ValueError."""
+    table = OwnershipTable()
+    table.restore(image.sections.get(OWNERSHIP, ()) if image else ())
+    return table
 
 
 def _section_parts(kind: int, rows: Sequence[bytes]) -> Iterator[bytes]:
@@ -270,34 +299,57 @@ def _decode_body(reader: _Reader, durable_sequence: int) -> CheckpointImage:
     level = reader.level()
     sections = reader.sections()
     hidden_logs = _decode_hidden_logs(sections.pop(HIDDEN_LOGS, ()), partitions)
-    return CheckpointImage(
+    log_ids = _decode_log_ids(sections.pop(LOG_IDS, ()), partitions, hidden_logs)
+    image = CheckpointImage(
         previous=previous,
         last=last,
         configuration=configuration,
         durable_sequence=durable_sequence,
         now_ms=now_ms,
-        partitions=_by_owner(partitions, sections.get(SHARD_TABLE, ())),
+        partitions=_with_logs(partitions, sections.get(SHARD_TABLE, ()), log_ids),
         producer_rows=rows,
         policy=policy,
         level=level,
         sections=sections,
         hidden_logs=hidden_logs,
     )
+    # The offline commands rely on this check.
+    ownership_in(image)
+    return image
 
 
-def _by_owner(
-    partitions: tuple[PartitionImage, ...], shard_rows: Sequence[bytes]
+def _decode_log_ids(
+    rows: Sequence[bytes],
+    partitions: Sequence[PartitionImage],
+    hidden_logs: Sequence[HiddenLogImage],
+) -> dict[int, int]:
+    """Decode the section of log ids.  Raises ValueError unless each log has an id of its own."""
+    log_ids: dict[int, int] = dict(map(LOG_ID.unpack, rows))
+    partition_ids = {each.partition_id for each in partitions}
+    later_ids = [each for each in log_ids.values() if each != NO_LOG]
+    unused_ids = set(later_ids) - partition_ids - {each.log_id for each in hidden_logs}
+    if len(unused_ids) != len(later_ids) or not log_ids.keys() <= partition_ids:
+        raise ValueError("a log id appears twice, or has no partition")
+    return log_ids
+
+
+def _with_logs(
+    partitions: tuple[PartitionImage, ...], shard_rows: Sequence[bytes], log_ids: dict[int, int]
 ) -> tuple[PartitionImage | ForeignImage, ...]:
-    """Replace the partitions of other shards, which the file stores with an empty mark."""
-    if not shard_rows:
+    """Add the log ids, and replace the partitions without a log, which have an empty mark."""
+    if not (shard_rows or log_ids):
         return partitions
     shard = own_number(shard_rows)
-    return tuple(
-        each
-        if shard_of(each.partition_id) == shard
-        else ForeignImage(each.partition_id, each.name, each.limits, each.retention)
-        for each in partitions
-    )
+    images: list[PartitionImage | ForeignImage] = []
+    for each in partitions:
+        log_id = log_ids.get(each.partition_id, _first_log_id(each.partition_id, shard))
+        if log_id == NO_LOG:
+            images.append(ForeignImage(each.partition_id, each.name, each.limits, each.retention))
+        elif log_id == each.partition_id:
+            images.append(each)
+        else:
+            images.append(each._replace(later_log_id=log_id))
+    return tuple(images)
 
 
 def _decode_hidden_logs(

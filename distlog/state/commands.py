@@ -41,6 +41,7 @@ from distlog.state.kinds import (
     replacing,
     schemas,
     shards,
+    terms,
     topics,
     transactions,
 )
@@ -79,6 +80,7 @@ from distlog.state.kinds.quotas import ChangeQuota
 from distlog.state.kinds.replacing import RemoveShard, ReplaceShards, Retire
 from distlog.state.kinds.schemas import ConfigureSchemas, DeleteSchemas, RegisterSchema
 from distlog.state.kinds.shards import ApplyMetadata, RegisterShards, TruncateMetadata
+from distlog.state.kinds.terms import NoteTerms
 from distlog.state.kinds.topics import (
     AddPartitions,
     ConfigureTopic,
@@ -255,6 +257,9 @@ KINDS: tuple[Kind[Any], ...] = (
          carries_metadata=True),
     Kind(68, Fence, 0, fencing.FENCE,
          always(fencing.FENCING), accept, fencing.apply_fence, frees_space=True,
+         carries_metadata=True),
+    Kind(69, NoteTerms, 0, terms.NOTE,
+         always(terms.EPOCH_OFFSETS), accept, terms.apply_note, is_central=True, frees_space=True,
          carries_metadata=True),
 )
 # fmt: on

@@ -1,12 +1,15 @@
 """The ids of logs.  A topic shares its id with its partition 0.
 
     bits 48 to 62   the number of the id among those that one entry has assigned
-    bit 47          set if a data shard has assigned the id, to a hidden log
-    bits 43 to 46   the shard that stores the partition
+    bit 47          set if a data shard has assigned the id, to a log of its own
+    bits 43 to 46   the partition's first owner
     bits 0 to 42    the raft index of that entry
 
 Shard 0 assigns the ids of all partitions.  So on a data shard, the index in an id says nothing
-about that shard's own journal.  Partitions never move, so an id can name its shard for good.
+about that shard's own journal.
+
+The first owner's log has the id of its partition.  Any later log of the partition has a new id.
+The ownership table (shards/ownership.py) names the present owner.
 """
 
 from __future__ import annotations
@@ -22,8 +25,8 @@ def placed(partition_id: int, shard: int) -> int:
     return partition_id | (shard << SHARD_SHIFT)
 
 
-def shard_of(partition_id: int) -> int:
-    """Return the shard that stores a partition."""
+def first_owner_of(partition_id: int) -> int:
+    """Return the shard on which a partition was created."""
     return (partition_id >> SHARD_SHIFT) % SHARD_COUNT_MAX
 
 

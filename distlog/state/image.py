@@ -14,7 +14,7 @@ from distlog.base.shard_roles import CONTROLLER
 from distlog.records.partitions import TopicPartition
 from distlog.security.policy import NO_POLICY, Policy
 from distlog.state.configuration import Configuration
-from distlog.state.ids import shard_of
+from distlog.state.ids import first_owner_of
 from distlog.state.levels import FIRST_LEVEL
 from distlog.storage.journal.journal import JournalEntry
 from distlog.storage.log_mark import EMPTY_MARK, LogMark
@@ -34,20 +34,26 @@ class PartitionImage(NamedTuple):
     limits: SegmentLimits
     mark: LogMark
     retention: Retention = KEEP_ALL
+    # 0 for the first owner's log, which has the partition's id.
+    later_log_id: int = 0
+
+    @property
+    def log_id(self) -> int:
+        return self.later_log_id or self.partition_id
 
     @property
     def has_files(self) -> bool:
         """Tell whether the log has a directory.
 
-        A partition above 0, or on a data shard, gets its directory with its first append.
+        The first log of a partition above 0, or on a data shard, gets it with its first append.
         """
-        if self.mark != EMPTY_MARK:
+        if self.mark != EMPTY_MARK or self.later_log_id:
             return True
-        return self.name.partition == 0 and shard_of(self.partition_id) == CONTROLLER
+        return self.name.partition == 0 and first_owner_of(self.partition_id) == CONTROLLER
 
 
 class ForeignImage(NamedTuple):
-    """The checkpointed state of a partition that another shard stores."""
+    """The checkpointed state of a partition of which this shard has no log."""
 
     partition_id: int
     name: TopicPartition
@@ -128,8 +134,13 @@ class CheckpointImage:
 
     def marks(self) -> dict[int, LogMark]:
         """Return the mark of every log that has a directory, hidden or not, by log id."""
-        marks = {each.partition_id: each.mark for each in self.own_partitions if each.has_files}
+        marks = {each.log_id: each.mark for each in self.own_partitions if each.has_files}
         return marks | {each.log_id: each.mark for each in self.hidden_logs}
+
+    def partition_ids(self) -> dict[int, int]:
+        """Return the id of the partition of every log, hidden or not, by log id."""
+        ids = {each.log_id: each.partition_id for each in self.own_partitions}
+        return ids | {each.log_id: each.partition_id for each in self.hidden_logs}
 
     def sync_logs(self) -> None:
         """Make every log durable up to its mark, for callers without an event loop.

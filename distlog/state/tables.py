@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from distlog.base.listeners import Listeners
-from distlog.errors import TopicNotFound, WrongShard
+from distlog.errors import ShardUnavailable, TopicNotFound, WrongShard
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
 from distlog.security.policy import NO_POLICY, Policy
@@ -70,6 +70,7 @@ class State:
         self.queues = QueueTable()
         self.schemas = SchemaTable()
         self.shards = ShardTable()
+        self.ownership = topics.ownership
         self.transactions = TransactionTable(self.groups, topics.by_id)
         # The access policy.  Each change replaces the whole object and notifies `policy_changed`.
         self.policy: Policy = NO_POLICY
@@ -128,11 +129,12 @@ class State:
         return self.topic_table.logs
 
     @property
-    def partitions_seen(self) -> tuple[int, int]:
-        """A value that changes whenever the set of partitions changes."""
+    def partitions_seen(self) -> tuple[int, int, int]:
+        """A value that changes whenever the set of partitions, an owner or a log's id changes."""
         partitions = self.topic_table.partitions_by_name
         newest = next(reversed(partitions.values()), None)
-        return len(partitions), 0 if newest is None else newest.partition_id
+        newest_id = 0 if newest is None else newest.partition_id
+        return len(partitions), newest_id, self.topic_table.relocation_count
 
     @property
     def archived_count(self) -> int:
@@ -148,6 +150,10 @@ class State:
     def partition_by_id(self, partition_id: int) -> Partition | None:
         """Return a partition that this shard stores.  For None, `not_found` has the error."""
         return self.topic_table.partitions.get(partition_id)
+
+    def partition_by_log(self, log_id: int) -> Partition | None:
+        """Return the partition whose own log has this id."""
+        return self.topic_table.partitions_by_log.get(log_id)
 
     def partition_by_name(self, name: TopicPartition) -> Partition | ForeignPartition | None:
         return self.topic_table.partitions_by_name.get(name)
@@ -175,9 +181,11 @@ class State:
         """Tell whether there is any rule or user."""
         return bool(self.policy.rules or len(self.users))
 
-    def not_found(self, topic_or_partition_id: int) -> TopicNotFound | WrongShard:
+    def not_found(
+        self, topic_or_partition_id: int
+    ) -> TopicNotFound | WrongShard | ShardUnavailable:
         if foreign := self.topic_table.foreign.get(topic_or_partition_id):
-            return foreign.refusal()
+            return foreign.refusal(self.shards.number)
         return TopicNotFound(self.topic_table.last_name(topic_or_partition_id))
 
     # --- Changes, for commands -------------------------------------------------------------------
@@ -251,12 +259,13 @@ QUOTAS = 19
 GROUP_TIMINGS = 23
 SHARD_TABLE = 24
 METADATA_LOGS = 25
+OWNERSHIP = 27
 SCHEMA_SECTIONS = range(20, 23)
 TRANSACTION_SECTIONS = range(11, 16)
 TRANSACTIONS, OPEN_RANGES, ABORTED_RANGES = TRANSACTION_SECTIONS[:3]
 
 # In the order of the file, which is also the order of restoring.
-# Kind 9, the hidden logs, belongs to checkpoint.py.
+# Kinds 9 and 28, the hidden logs and the log ids, belong to checkpoint.py.
 SECTIONS = (
     Section(
         [GROUPS, COMMITTED_OFFSETS],
@@ -335,5 +344,11 @@ SECTIONS = (
         "topics of queues",
         capture=lambda state: [state.queues.start_rows()],
         restorer=lambda state: state.queues.restore_starts,
+    ),
+    Section(
+        [OWNERSHIP],
+        "owners of partitions",
+        capture=lambda state: [state.ownership.capture()],
+        restorer=lambda state: state.topic_table.restore_ownership,
     ),
 )

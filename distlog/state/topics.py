@@ -1,6 +1,6 @@
 """Topics, the logs of their partitions, and the lifetime of their files.
 
-Each log's directory is named after its partition's id, in 20 digits.  Ids are never reused, so a
+Each log's directory is named after its id (ids.py), in 20 digits.  Ids are never reused, so a
 topic that is recreated under an old name is a different topic.  Deleting or trimming a topic only
 hides its name or offsets.  The files are removed once a checkpoint that does not need them is
 durable.  Until then a crash would restore an older state, which needs the files.
@@ -10,6 +10,9 @@ of partitions.  So does every partition of a data shard, which cannot refuse a n
 
 A partition may also own *hidden logs*, which clients cannot name.  Each has an id and a directory
 like a partition's own log, so checkpoints, copying and scrubbing treat all logs alike.
+
+The ownership table names a partition's owner.  Whether this shard has a log of the partition is a
+fact of its own, which only `attach` and `detach` change.
 """
 
 from __future__ import annotations
@@ -21,11 +24,10 @@ from functools import partial
 from typing import NamedTuple
 
 from distlog.base.disk import Disk
-from distlog.errors import WrongShard
+from distlog.errors import ShardUnavailable, WrongShard
 from distlog.records.block import Block
-from distlog.records.partitions import TopicPartition
+from distlog.records.partitions import TopicPartition, log_name
 from distlog.state.archive import Archive, decode_archives
-from distlog.state.ids import shard_of
 from distlog.state.image import CheckpointImage, ForeignImage, HiddenLogImage, PartitionImage, Role
 from distlog.state.settings import (
     NO_SETTINGS,
@@ -34,6 +36,8 @@ from distlog.state.settings import (
     decode_settings_rows,
     encode_settings_row,
 )
+from distlog.state.shards.ownership import OwnershipTable
+from distlog.state.shards.records import Ownership, PutOwnership
 from distlog.state.tombstones import NO_TOMBSTONES, Tombstones, decode_tombstones, encode_tombstones
 from distlog.storage.log import Log, remove_log
 from distlog.storage.log_mark import MarkFile
@@ -46,6 +50,7 @@ LOG_NAME = re.compile(r"[0-9]{20}")
 # At shutdown, at most this many logs release their preallocated space, the largest spaces first.
 # Each log may wait 20 ms for the file system's journal, and a node has 30 s to stop.
 GIVING_BACK_MAX = 256
+OFFLINE_RETRY_DELAY_S = 0.2
 
 
 @dataclass(slots=True, eq=False)
@@ -62,7 +67,7 @@ class Topic:
     partitions: list[Partition | ForeignPartition] = field(default_factory=list)
     # The partitions that this shard stores.  Without shards, these are all.
     own_partitions: list[Partition] = field(default_factory=list)
-    # The shards that store any of the partitions, sorted.
+    # The shards that own any of the partitions, sorted.
     shards: tuple[int, ...] = ()
 
     @property
@@ -87,6 +92,10 @@ class Partition:
     partition_id: int
     topic: Topic = field(repr=False)
     name: TopicPartition
+    # A copy of the partition's row in the ownership table.
+    ownership: Ownership
+    # Names the log's directory, and its objects in a store.
+    log_id: int
     log: Log
     # The cached image for checkpoints; None if the partition has changed since the last capture.
     image: PartitionImage | None = None
@@ -98,7 +107,7 @@ class Partition:
 
     @property
     def shard(self) -> int:
-        return shard_of(self.partition_id)
+        return self.ownership.shard
 
     @property
     def clean(self) -> Log | None:
@@ -150,22 +159,26 @@ class Partition:
 
 @dataclass(slots=True, eq=False)
 class ForeignPartition:
-    """A partition that another shard stores.  It has no log, so nobody can take it for empty."""
+    """A partition of which this shard has no log, so that nobody can take it for empty."""
 
     partition_id: int
     topic: Topic = field(repr=False)
     name: TopicPartition
+    ownership: Ownership
 
     @property
     def shard(self) -> int:
-        return shard_of(self.partition_id)
+        return self.ownership.shard
 
     @property
     def image(self) -> ForeignImage:
         return ForeignImage(self.partition_id, self.name, self.topic.limits, self.topic.retention)
 
-    def refusal(self) -> WrongShard:
+    def refusal(self, own_shard: int) -> WrongShard | ShardUnavailable:
         """Return the error for a request that needs the log."""
+        if self.shard == own_shard:
+            problem = f"it has no log of {log_name(*self.name)}"
+            return ShardUnavailable(problem, OFFLINE_RETRY_DELAY_S, shard=own_shard)
         return WrongShard(self.name.topic, self.name.partition, self.shard)
 
 
@@ -183,11 +196,20 @@ class HiddenLog:
     log: Log
 
 
+class NewLog(NamedTuple):
+    """An empty log for a partition of which this shard has none."""
+
+    partition_id: int
+    # From `State.new_ids`.
+    log_id: int
+    start_offset: int = 0
+
+
 class _Deleted(NamedTuple):
     """A deleted log whose files crash recovery or a reader may still need."""
 
     raft_index: int
-    log_id: int
+    partition_id: int
     topic: str
     log: Log
 
@@ -207,8 +229,13 @@ class Topics:
         self.partitions: dict[int, Partition] = {}
         self.foreign: dict[int, ForeignPartition] = {}
         self.partitions_by_name: dict[TopicPartition, Partition | ForeignPartition] = {}
-        # These two mappings are by log id.
+        # Change it by `put_ownership`, which updates the partitions, too.
+        self.ownership = OwnershipTable()
+        # Counts the calls that change the owners or the logs of partitions.  Not replicated.
+        self.relocation_count = 0
+        # These three mappings are by log id.
         # `logs` has the partitions' own logs and the hidden logs.
+        self.partitions_by_log: dict[int, Partition] = {}
         self.hidden: dict[int, HiddenLog] = {}
         self.logs: dict[int, Log] = {}
         # Log id -> raft index of the log's last change.
@@ -258,11 +285,11 @@ class Topics:
             self._add_foreign(self.by_name[name], image.partition_id)
             return
         if image.has_files:
-            path = self._log_path(image.partition_id)
+            path = self._log_path(image.log_id)
             log = Log.open_at(self._disk, path, image.limits, image.mark, self._cache)
         else:
-            log = self._log_without_files(image.partition_id, image.limits)
-        partition = self._add_partition(self.by_name[name], image.partition_id, log)
+            log = self._log_without_files(image.log_id, image.limits)
+        partition = self._add_partition(self.by_name[name], image.partition_id, image.log_id, log)
         partition.image = image
 
     # --- Changes ---------------------------------------------------------------------------------
@@ -281,13 +308,10 @@ class Topics:
         This syncs nothing.  Until a checkpoint includes the topic, a restart removes its files and
         recreates it from the journal.
         """
-        path = self._log_path(topic_id)
-        log = Log.create(self._disk, path, limits, self._cache, durable=False)
-        self._created_at = raft_index
+        log = self._create_log(topic_id, limits, raft_index)
         topic = Topic(topic_id, name, limits, retention, settings)
         self._add_topic(topic)
-        self._add_partition(topic, topic_id, log)
-        self._dirty[topic_id] = raft_index
+        self._add_partition(topic, topic_id, topic_id, log)
         return topic
 
     def create_empty(self, topic_id: int, name: str, configuration: TopicConfiguration) -> Topic:
@@ -299,16 +323,24 @@ class Topics:
     def add_partitions(
         self, topic: Topic, partition_ids: Sequence[int], own_shard: int = 0
     ) -> None:
-        """Add empty partitions with these new ids to a topic.  This creates no files."""
+        """Add partitions with these new ids to a topic.  This creates no files."""
         for partition_id in partition_ids:
-            if shard_of(partition_id) == own_shard:
+            if self.begins_on(partition_id, own_shard):
                 log = self._log_without_files(partition_id, topic.limits)
-                self._add_partition(topic, partition_id, log)
+                self._add_partition(topic, partition_id, partition_id, log)
             else:
                 self._add_foreign(topic, partition_id)
 
-    def _log_without_files(self, partition_id: int, limits: SegmentLimits) -> Log:
-        return Log(self._disk, self._log_path(partition_id), limits, self._cache, ())
+    def begins_on(self, partition_id: int, shard: int) -> bool:
+        """Tell whether a shard that learns of a partition gives it an empty log.
+
+        A partition that has changed its owner may have records, so no shard does.
+        """
+        ownership = self.ownership.of(partition_id)
+        return ownership.shard == shard and ownership.epoch == 0
+
+    def _log_without_files(self, log_id: int, limits: SegmentLimits) -> Log:
+        return Log(self._disk, self._log_path(log_id), limits, self._cache, ())
 
     def append(
         self, partition: Partition, block: Block, *, timestamp_ms: int, raft_index: int, term: int
@@ -343,11 +375,11 @@ class Topics:
 
     def _changed(self, partition: Partition, raft_index: int) -> None:
         partition.image = None
-        self._dirty[partition.partition_id] = raft_index
+        self._dirty[partition.log_id] = raft_index
 
     def archives(self) -> dict[int, Archive]:
-        """Return the archives, by partition id."""
-        return {key: each.archive for key, each in self.partitions.items() if each.archive}
+        """Return the archives, by log id."""
+        return {each.log_id: each.archive for each in self.partitions.values() if each.archive}
 
     @property
     def archived_count(self) -> int:
@@ -356,12 +388,12 @@ class Topics:
 
     def restore_archives(self, rows: Iterable[bytes]) -> None:
         """Restore the checkpoint's section of archives.  Raises struct.error or ValueError."""
-        for partition_id, archive in decode_archives(rows).items():
-            partition = self.partitions.get(partition_id)
+        for log_id, archive in decode_archives(rows).items():
+            partition = self.partitions_by_log.get(log_id)
             if partition is None or not (
                 archive.start_offset <= partition.log.start_offset <= archive.end_offset
             ):
-                raise ValueError(f"the archive of partition {partition_id} does not reach its log")
+                raise ValueError(f"the archive of partition {log_id} does not reach its log")
             partition.archive = archive
 
     def restore_settings(self, rows: Sequence[bytes]) -> None:
@@ -401,18 +433,25 @@ class Topics:
         del self.by_id[topic.topic_id], self.by_name[topic.name]
         for partition in topic.partitions:
             del self.partitions_by_name[partition.name]
+            self.ownership.rows.pop(partition.partition_id, None)
             if isinstance(partition, ForeignPartition):
                 del self.foreign[partition.partition_id]
-                continue
-            del self.partitions[partition.partition_id]
-            self._changed_ids.add(partition.partition_id)
-            self._delete_log(partition.partition_id, topic, raft_index)
-            for hidden in list(partition.hidden.values()):
-                self.delete_hidden(hidden, raft_index)
+            else:
+                self._delete_logs(partition, raft_index)
 
-    def _delete_log(self, log_id: int, topic: Topic, raft_index: int) -> None:
+    def _delete_logs(self, partition: Partition, raft_index: int) -> None:
+        del self.partitions[partition.partition_id], self.partitions_by_log[partition.log_id]
+        self._changed_ids.add(partition.partition_id)
+        self._delete_log(partition.log_id, partition, raft_index)
+        for hidden in list(partition.hidden.values()):
+            self.delete_hidden(hidden, raft_index)
+
+    def _delete_log(self, log_id: int, partition: Partition, raft_index: int) -> None:
         self._dirty.pop(log_id, None)
-        self._deleted.append(_Deleted(raft_index, log_id, topic.name, self.logs.pop(log_id)))
+        log = self.logs.pop(log_id)
+        self._deleted.append(
+            _Deleted(raft_index, partition.partition_id, partition.topic.name, log)
+        )
 
     def take_changed(self) -> set[int]:
         """Return the ids of the partitions that grew, were trimmed or deleted since last time."""
@@ -425,25 +464,30 @@ class Topics:
 
         The name may be in use again.
         """
-        names = (each.topic for each in self._deleted if each.log_id == partition_id)
+        names = (each.topic for each in self._deleted if each.partition_id == partition_id)
         return next(names, f"id {partition_id}")
 
     def _add_topic(self, topic: Topic) -> None:
         self.by_id[topic.topic_id] = topic
         self.by_name[topic.name] = topic
 
-    def _add_partition(self, topic: Topic, partition_id: int, log: Log) -> Partition:
+    def _add_partition(self, topic: Topic, partition_id: int, log_id: int, log: Log) -> Partition:
         name = TopicPartition(topic.name, topic.partition_count)
-        partition = Partition(partition_id, topic, name, log)
-        self.partitions[partition_id] = partition
-        self.logs[partition_id] = log
+        ownership = self.ownership.of(partition_id)
+        partition = Partition(partition_id, topic, name, ownership, log_id, log)
+        self._add_log(partition)
         topic.own_partitions.append(partition)
         self._add_to_topic(partition)
         return partition
 
+    def _add_log(self, partition: Partition) -> None:
+        self.partitions[partition.partition_id] = partition
+        self.partitions_by_log[partition.log_id] = partition
+        self.logs[partition.log_id] = partition.log
+
     def _add_foreign(self, topic: Topic, partition_id: int) -> None:
         name = TopicPartition(topic.name, topic.partition_count)
-        partition = ForeignPartition(partition_id, topic, name)
+        partition = ForeignPartition(partition_id, topic, name, self.ownership.of(partition_id))
         self.foreign[partition_id] = partition
         self._add_to_topic(partition)
 
@@ -454,8 +498,8 @@ class Topics:
         if partition.shard not in topic.shards:
             topic.shards = tuple(sorted((*topic.shards, partition.shard)))
 
-    def _log_path(self, partition_id: int) -> str:
-        return f"{self._path}/{partition_id:020d}"
+    def _log_path(self, log_id: int) -> str:
+        return f"{self._path}/{log_id:020d}"
 
     def close_idle_files(self) -> None:
         """Close idle files when the process runs out of descriptors.  Any thread may call this."""
@@ -487,6 +531,84 @@ class Topics:
         """Tell whether a checkpoint is due because too many unsynced logs need open files."""
         return self._cache.is_short
 
+    # --- Owners and their logs -------------------------------------------------------------------
+
+    def put_ownership(self, record: PutOwnership) -> None:
+        """Apply a change of the ownership table.  This creates no log, and deletes none."""
+        self.ownership.put(record)
+        self._copy_ownership(partition_id for partition_id, _ in record.rows)
+
+    def restore_ownership(self, rows: Sequence[bytes]) -> None:
+        """Restore the checkpoint's section of the ownership table.  Raises ValueError."""
+        self.ownership.restore(rows)
+        self._copy_ownership(self.ownership.rows)
+
+    def _copy_ownership(self, partition_ids: Iterable[int]) -> None:
+        topics = set()
+        for partition_id in partition_ids:
+            if partition := self.partitions.get(partition_id) or self.foreign.get(partition_id):
+                partition.ownership = self.ownership.of(partition_id)
+                topics.add(partition.topic)
+        for topic in topics:
+            topic.shards = tuple(sorted({each.shard for each in topic.partitions}))
+        if topics:
+            self.relocation_count += 1
+
+    def attach(self, new_logs: Iterable[NewLog], raft_index: int) -> None:
+        """Turn foreign partitions into partitions with empty logs.  The owners stay.
+
+        Like `create`, this syncs nothing.
+        """
+        attached = []
+        for partition_id, log_id, start_offset in new_logs:
+            old = self.foreign.pop(partition_id)
+            log = self._create_log(log_id, old.topic.limits, raft_index, start_offset)
+            partition = Partition(partition_id, old.topic, old.name, old.ownership, log_id, log)
+            self._add_log(partition)
+            attached.append(partition)
+        self._replace(attached)
+
+    def detach(self, partitions: Iterable[Partition], raft_index: int) -> None:
+        """Turn partitions into foreign ones, and delete their logs as `delete` does.
+
+        The owners stay.  The caller must drop the rows of other tables that describe the records.
+        """
+        detached = []
+        for old in list(partitions):
+            self._delete_logs(old, raft_index)
+            partition = ForeignPartition(old.partition_id, old.topic, old.name, old.ownership)
+            self.foreign[old.partition_id] = partition
+            detached.append(partition)
+        self._replace(detached)
+
+    def _replace(self, partitions: Sequence[Partition | ForeignPartition]) -> None:
+        """Put partitions in the places of their namesakes."""
+        for partition in partitions:
+            self.partitions_by_name[partition.name] = partition
+            partition.topic.partitions[partition.name.partition] = partition
+        for topic in {each.topic for each in partitions}:
+            topic.own_partitions = [
+                each for each in topic.partitions if isinstance(each, Partition)
+            ]
+        # A node that starts from a checkpoint has the order of creation, and all nodes must agree.
+        for each in self.partitions_by_name.values():
+            if isinstance(each, Partition):
+                self.partitions[each.partition_id] = self.partitions.pop(each.partition_id)
+            else:
+                self.foreign[each.partition_id] = self.foreign.pop(each.partition_id)
+        self.relocation_count += 1
+
+    def _create_log(
+        self, log_id: int, limits: SegmentLimits, raft_index: int, start_offset: int = 0
+    ) -> Log:
+        path = self._log_path(log_id)
+        log = Log.create(
+            self._disk, path, limits, self._cache, durable=False, start_offset=start_offset
+        )
+        self._created_at = raft_index
+        self._dirty[log_id] = raft_index
+        return log
+
     # --- Hidden logs -----------------------------------------------------------------------------
 
     def create_hidden(
@@ -496,13 +618,7 @@ class Topics:
 
         The id and the role must be unused.  Like `create`, this syncs nothing.
         """
-        path = self._log_path(log_id)
-        limits = partition.topic.limits
-        log = Log.create(
-            self._disk, path, limits, self._cache, durable=False, start_offset=start_offset
-        )
-        self._created_at = raft_index
-        self._dirty[log_id] = raft_index
+        log = self._create_log(log_id, partition.topic.limits, raft_index, start_offset)
         return self._add_hidden(HiddenLog(log_id, partition, role, log))
 
     def _add_hidden(self, hidden: HiddenLog) -> HiddenLog:
@@ -527,7 +643,7 @@ class Topics:
     def delete_hidden(self, hidden: HiddenLog, raft_index: int) -> None:
         """Delete a hidden log; the files stay until `checkpointed`, and while a read holds them."""
         del self.hidden[hidden.log_id], hidden.partition.hidden[hidden.role]
-        self._delete_log(hidden.log_id, hidden.partition.topic, raft_index)
+        self._delete_log(hidden.log_id, hidden.partition, raft_index)
 
     def tombstone_rows(self) -> list[bytes]:
         """Return the rows of the checkpoint's section of tombstones, one for each clean log."""
@@ -581,6 +697,7 @@ class Topics:
                     partition.topic.limits,
                     partition.log.mark(),
                     partition.topic.retention,
+                    0 if partition.log_id == partition.partition_id else partition.log_id,
                 )
                 partition.image = image
             images.append(image)

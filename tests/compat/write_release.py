@@ -38,6 +38,7 @@ from distlog.state.commands import (
     ExpireGroups,
     Fence,
     FoldRecords,
+    NoteTerms,
     OpenProducer,
     ProducerStamp,
     PublishNoOp,
@@ -292,7 +293,7 @@ def write_level_6(writer: Writer, cursor: int) -> None:
 
 
 def write_level_7(writer: Writer, subject: str) -> None:
-    """Publish a schema and a setting for a data shard, which never fetches them."""
+    """Publish a schema, a setting and a topic for a data shard, which never fetches them."""
     controller = ShardInfo(0, writer.node.configuration.cluster_id, level=7)
     writer.commit(RegisterSchema(subject, 0, 0, stored(f'"{subject}"')))
     # A new shard gets the whole registry.
@@ -300,6 +301,11 @@ def write_level_7(writer: Writer, subject: str) -> None:
     writer.commit(ConfigureSchemas(subject, "FULL"))
     writer.commit(PublishNoOp((1,), 7))
     writer.commit(Fence("an earlier group"))
+    writer.commit(NoteTerms(((1, 500),)))
+    if "late" not in writer.topics:
+        # Its leader epoch begins at 500, so the ownership table gets a row.
+        writer.create("late")
+    writer.append("late", [subject.encode()])
 
 
 def write(path: Path, name: str) -> dict[str, Any]:

@@ -38,6 +38,7 @@ from distlog.state.commands import (
     Fence,
     FinishCleaning,
     FoldRecords,
+    NoteTerms,
     OpenProducer,
     ProducerStamp,
     PublishNoOp,
@@ -86,6 +87,8 @@ from distlog.state.shards.records import (
     ClusterIdentity,
     DropShard,
     DropTopic,
+    Ownership,
+    PutOwnership,
     PutQuota,
     PutSchemas,
     PutShard,
@@ -264,6 +267,7 @@ CHANGES = (
     ClusterIdentity("a", ("old",)),
     DropShard(2),
     PutSchemas(0, 0, (), (), is_whole=True),
+    PutOwnership(((PLACED_ID, Ownership(1, 0, 100)),), 102),
 )
 REGISTRANT = Registrant(CHANGES[0].info, True, 3, 4, {PLACED_ID: 2}, (("app", 7, 1, 5),))
 REPLACEMENT = Replacement(
@@ -288,6 +292,7 @@ def shard_commands() -> st.SearchStrategy[Command]:
         st.builds(Retire, st.sampled_from("ab")),
         st.builds(Fence, st.sampled_from("ab")),
         st.builds(PublishNoOp, shards, small),
+        st.builds(NoteTerms, st.tuples(st.tuples(small, U32))),
         st.builds(TruncateMetadata, small, small, U32),
         st.builds(CreateTopic, st.sampled_from("ab"), limits, partition_count=small, shards=shards),
         st.builds(AddPartitions, small, st.integers(0, 4), shards),

@@ -50,7 +50,7 @@ from distlog.cli.offline.node_settings import (
     then_moving_journal,
 )
 from distlog.errors import ObjectStoreFailed
-from distlog.state.ids import shard_of
+from distlog.state.checkpoint import ownership_in
 
 EXAMPLES = (
     "distlog restore /mnt/backups --node-id n1 --data-dir data/n1",
@@ -158,7 +158,8 @@ def _shard_notes(contents: Contents, target: Target) -> Iterator[str]:
     flags = ["--backup", manifest.name]
     if target.topics:
         chosen = [each for each in contents.image.partitions if each.name.topic in target.topics]
-        others &= {CONTROLLER, *(shard_of(each.partition_id) for each in chosen)}
+        ownership = ownership_in(contents.image)
+        others &= {CONTROLLER, *(ownership.shard_of(each.partition_id) for each in chosen)}
         flags += [f"--topic={each}" for each in sorted(target.topics)]
     if target.keeps_old_records:
         flags.append("--keep-old-records")

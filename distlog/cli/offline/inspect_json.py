@@ -11,10 +11,10 @@ from distlog.offline.stopped_node import DirectorySurvey, PartitionSurvey
 from distlog.offline.stored_records import ShownBatch, ShownRecord, producer_of
 from distlog.records.json_lines import text_fields
 from distlog.records.partitions import log_name
-from distlog.state.checkpoint import CheckpointImage, PartitionImage
-from distlog.state.ids import shard_of
+from distlog.state.checkpoint import CheckpointImage, PartitionImage, ownership_in
 from distlog.state.image import ForeignImage
 from distlog.state.kafka_producers import is_kafka_row
+from distlog.state.shards.ownership import OwnershipTable
 from distlog.state.tables import COMMITTED_OFFSETS, GROUPS, USERS
 from distlog.storage.invariants import Fault
 from distlog.storage.journal.journal import JournalEntry
@@ -63,6 +63,7 @@ def _node_json(directory_survey: DirectorySurvey) -> dict[str, Any] | None:
 
 
 def _checkpoint_json(image: CheckpointImage) -> dict[str, Any]:
+    ownership = ownership_in(image)
     kafka_window_count = sum(map(is_kafka_row, image.producer_rows))
     return {
         "raft_index": image.raft_index,
@@ -74,7 +75,7 @@ def _checkpoint_json(image: CheckpointImage) -> dict[str, Any]:
         "configuration": configuration_json(image.configuration),
         "previous_entry": _entry_json(image.previous),
         "last_entry": _entry_json(image.last),
-        "topics": [_partition_image_json(partition) for partition in image.partitions],
+        "topics": [_partition_image_json(each, ownership) for each in image.partitions],
         "hidden_logs": [
             each._asdict() | {"role": each.role.name.lower(), "mark": each.mark._asdict()}
             for each in image.hidden_logs
@@ -86,6 +87,7 @@ def _checkpoint_json(image: CheckpointImage) -> dict[str, Any]:
         "committed_offset_count": len(image.sections.get(COMMITTED_OFFSETS, ())),
         "user_count": len(image.sections.get(USERS, ())),
         "policy": [list(rule.row) for rule in image.policy.rules],
+        **({"highest_leader_epoch": ownership.highest_epoch} if ownership.highest_epoch else {}),
     }
 
 
@@ -93,15 +95,23 @@ def _entry_json(entry: JournalEntry) -> dict[str, Any]:
     return {"raft_index": entry.raft_index, "term": entry.term, "size": len(entry.payload)}
 
 
-def _partition_image_json(partition: PartitionImage | ForeignImage) -> dict[str, Any]:
+def _partition_image_json(
+    partition: PartitionImage | ForeignImage, ownership: OwnershipTable
+) -> dict[str, Any]:
     fields: dict[str, Any] = {
         "topic_id": partition.partition_id,
         "name": log_name(*partition.name),
         "limits": dataclasses.asdict(partition.limits),
         "retention": dataclasses.asdict(partition.retention),
     }
+    if row := ownership.rows.get(partition.partition_id):
+        fields["shard"] = row.shard
+        fields["ownership_epoch"] = row.epoch
+        fields["leader_epoch_offset"] = row.leader_epoch_offset
     if isinstance(partition, ForeignImage):
-        return fields | {"mark": None, "shard": shard_of(partition.partition_id)}
+        return fields | {"mark": None, "shard": ownership.shard_of(partition.partition_id)}
+    if partition.later_log_id:
+        fields["log_id"] = partition.log_id
     return fields | {"mark": partition.mark._asdict()}
 
 
@@ -128,6 +138,8 @@ def name_json(partition: PartitionSurvey) -> dict[str, Any]:
     fields: dict[str, Any] = {"name": partition.log_name, "topic_id": partition.partition_id}
     if partition.name is not None and partition.partition_count > 1:
         fields |= partition.name._asdict() | {"partition_count": partition.partition_count}
+    if partition.log_id != partition.partition_id:
+        fields["log_id"] = partition.log_id
     if partition.role is not None:
         fields["role"] = partition.role.name.lower()
     return fields
@@ -152,10 +164,10 @@ def partition_json(partition: PartitionSurvey) -> dict[str, Any]:
 def archive_json(partition: PartitionSurvey) -> dict[str, Any]:
     """Return the field for the segments in the object store, if there are any."""
     archive = partition.archive
-    partition_id = partition.partition_id
-    if archive is None or partition_id is None:
+    log_id = partition.log_id
+    if archive is None or log_id is None:
         return {}
-    keys = [object_key(each.cluster_id, partition_id, each.listing) for each in archive.segments]
+    keys = [object_key(each.cluster_id, log_id, each.listing) for each in archive.segments]
     offsets = {"start_offset": archive.start_offset, "next_offset": archive.end_offset}
     return {"archive": {**offsets, "store_size": archive.size, "objects": keys}}
 

@@ -23,8 +23,7 @@ from distlog.offline.stored_records import (
     producer_of,
 )
 from distlog.records.block import ATTRIBUTE_STRUCTURED
-from distlog.state.checkpoint import CheckpointImage, PartitionImage, Role
-from distlog.state.ids import shard_of
+from distlog.state.checkpoint import CheckpointImage, PartitionImage, Role, ownership_in
 from distlog.state.image import ForeignImage
 from distlog.state.kafka_producers import ORPHAN_BIT, is_kafka_row
 from distlog.state.settings import NO_SETTINGS, decode_settings_rows
@@ -235,8 +234,17 @@ def checkpoint_lines(directory_survey: DirectorySurvey) -> list[str]:
     lines += member_lines(configuration)
     lines += shard_lines(directory_survey.shards)
     names = partition_names(image)
+    ownership = ownership_in(image)
+    if ownership.highest_epoch:
+        lines.append(f"new partitions begin at leader epoch {ownership.highest_epoch} or above")
     for partition in image.partitions:
-        lines += _image_lines(partition, partition_text(*names[partition.partition_id]))
+        name = partition_text(*names[partition.partition_id])
+        lines += _image_lines(partition, name, ownership.shard_of(partition.partition_id))
+        if row := ownership.rows.get(partition.partition_id):
+            lines.append(
+                f"  owned by shard {row.shard} in ownership epoch {row.epoch}, leader epoch "
+                f"offset {row.leader_epoch_offset}"
+            )
     for log_id, partition_id, role, mark in image.hidden_logs:
         lines.append(f"{partition_text(*names[partition_id])}{ROLE_TEXTS[role]}, id {log_id}")
         lines.append(f"  offsets from {mark.start_offset} to before {mark.next_offset}")
@@ -293,9 +301,9 @@ def _config_lines(image: CheckpointImage) -> list[str]:
     ]
 
 
-def _image_lines(partition: PartitionImage | ForeignImage, name: str) -> list[str]:
+def _image_lines(partition: PartitionImage | ForeignImage, name: str, shard: int) -> list[str]:
     if isinstance(partition, ForeignImage):
-        return [f"{name}, id {partition.partition_id}: on shard {shard_of(partition.partition_id)}"]
+        return [f"{name}, id {partition.partition_id}: on shard {shard}"]
     mark = partition.mark
     limits = partition.limits
     kept = partition.retention
@@ -304,8 +312,9 @@ def _image_lines(partition: PartitionImage | ForeignImage, name: str) -> list[st
         retention.append(f"the newest {size_text(kept.size)}")
     if kept.age_ms:
         retention.append(f"records younger than {kept.age_ms / 1000:g} s")
+    log = f", log id {partition.log_id}" if partition.later_log_id else ""
     return [
-        f"{name}, id {partition.partition_id}",
+        f"{name}, id {partition.partition_id}{log}",
         f"  offsets from {mark.start_offset} to before {mark.next_offset}, the last of "
         f"{time_text(mark.last_timestamp_ms)}",
         f"  active segment {mark.segment_base_offset:020d}, durable up to byte "

@@ -22,7 +22,7 @@ from distlog.offline.replaced_files import (
 from distlog.offline.stored_records import UNKNOWN_OUTCOME
 from distlog.records.json_lines import record_fields, text_fields
 from distlog.records.partitions import TopicPartition, log_name
-from distlog.state.ids import shard_of
+from distlog.state.ids import first_owner_of
 
 
 def shards_of(
@@ -62,7 +62,10 @@ def print_records(
     """
     logs, placement = logs_and_placement(disk, path)
     if shard is None:
-        shard = max((shard_of(each.log_id) for each in logs), default=CONTROLLER)
+        owners = (
+            placement[each.name] if each.name else first_owner_of(each.log_id) for each in logs
+        )
+        shard = max(owners, default=CONTROLLER)
     check_shard(path, shard, shards_of(placement, topic, partition))
     logs = [each for each in logs if topic in (None, _topic_of(each))]
     # A topic on data shards may have no files here yet.

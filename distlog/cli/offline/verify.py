@@ -101,9 +101,9 @@ def compare(disk: Disk, one: DirectorySurvey, other: DirectorySurvey) -> Compari
         )
         raise DataDirectoryUnusable(path=other.path, problem=problem)
     comparison = Comparison()
-    others = {partition.partition_id: partition for partition in other.partitions}
+    others = {partition.log_id: partition for partition in other.partitions}
     for partition in one.partitions:
-        twin = others.pop(partition.partition_id, None)
+        twin = others.pop(partition.log_id, None)
         if twin is None:
             comparison.both_empty = False
             comparison.notes.append(f"only {one.path} has {title(partition)}")

@@ -222,7 +222,7 @@ class GroupCoordinator:
         # A heap of (deadline, group name).  A group whose deadline has moved earlier appears twice.
         self._due: list[tuple[float, str]] = []
         # The value of `partitions_seen` when cooperative groups were last notified.
-        self._topics_seen: tuple[int, int] = (0, 0)
+        self._topics_seen = (0, 0, 0)
         # The time of the next check for changed topics.
         self._topics_due_s = 0.0
         self._throttle = Throttle(LOG_INTERVAL_S)
@@ -395,7 +395,7 @@ class GroupCoordinator:
         return response
 
     @property
-    def topics_version(self) -> tuple[int, int]:
+    def topics_version(self) -> tuple[int, int, int]:
         """A value that changes whenever topics are created, deleted or get more partitions.
 
         Read it only on the leader.

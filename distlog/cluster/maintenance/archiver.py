@@ -61,7 +61,7 @@ from distlog.errors import (
 )
 from distlog.state.archive import ARCHIVED_COUNT_MAX, ArchivedSegment
 from distlog.state.commands import ArchiveSegment, Command, TrimLocal
-from distlog.state.ids import index_of, rank_of, shard_of
+from distlog.state.ids import first_owner_of, index_of, rank_of
 from distlog.state.kinds.archiving import is_tiered
 from distlog.state.machine import StateMachine
 from distlog.state.topics import Partition
@@ -111,7 +111,7 @@ class ArchiveInterfaces:
 
 
 class Horizon(NamedTuple):
-    """The start offsets of all partitions, by id, at one raft index.
+    """The start offsets of all partitions, by log id, at one raft index.
 
     Records below these offsets never come back.
     """
@@ -123,7 +123,7 @@ class Horizon(NamedTuple):
 
     @classmethod
     def of(cls, state: StateMachine) -> Horizon:
-        starts = {each.partition_id: each.start_offset for each in state.partitions()}
+        starts = {each.log_id: each.start_offset for each in state.partitions()}
         return cls(state.last_applied_index, starts, state.shards.newest_id)
 
     def sparing(self, later: Horizon) -> Horizon:
@@ -131,14 +131,15 @@ class Horizon(NamedTuple):
         starts = dict.fromkeys(later.start_offsets, 0) | self.start_offsets
         return self._replace(start_offsets=starts)
 
-    def is_garbage(self, partition_id: int, next_offset: int) -> bool:
-        if partition_id in self.start_offsets:
-            return next_offset <= self.start_offsets[partition_id]
-        # The partition was deleted, unless a later entry has created it.
-        if shard_of(partition_id) != CONTROLLER:
-            # The index in the id is from the journal of shard 0.
-            return rank_of(partition_id) <= rank_of(self.newest_id)
-        return index_of(partition_id) <= self.raft_index
+    def is_garbage(self, log_id: int, next_offset: int) -> bool:
+        if log_id in self.start_offsets:
+            return next_offset <= self.start_offsets[log_id]
+        # The log was deleted, unless a later entry has created it.
+        if first_owner_of(log_id) != CONTROLLER:
+            # A first log on a data shard has its partition's id, with an index of shard 0.
+            return rank_of(log_id) <= rank_of(self.newest_id)
+        # This shard has assigned the id itself.
+        return index_of(log_id) <= self.raft_index
 
 
 class Archiver:
@@ -546,7 +547,7 @@ class Archiver:
 
     async def _try_upload_again(self, replica: Replica, lost: LostSegment) -> bool:
         """Upload a lost segment again, if this node has it.  Tell whether that has worked."""
-        partition = replica.state_machine.partition_by_id(lost.partition_id)
+        partition = replica.state_machine.partition_by_log(lost.log_id)
         if partition is None or lost.row.listing.next_offset <= partition.log.start_offset:
             return False
         error = missing_object(self._store().url, lost.key)
@@ -566,7 +567,7 @@ class Archiver:
         needed = [
             (partition, each)
             async for each in paced(lost, SEGMENTS_PER_STEP)
-            if (partition := state.partition_by_id(each.partition_id)) is not None
+            if (partition := state.partition_by_log(each.log_id)) is not None
             and each.row.listing.next_offset > partition.start_offset
         ]
         self.lost_count = len(needed)
@@ -654,7 +655,7 @@ def _unarchived(state: StateMachine, partition: Partition) -> list[Segment]:
 
 
 def _key_of(partition: Partition, archived: ArchivedSegment) -> str:
-    return object_key(archived.cluster_id, partition.partition_id, archived.listing)
+    return object_key(archived.cluster_id, partition.log_id, archived.listing)
 
 
 def _held_problem(partition: Partition) -> str:

@@ -136,7 +136,7 @@ class FrozenState:
             durable_sequence=0,
         )
         state = replica.state_machine
-        archives = {each.partition_id: each.archive for each in state.partitions() if each.archive}
+        archives = state.topic_table.archives()
         for log_id, log in state.logs().items():
             self._pin(log_id, log, archives.get(log_id))
         rows = archived_rows(state)
@@ -257,7 +257,7 @@ class FrozenState:
     def is_deleted(self, number: int) -> bool:
         """Tell whether the cluster has trimmed or deleted an archived segment since the instant."""
         source = self._sources[number]
-        partition = self._replica.state_machine.partition_by_id(source.log_id)
+        partition = self._replica.state_machine.partition_by_log(source.log_id)
         return partition is None or partition.start_offset >= source.listing.next_offset
 
     @property

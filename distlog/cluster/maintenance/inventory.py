@@ -13,22 +13,22 @@ from distlog.storage.segment_object import cluster_prefix, object_key
 class LostSegment(NamedTuple):
     """An archived segment whose object is missing, or has the wrong size."""
 
-    partition_id: int
+    log_id: int
     row: ArchivedSegment
 
     @property
     def key(self) -> str:
-        return object_key(self.row.cluster_id, self.partition_id, self.row.listing)
+        return object_key(self.row.cluster_id, self.log_id, self.row.listing)
 
 
 def lost_segments(
     store: ObjectStore, rows: Mapping[int, Sequence[ArchivedSegment]]
 ) -> list[LostSegment]:
-    """Return the segments in `rows`, a map by partition id, that the store has lost.  Blocks.
+    """Return the segments in `rows`, a map by log id, that the store has lost.  Blocks.
 
     The result includes segments that the cluster has deleted meanwhile.  Raises ObjectStoreFailed.
     """
-    lost = [LostSegment(partition_id, row) for partition_id, each in rows.items() for row in each]
+    lost = [LostSegment(log_id, row) for log_id, each in rows.items() for row in each]
     # List twice, because one listing that leaves out an object must not raise an alarm.
     for _ in range(2):
         sizes: dict[str, int] = {}

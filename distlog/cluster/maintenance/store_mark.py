@@ -159,11 +159,9 @@ def needs_store(state: StateMachine) -> bool:
 
 
 def archived_rows(state: StateMachine) -> dict[int, list[ArchivedSegment]]:
-    """Return the archived segments by partition id, for another thread to read."""
+    """Return the archived segments by log id, for another thread to read."""
     return {
-        each.partition_id: each.archive.segments.copy()
-        for each in state.partitions()
-        if each.archive
+        each.log_id: each.archive.segments.copy() for each in state.partitions() if each.archive
     }
 
 
@@ -176,8 +174,8 @@ def _has_any(
 ) -> bool:
     """Tell whether a store has any key in `proofs`, or any segment in `rows`.  Blocks."""
     keys = proofs | {
-        object_key(row.cluster_id, partition_id, row.listing)
-        for partition_id, segments in rows.items()
+        object_key(row.cluster_id, log_id, row.listing)
+        for log_id, segments in rows.items()
         for row in segments
     }
     prefixes = sorted({key.partition("/")[0] + "/" for key in filter(KEY.fullmatch, keys)})

@@ -190,7 +190,7 @@ class RemoteReads:
         Raises Downloading, ObjectStoreFailed.
         """
         listing = archived.listing
-        key = object_key(archived.cluster_id, partition.partition_id, listing)
+        key = object_key(archived.cluster_id, partition.log_id, listing)
         if self._store is None:
             raise self._failed(key, no_store())
         _remember(self._read_at, partition.partition_id, self._clock.monotonic(), READER_COUNT_MAX)

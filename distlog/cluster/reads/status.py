@@ -109,6 +109,8 @@ class LogExtent(NamedTuple):
     partition_id: int
     # The first offset of any open transaction; None if there is none.
     first_open: int | None = None
+    # Kafka's clients see the term plus this number as the leader epoch.
+    epoch_offset: int = 0
     # The end of the offsets that are in the object store, or 0.
     archived_end: int = 0
     # The end of the offsets that are only in the object store, or 0.

@@ -102,7 +102,11 @@ class TopicReads:
         found = self._attachment.partition(partition)
         first_open = self._attachment.state.transactions.partitions.first_open(found.partition_id)
         extent = LogExtent(
-            found.start_offset, found.log.next_offset, found.partition_id, first_open
+            found.start_offset,
+            found.log.next_offset,
+            found.partition_id,
+            first_open,
+            found.ownership.leader_epoch_offset,
         )
         if found.archive is None:
             return extent
@@ -166,6 +170,22 @@ class TopicReads:
         """Return the shard that stores a partition; the controller for a missing one."""
         found = self._attachment.state.partition_by_name(partition)
         return CONTROLLER if found is None else found.shard
+
+    def owner_of(self, partition_id: int) -> int:
+        """Return the shard that owns a partition; the first owner for a deleted one."""
+        return self._attachment.state.ownership.shard_of(partition_id)
+
+    def epoch_offset(self, partition: TopicPartition) -> int:
+        """Return a partition's leader epoch offset; 0 for a missing partition."""
+        found = self._attachment.state.partition_by_name(partition)
+        return 0 if found is None else found.ownership.leader_epoch_offset
+
+    def epoch_offsets(self, topic: str) -> tuple[int, ...]:
+        """Return the leader epoch offset of each partition of a topic.  Raises TopicNotFound."""
+        partitions = self._attachment.topic(topic).partitions
+        if not self._attachment.state.ownership.rows:
+            return (0,) * len(partitions)
+        return tuple([each.ownership.leader_epoch_offset for each in partitions])
 
     def shards(self, name: str) -> tuple[int, ...]:
         """Return the shards that store partitions of a topic; none for an unknown topic."""

@@ -101,7 +101,7 @@ class Attachment:
         if found is None:
             raise not_found(name)
         if isinstance(found, ForeignPartition):
-            raise found.refusal()
+            raise found.refusal(self.state.shards.number)
         return found
 
 

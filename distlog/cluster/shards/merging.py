@@ -2,7 +2,8 @@
 
 The newest copy decides about users, rules, quotas, queues and settings.  A topic that it lacks
 stays if shard 0 knows it or a running shard stores it, unless a shard has deleted its records, or a
-newer topic has its name.  schema_merging.py merges the schemas.
+newer topic has its name.  Each partition gets the owner with the highest ownership epoch in any
+copy.  schema_merging.py merges the schemas.
 """
 
 from __future__ import annotations
@@ -14,12 +15,14 @@ from msgspec.structs import replace
 from distlog.cluster.shards.registration import RegistrationRequest
 from distlog.cluster.shards.schema_uploads import SchemaUploads
 from distlog.errors import InvalidRequest
-from distlog.state.ids import rank_of, shard_of
+from distlog.state.ids import rank_of
 from distlog.state.metadata.replacement import is_in_step, may_be_unconfirmed, pending_deletions
+from distlog.state.shards.ownership import OwnershipTable
 from distlog.state.shards.records import (
     Change,
     ClusterIdentity,
     DropQueue,
+    PutOwnership,
     PutQueue,
     PutQueueTopic,
     PutShard,
@@ -37,6 +40,7 @@ class ClusterMetadata:
         self.changes = changes
         self.version = version
         self.topics = {each.topic_id: each for each in changes if isinstance(each, PutTopic)}
+        self.ownership = OwnershipTable.merged(changes)
         infos = [each.info for each in changes if isinstance(each, PutShard)]
         self.shards = {each.number: each for each in infos}
 
@@ -69,23 +73,26 @@ class WaitingGroup:
         """Return the group's copy of the schema registry; None until all of it has arrived."""
         return self._uploads.find(self.registrant.info.cluster_id, self.request.schemas_digest)
 
-    def own_ids(self, topic: PutTopic) -> list[int]:
-        return [each for each in topic.partition_ids if shard_of(each) == self.number]
+    def own_ids(self, topic: PutTopic, ownership: OwnershipTable) -> list[int]:
+        return [each for each in topic.partition_ids if ownership.shard_of(each) == self.number]
 
     def ids_in(self, metadata: ClusterMetadata) -> list[int]:
         """Return the partitions that the metadata places on the group's shard."""
-        return [each for topic in metadata.topics.values() for each in self.own_ids(topic)]
+        topics = metadata.topics.values()
+        return [each for topic in topics for each in self.own_ids(topic, metadata.ownership)]
 
     def stored_topics(self) -> list[PutTopic]:
         """Return the topics of which the group has a partition."""
-        return [each for each in self.copy.topics.values() if self.own_ids(each)]
+        return [
+            each for each in self.copy.topics.values() if self.own_ids(each, self.copy.ownership)
+        ]
 
-    def has_deleted(self, topic: PutTopic) -> bool:
+    def has_deleted(self, topic: PutTopic, ownership: OwnershipTable) -> bool:
         """Tell whether a running shard lacks a partition that it must have been given."""
         if self.registrant.is_new or topic.topic_id in self.copy.topics:
             return False
         newest = rank_of(self.request.newest_id)
-        return any(rank_of(each) <= newest for each in self.own_ids(topic))
+        return any(rank_of(each) <= newest for each in self.own_ids(topic, ownership))
 
     def epochs_ahead(self, state: State) -> int:
         """Compare the shard's epoch in this copy with shard 0's.  Each replacement raises it."""
@@ -147,26 +154,29 @@ def merge(
         by_name[topic.name] = replace(topic, partition_ids=ids)
     deleted_ids = _pending_deletions(state, groups)
     numbers = {0, *(each.number for each in groups)}
+    copies = [own, *(each.copy for each in groups)]
+    ownership = OwnershipTable.merged(change for each in copies for change in each.changes)
     topics = [
         topic
         for topic in sorted(by_name.values(), key=lambda each: rank_of(each.topic_id))
         if topic.topic_id not in deleted_ids
-        and not any(each.has_deleted(topic) for each in groups)
-        # A shard is removed only after its topics.
-        and numbers.issuperset(map(shard_of, topic.partition_ids))
+        and not any(each.has_deleted(topic, ownership) for each in groups)
+        # A shard is removed only when it owns no partition.
+        and numbers.issuperset(map(ownership.shard_of, topic.partition_ids))
     ]
+    ownership.keep_only(each for topic in topics for each in topic.partition_ids)
     rest = [
         each
         for each in newest.changes
-        if not isinstance(each, PutTopic | PutShard | ClusterIdentity)
+        if not isinstance(each, PutTopic | PutOwnership | PutShard | ClusterIdentity)
     ]
     starts = [
         each
         for each in own.changes
         if isinstance(each, PutQueueTopic) and each.topic_id not in newest.topics
     ]
-    version = max(each.version for each in (own, *(group.copy for group in groups)))
-    return ClusterMetadata([*topics, *rest, *starts], version)
+    version = max(each.version for each in copies)
+    return ClusterMetadata([*ownership.records(), *topics, *rest, *starts], version)
 
 
 def lacking_queues(own: ClusterMetadata, merged: ClusterMetadata) -> list[DropQueue]:

@@ -21,7 +21,6 @@ from distlog.cluster.replica.attachment import Attachment, not_found
 from distlog.cluster.shards.links import Links, Method, Origin
 from distlog.errors import DistlogError, OutcomeUnknown, ShardUnavailable
 from distlog.records.partitions import TopicPartition
-from distlog.state.ids import shard_of
 from distlog.state.topics import ForeignPartition, Partition
 
 DESCRIBE_TIMEOUT_S = 3.0
@@ -53,7 +52,7 @@ class Owners:
         """Describe foreign partitions, by id.  Leave out those whose shards do not answer."""
         by_shard = defaultdict(list)
         for partition_id in partition_ids:
-            by_shard[shard_of(partition_id)].append(partition_id)
+            by_shard[self._attachment.state.ownership.shard_of(partition_id)].append(partition_id)
         found: dict[int, PartitionDescription] = {}
         if by_shard:
             for answer in await asyncio.gather(*map(self._ask, by_shard, by_shard.values())):

@@ -13,7 +13,6 @@ from distlog.cluster.shards.usage import Usage
 from distlog.errors import InvalidRequest, ShardUnavailable
 from distlog.state.commands import AddPartitions, CreateTopic
 from distlog.state.configs import PLACEMENT, TAKES_DEAD_LETTERS
-from distlog.state.ids import shard_of
 from distlog.state.kinds.topics import PARTITION_COUNT_MAX, check_shards
 from distlog.state.metadata.dead_letter_gaps import refuse_new_shards
 from distlog.state.shards.placement_text import parse_placement
@@ -136,8 +135,7 @@ class Placement:
         if len(shards) == 1:
             return shards
         table = self._state().topic_table
-        totals = Counter(map(shard_of, table.foreign))
-        totals[0] = len(table.partitions)
+        totals = Counter(each.shard for each in table.partitions_by_name.values())
         return sorted(shards, key=totals.__getitem__)
 
     def _in_turn(self, shards: Sequence[int], count: int, topic: Topic) -> tuple[int, ...]:

@@ -24,7 +24,7 @@ from distlog.cluster.shards.schema_merging import MergedSchemas, merge_schemas
 from distlog.cluster.shards.states import RECOVER_FIRST
 from distlog.errors import InvalidRequest, ShardUnavailable
 from distlog.state.access import decode_change
-from distlog.state.ids import index_of, shard_of
+from distlog.state.ids import index_of
 from distlog.state.kinds.cleaning import CLEANED_ENTRY_SIZE_MAX
 from distlog.state.kinds.replacing import Adoption, Replacement, partitions_checksum
 from distlog.state.levels import FENCING_LEVEL
@@ -279,7 +279,7 @@ def _losses_of_shard(number: int, result: ClusterMetadata) -> list[str]:
     topics = {
         each.topic_id: each.name
         for each in result.topics.values()
-        if number in map(shard_of, each.partition_ids)
+        if number in map(result.ownership.shard_of, each.partition_ids)
     }
     queues = {name for name, topic_id in result.queue_topics() if topic_id in topics}
     return _sentences(

@@ -20,7 +20,14 @@ from distlog.cluster.shards.polls import POLL_WAIT_S, Poll, PollReply, own_info,
 from distlog.cluster.shards.states import ShardState
 from distlog.cluster.writes import Writes
 from distlog.errors import DistlogError, InvalidRequest, UpgradeNeeded
-from distlog.state.commands import Fence, PublishNoOp, RaiseLevel, RegisterShards, TruncateMetadata
+from distlog.state.commands import (
+    Fence,
+    NoteTerms,
+    PublishNoOp,
+    RaiseLevel,
+    RegisterShards,
+    TruncateMetadata,
+)
 from distlog.state.kinds.shards import check_register
 from distlog.state.levels import FENCING_LEVEL, SHARDING
 from distlog.state.shards.records import is_backup_name
@@ -183,7 +190,14 @@ class MetadataPublisher:
     # --- Upkeep ----------------------------------------------------------------------------------
 
     async def _keep_up(self) -> None:
-        for step in (self._fence, self._truncate, self._store_members, self._publish_no_op):
+        steps = (
+            self._fence,
+            self._truncate,
+            self._store_members,
+            self._note_terms,
+            self._publish_no_op,
+        )
+        for step in steps:
             # The next round tries again.
             with suppress(DistlogError):
                 await step()
@@ -211,6 +225,19 @@ class MetadataPublisher:
         level = self._attachment.replica.level
         if self._logs and level.reached < FENCING_LEVEL and not level.lacking(FENCING_LEVEL):
             await self._writes.propose_as_leader(RaiseLevel(FENCING_LEVEL))
+
+    async def _note_terms(self) -> None:
+        """Store the terms that have changed, from which new partitions get their leader epochs."""
+        state = self._attachment.state
+        if self._own.state is not ShardState.ACTIVE or state.level < FENCING_LEVEL:
+            return
+        changed = tuple(
+            (shard, contact.poll.term)
+            for shard, contact in self._contacts.all().items()
+            if contact.poll and contact.poll.term != state.ownership.terms.get(shard)
+        )
+        if changed:
+            await self._writes.propose_as_leader(NoteTerms(changed))
 
     async def _publish_no_op(self) -> None:
         """Let a metadata record follow all writes, so that the other side notices their loss."""

@@ -4,6 +4,7 @@ The old cluster may have gone on after that state.  Its later entries are the *l
 Running clients may still hold ids and epochs from those entries, which must all be invalid here:
 
     terms, schema ids             the term jumps, and the schema registry skips ids when it does
+    leader epochs of new topics   the cluster's highest epoch jumps, too
     ids of producers and topics   they are raft indexes, which jump
     transactions                  open transactions are aborted
     epochs of producers           all are fenced: even an idle producer may have begun to write
@@ -28,6 +29,7 @@ from distlog.state.checkpoint import write_checkpoint
 from distlog.state.commands import NO_OP, Command, Entry
 from distlog.state.configuration import Configuration
 from distlog.state.machine import StateMachine
+from distlog.state.metadata.leader_epochs import skip_lost_epochs
 from distlog.state.tables import TERM_JUMP
 from distlog.state.transaction_commands import EndTransaction
 from distlog.storage.data_directory import DataDirectory
@@ -67,6 +69,7 @@ def begin_history(
     machine.apply(raft_index + 1, term, Entry(machine.now_ms, (*aborts, *commands)))
     if is_controller:
         machine.transactions.fence_all()
+        skip_lost_epochs(machine)
     # A client or another shard may know an epoch from an earlier jump from the same state.  If this
     # group gave out that epoch again, new blocks would be acknowledged as repeats, and not written.
     machine.producers.fence_all(salt)

@@ -19,6 +19,7 @@ from distlog.records.kafka.header import (
     PREFIX,
     PREFIX_SIZE,
     SIZE_START,
+    leader_epoch,
 )
 from distlog.records.kafka.reading import KeyedRecords, StoredRecords, kafka_batches
 from distlog.records.kafka.records import KafkaRecord
@@ -38,6 +39,7 @@ def kafka_frames(
     *,
     at_least_one: bool = True,
     has_append_time: bool = False,
+    epoch_offset: int = 0,
 ) -> list[bytes | memoryview]:
     """Return the Kafka batches of `stored` from `offset` on, as pieces to send in order.
 
@@ -49,17 +51,18 @@ def kafka_frames(
         at_least_one: Whether the first batch may exceed `size_max`.
         has_append_time: Whether the topic has LogAppendTime.  Converted records then get that
             timestamp type.  With either type, they have the leader's time.
+        epoch_offset: The partition's leader epoch offset.
     """
+    epoch = leader_epoch(stored.term, epoch_offset) if epoch_offset else stored.term
     if not stored.attributes & ATTRIBUTE_KAFKA:
         # Conversion hardly changes the size, so it is not tried for records that are too large
         # already.
         if not at_least_one and len(stored.frames) > size_max:
             return []
-        batch = _converted(stored, LOG_APPEND_TIME if has_append_time else 0)
+        batch = _converted(stored, epoch, LOG_APPEND_TIME if has_append_time else 0)
         return [batch] if at_least_one or len(batch) <= size_max else []
     pieces: list[bytes | memoryview] = []
     frames = memoryview(stored.frames)
-    term = stored.term
     for first, next_offset, start, end in kafka_batches(stored):
         if next_offset > offset:
             size = end - start
@@ -67,20 +70,20 @@ def kafka_frames(
             if size_max < 0 and (pieces or not at_least_one):
                 break
             pieces += (
-                PREFIX.pack(first, size - SIZE_START, term),
+                PREFIX.pack(first, size - SIZE_START, epoch),
                 frames[start + PREFIX_SIZE : end],
             )
     return pieces
 
 
-def _converted(stored: FetchableBatch, attributes: int) -> bytes:
+def _converted(stored: FetchableBatch, epoch: int, attributes: int) -> bytes:
     """Return the records of gRPC clients as one uncompressed Kafka batch."""
     records = encoded_records(stored.frames, stored.record_count, stored.attributes)
     return encode_batch(
         records,
         stored.record_count,
         stored.base_offset,
-        stored.term,
+        epoch,
         stored.timestamp_ms,
         attributes,
     )

@@ -20,6 +20,7 @@ LAST_DELTA = 6
 FIRST_TIMESTAMP = 7
 GREATEST_TIMESTAMP = 8
 RECORD_COUNT = 12
+LEADER_EPOCH_MAX = (1 << 31) - 1
 # Base offset, size and leader epoch.
 PREFIX = struct.Struct(">qii")
 PREFIX_SIZE = PREFIX.size
@@ -42,3 +43,8 @@ CODEC_MASK = 0b111
 LOG_APPEND_TIME = 0b1000
 TRANSACTIONAL = 0b1_0000
 CONTROL = 0b10_0000
+
+
+def leader_epoch(term: int, offset: int) -> int:
+    """Return the leader epoch that Kafka's clients see for a partition with this offset."""
+    return min(term + offset, LEADER_EPOCH_MAX)

@@ -42,7 +42,6 @@ from distlog.server.grpc.job_locks import (
 )
 from distlog.server.grpc.read_budget import ReadBudget
 from distlog.server.grpc.requests import check_topic
-from distlog.state.ids import shard_of
 
 JOB_COUNT_MAX = 100
 WAIT_MAX_MS = 10_000
@@ -220,7 +219,7 @@ class JobCalls:
         known = (CONTROLLER, *self._log.queue_admin.data_shards(settlement.queue))
         receipts: dict[int, list[str]] = {}
         for text in settlement.receipts:
-            shard = shard_of(Receipt.parse(text).partition_id)
+            shard = self._log.reads.owner_of(Receipt.parse(text).partition_id)
             if shard not in known:
                 raise JobLockUnknown(text)
             receipts.setdefault(shard, []).append(text)

@@ -208,7 +208,8 @@ class WorkCall:
         self._shards = shards_of(topics)
         if not self._knows_shards and data_shards_in(self._shards):
             partitions = (each for topic in topics for each in topic.partitions)
-            raise next(each for each in partitions if isinstance(each, ForeignPartition)).refusal()
+            foreign = next(each for each in partitions if isinstance(each, ForeignPartition))
+            raise foreign.refusal(self._log.shards.number)
 
     async def _serve(self, first: log_pb2.WorkRequest, held: Sequence[tuple[int, int]]) -> None:
         queues = self._log.queues

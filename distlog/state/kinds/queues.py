@@ -19,7 +19,6 @@ from distlog.errors import (
 from distlog.records.block import ATTRIBUTES_KNOWN, Block
 from distlog.state.entry import Command
 from distlog.state.groups.stored import FieldReader, encode_text, is_group_name
-from distlog.state.ids import shard_of
 from distlog.state.kinds.appends import Append, apply_append, check_append
 from distlog.state.kinds.kind import Codec
 from distlog.state.levels import Need
@@ -265,7 +264,8 @@ def apply_on_shards(state: State, command: StartOnShards) -> None:
         return
     by_shard: dict[int, list[tuple[int, int]]] = {}
     for partition_id, cursor in command.cursors:
-        by_shard.setdefault(shard_of(partition_id), []).append((partition_id, cursor))
+        shard = state.ownership.shard_of(partition_id)
+        by_shard.setdefault(shard, []).append((partition_id, cursor))
     # The cursors come first: a shard that knows a topic finds its missing cursors by itself.
     for shard, cursors in by_shard.items():
         record = PutCursors(name, tuple(cursors), command.is_reset)

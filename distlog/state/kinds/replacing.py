@@ -196,6 +196,7 @@ def apply_remove(state: State, command: RemoveShard) -> Done:
     table = state.shards
     if table.metadata_logs.pop(command.number, None) is not None:
         removed = table.by_number.pop(command.number)
+        state.ownership.terms.pop(command.number, None)
         table.identity = table.identity.retiring(
             [removed.cluster_id], first_epoch=removed.epoch + 1
         )

@@ -32,7 +32,7 @@ from distlog.state.configs import (
 )
 from distlog.state.entry import Command
 from distlog.state.groups.stored import BYTES_SIZE, FieldReader
-from distlog.state.ids import placed, shard_of
+from distlog.state.ids import first_owner_of, placed
 from distlog.state.kinds.kind import Codec
 from distlog.state.levels import (
     NOTHING_NEW,
@@ -43,6 +43,7 @@ from distlog.state.levels import (
     Need,
 )
 from distlog.state.metadata.changes import announce_deletion, announce_topic
+from distlog.state.metadata.leader_epochs import begin_epochs, end_epochs
 from distlog.state.results import Done, PartitionsAdded, TopicConfigured, TopicCreated, TopicTrimmed
 from distlog.state.settings import (
     NO_SETTINGS,
@@ -294,9 +295,10 @@ def _check_room(state: State, partition_count: int) -> DistlogError | None:
 
 def apply_create(state: State, command: CreateTopic) -> TopicCreated:
     ids = _new_ids(state, command.partition_count, command.shards)
+    begin_epochs(state, ids)
     topic_id = ids[0]
     table = state.topic_table
-    if shard_of(topic_id) != CONTROLLER:
+    if first_owner_of(topic_id) != CONTROLLER:
         configuration = TopicConfiguration(command.limits, command.retention, command.settings)
         topic = table.create_empty(topic_id, command.name, configuration)
     else:
@@ -312,6 +314,7 @@ def apply_create(state: State, command: CreateTopic) -> TopicCreated:
 def apply_add(state: State, command: AddPartitions) -> PartitionsAdded:
     topic = state.topic_table.by_id[command.topic_id]
     ids = _new_ids(state, command.partition_count - topic.partition_count, command.shards)
+    begin_epochs(state, ids)
     state.topic_table.add_partitions(topic, ids)
     announce_topic(state, topic)
     return PartitionsAdded(command.partition_count)
@@ -501,6 +504,7 @@ def check_delete(state: State, command: DeleteTopic) -> DistlogError | None:
 
 def apply_delete(state: State, command: DeleteTopic) -> Done:
     topic = state.topic_table.by_id[command.topic_id]
+    end_epochs(state, topic)
     state.delete_topic(topic)
     announce_deletion(state, topic)
     return Done()

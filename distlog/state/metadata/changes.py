@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import assert_never
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.security.policy import NO_POLICY, Rule
 from distlog.state.access import decode_change, decode_user, encode_change, encode_user
-from distlog.state.ids import rank_of, shard_of
+from distlog.state.ids import rank_of
 from distlog.state.metadata import queue_metadata, schema_metadata
 from distlog.state.quotas import NO_RATES, QuotaEntity
 from distlog.state.settings import TopicConfiguration, decode_settings_rows, encode_settings_row
@@ -24,6 +25,7 @@ from distlog.state.shards.records import (
     DropTopic,
     Image,
     PutCursors,
+    PutOwnership,
     PutQueue,
     PutQueueTopic,
     PutQuota,
@@ -94,6 +96,7 @@ def _changes(state: State) -> Iterator[Change]:
         yield _user_record(state, user.name)
     for entity in state.quotas.rates:
         yield _quota_record(state, entity)
+    yield from state.ownership.records()
     for topic in state.topics():
         yield _topic_record(state, topic)
     yield from queue_metadata.image_of_queues(state)
@@ -167,6 +170,9 @@ def apply_image(state: State, image: Image) -> None:
         is_current = record is not None and _continues(record, topic)
         if is_first or not (is_current or topic.own_partitions):
             state.delete_topic(topic)
+    state.ownership.keep_only(
+        each.partition_id for topic in state.topics() for each in topic.partitions
+    )
     state.shards.number = image.shard
     state.shards.by_number.clear()
     state.policy = NO_POLICY
@@ -192,6 +198,8 @@ def _apply(state: State, change: Change) -> None:
             state.shards.identity = change
         case PutTopic():
             _put_topic(state, change)
+        case PutOwnership():
+            state.topic_table.put_ownership(change)
         case DropTopic(topic_id):
             if topic := state.topic_by_id(topic_id):
                 state.delete_topic(topic)
@@ -219,7 +227,7 @@ def _put_topic(state: State, record: PutTopic) -> None:
     limits = SegmentLimits(*record.limits)
     configuration = TopicConfiguration(limits, Retention(*record.retention), settings)
     topic = state.topic_by_id(record.topic_id)
-    if topic is None and shards.number == shard_of(record.topic_id) == 0:
+    if topic is None and shards.is_controller and table.begins_on(record.topic_id, CONTROLLER):
         # A recovered shard 0 regains a topic.  There, checkpoints expect files for partition 0.
         topic = table.create(record.topic_id, record.name, limits, state.last_applied_index)
     elif topic is None:

@@ -8,9 +8,11 @@ schemas and the shards.  Each *data shard* has a copy, and stores only its own p
     controller   `TruncateMetadata` drops the records that the shard has applied
 
 records.py declares the metadata records, and table.py stores the shards and their logs.
+ownership.py names the owner of each partition.
 state/metadata/ builds and applies the records, and cluster/shards/ carries them.
 
 Invariants:
 - A cluster without shards has an empty table, which no checkpoint stores.
 - Only the metadata record `DropTopic` deletes records.  A topic's absence from an image does not.
+- No metadata record creates or deletes the log of a partition that has changed its owner.
 """

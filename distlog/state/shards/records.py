@@ -34,7 +34,7 @@ class ShardInfo(Stored, frozen=True):
     # The highest cluster level that all members support.
     level: Count = 0
     # The group's term divided by TERM_JUMP.  A successor must reach a later shard epoch, because
-    # Kafka's clients see the term as the leader epoch.
+    # the leader epochs of Kafka's clients rise with the term.
     epoch: Count = 0
 
 
@@ -178,12 +178,30 @@ class PutSchemas(Stored, frozen=True, tag=50):
     is_whole: bool
 
 
+class Ownership(Stored, frozen=True):
+    """The owner of a partition."""
+
+    shard: ShardNumber
+    # The ownership epoch: 0 for the first owner, and higher with each change of the owner.
+    epoch: Count = 0
+    # Kafka's clients see the owner's term plus this number as the leader epoch.
+    leader_epoch_offset: Count = 0
+
+
+class PutOwnership(Stored, frozen=True, tag=60):
+    """Raise rows of the ownership table.  It precedes the `PutTopic` that adds these partitions."""
+
+    # (partition id, ownership)
+    rows: tuple[tuple[Count, Ownership], ...]
+    # As in `OwnershipTable`.
+    highest_epoch: Count
+
+
+TopicChange = PutTopic | DropTopic | PutOwnership
 ShardChange = PutShard | DropShard | ClusterIdentity
 QueueChange = PutQueue | PutQueueTopic | PutCursors | DropQueue
 # The metadata records that change the cluster metadata.
-Change = (
-    ShardChange | PutTopic | DropTopic | ChangeRules | PutUser | PutQuota | QueueChange | PutSchemas
-)
+Change = ShardChange | TopicChange | ChangeRules | PutUser | PutQuota | QueueChange | PutSchemas
 
 
 class Image(Stored, frozen=True, tag=7):

@@ -21,7 +21,7 @@ from distlog.state.commands import (
     DeleteSchemas,
     RegisterSchema,
 )
-from distlog.state.ids import shard_of
+from distlog.state.ids import index_of
 from distlog.state.levels import FENCING_LEVEL
 from distlog.state.machine import StateMachine
 from distlog.state.metadata.changes import image_for
@@ -84,6 +84,8 @@ class Schedule:
         self._expected_schemas = {}
         # Shard -> the ids of all schemas that any of its nodes has had.
         self._schema_ids = {1: set(), 2: set()}
+        # A partition's name -> the id of the last partition with it, and its last leader epoch.
+        self._epochs = {}
         self._over = asyncio.Event()
 
     async def run(self, shards):
@@ -91,7 +93,7 @@ class Schedule:
         self._random = shards.random
         shards.call_delay_s = self._random.choice((0.0, 0.05, 0.4))
         shards.repeat_share = 0.2
-        assert await shards.wait_until(self._copies_schemas, "the level has risen")
+        assert await shards.wait_until(self._has_risen, "the level has risen")
         async with asyncio.timeout(10 * DURATION_S):
             await asyncio.gather(
                 self._disturb(),
@@ -108,8 +110,9 @@ class Schedule:
 
     # --- Checks ---
 
-    def _copies_schemas(self):
-        return self._shards[0].leader().replica.state_machine.level >= FENCING_LEVEL
+    def _has_risen(self):
+        state = self._shards[0].leader().replica.state_machine
+        return state.level >= FENCING_LEVEL and state.ownership.highest_epoch > 0
 
     def progressed(self, state):
         shards = state.shards
@@ -139,6 +142,17 @@ class Schedule:
         self.counts["parts"] += bool(shards.parts)
         if shards.applied > self._copies.get(shards.number, (0,))[0]:
             self._copies[shards.number] = shards.applied, metadata
+
+    def _check_epochs(self, state):
+        """Note the leader epochs of a shard's partitions, as its leader shows them."""
+        for each in state.partitions():
+            epoch = state.last_applied_term + each.ownership.leader_epoch_offset
+            former_id, former = self._epochs.get(each.name, (0, 0))
+            if index_of(each.partition_id) > index_of(former_id):
+                self._require(epoch >= former, "the leader epochs of a name never fall")
+                self.counts["epochs checked"] += bool(former_id)
+            if index_of(each.partition_id) >= index_of(former_id):
+                self._epochs[each.name] = each.partition_id, max(epoch, former)
 
     def _require(self, holds, invariant):
         if not holds:
@@ -311,11 +325,13 @@ class Schedule:
         """Propose appends by id at any shard, which passes every check but that of the state."""
 
         async def append(log):
+            self._check_epochs(log._attachment.state)
             known = log._attachment.state.topic_table.partitions_by_name
-            partition_id = self._random.choice(list(known.values())).partition_id
+            partition = self._random.choice(list(known.values()))
+            partition_id = partition.partition_id
             value = self._random.randbytes(8)
             result = await log.writes.execute(lambda: Append(partition_id, block(value)))
-            self._require(shard_of(partition_id) == log.shards.number, "only an owner has records")
+            self._require(partition.shard == log.shards.number, "only an owner has records")
             assert self._written.setdefault((partition_id, result.base_offset), value) == value
 
         while not self._over.is_set():

@@ -102,9 +102,8 @@ def images() -> st.SearchStrategy[CheckpointImage]:
     entries = st.builds(JournalEntry, st.binary(max_size=50), u64, u64)
     marks = st.builds(LogMark, u64, u64, milliseconds, u64, u64)
     retentions = st.builds(Retention, u64, u64)
-    topic = st.builds(
-        PartitionImage, u64, st.builds(TopicPartition, names, st.just(0)), limits, marks, retentions
-    )
+    name = st.builds(TopicPartition, names, st.just(0))
+    topic = st.builds(PartitionImage, u64, name, limits, marks, retentions, later_log_id=st.just(0))
     topics = st.lists(topic, max_size=4, unique_by=lambda topic: topic.name)
     return st.builds(
         CheckpointImage,

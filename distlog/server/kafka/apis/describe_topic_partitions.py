@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from distlog.records.kafka.header import leader_epoch
 from distlog.security.operations import Operation
 from distlog.server.kafka.handling.context import KafkaContext
 from distlog.server.kafka.handling.request import Api, Request
@@ -52,7 +53,11 @@ async def describe_topic_partitions(
         replica_count = shards.replica_count(topic.placement, topic.replication_factor)
         rows = {each: _partition(shards[each], replica_count) for each in set(placement)}
         shown = [
-            replace(rows[shard], partition_index=number)
+            replace(
+                rows[shard],
+                partition_index=number,
+                leader_epoch=leader_epoch(shards[shard].term, topic.epoch_offsets[number]),
+            )
             for number, shard in enumerate(placement, first)
         ]
         page.append(
@@ -76,13 +81,12 @@ async def describe_topic_partitions(
 def _partition(
     brokers: Brokers, replication_factor: int
 ) -> DescribeTopicPartitionsResponsePartition:
-    """Return a partition of a topic.  Its other partitions on that shard differ only in number."""
+    """Return a partition of a topic on one shard, without its number and its leader epoch."""
     replicas = brokers.replicas(replication_factor)
     return DescribeTopicPartitionsResponsePartition(
         error_code=brokers.partition_code,
         partition_index=0,
         leader_id=brokers.leader_id,
-        leader_epoch=brokers.leader_epoch,
         replica_nodes=replicas.ids,
         isr_nodes=replicas.in_sync_ids,
         # These two lists are empty and not null, because Kafka's own tools fail on null.

@@ -380,12 +380,25 @@ class Fetch:
         for number, batch in enumerate(batches):
             if batch.attributes & ATTRIBUTE_KAFKA:
                 with batch.guard():
-                    parts = kafka_frames(batch, wanted.offset, size_left, at_least_one=is_first)
+                    parts = kafka_frames(
+                        batch,
+                        wanted.offset,
+                        size_left,
+                        at_least_one=is_first,
+                        epoch_offset=extent.epoch_offset,
+                    )
             else:
                 # A full batch of distlog's producer is a little larger than Kafka's default limit
                 # for a partition.  So the partition's first batch may exceed that limit.
                 room = size_left if wanted.size else response_left
-                parts = await _converted(context, batch, wanted, room, is_first=is_first)
+                parts = await _converted(
+                    context,
+                    batch,
+                    wanted,
+                    room,
+                    is_first=is_first,
+                    epoch_offset=extent.epoch_offset,
+                )
             if not parts:
                 return sum(len(each.frames) for each in batches[number:])
             if wanted.size and INT64.unpack_from(parts[0])[0] < wanted.offset:
@@ -485,6 +498,7 @@ async def _converted(
     size_max: int,
     *,
     is_first: bool,
+    epoch_offset: int,
 ) -> list[bytes | memoryview]:
     """Return records of gRPC clients as a Kafka batch.  The worker converts large batches."""
     has_append_time = context.log.reads.settings(wanted.log.topic).configs.has_append_time
@@ -495,6 +509,7 @@ async def _converted(
         size_max,
         at_least_one=is_first,
         has_append_time=has_append_time,
+        epoch_offset=epoch_offset,
     )
     with batch.guard():
         if len(batch.frames) < CONVERTED_SIZE_MAX:

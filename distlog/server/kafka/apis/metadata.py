@@ -8,6 +8,7 @@ from functools import cache, partial
 
 from distlog.base.shard_roles import CONTROLLER
 from distlog.errors import DistlogError
+from distlog.records.kafka.header import leader_epoch
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import catch_up
 from distlog.server.kafka.handling.context import KafkaContext
@@ -121,7 +122,9 @@ async def metadata(
                 error_code=request.note(each.code),
                 name=each.name,
                 topic_id=each.uuid,
-                partitions=partitions_of(each.placement, each.replication_factor),
+                partitions=partitions_of(
+                    each.placement, each.epoch_offsets, each.replication_factor
+                ),
                 topic_authorized_operations=operations.get(each.name or "", OMITTED),
             )
             for each in topics
@@ -153,30 +156,35 @@ async def _meet_peers(context: KafkaContext) -> None:
 
 
 def _partitions(
-    request: Request, shards: ShardBrokers, placement: tuple[int, ...], replication_factor: int
+    request: Request,
+    shards: ShardBrokers,
+    placement: tuple[int, ...],
+    epoch_offsets: tuple[int, ...],
+    replication_factor: int,
 ) -> Array[MetadataResponsePartition]:
     """Return the encoded array of a topic's partitions."""
-    # The partitions of one shard differ only in their number.  A topic may have 10,000 partitions,
-    # and copying a row is five times as fast as the codec.
+    # The partitions with one shard and one offset differ only in their number.  A topic may have
+    # 10,000 partitions, and copying a row is five times as fast as the codec.
+    kinds = list(zip(placement, epoch_offsets, strict=True))
     heads = {}
     tails = {}
     replica_count = shards.replica_count(placement, replication_factor)
-    for shard in set(placement):
+    for shard, offset in set(kinds):
         brokers = shards[shard]
         replicas = brokers.replicas(replica_count)
         first = MetadataResponsePartition(
             error_code=brokers.partition_code,
             partition_index=0,
             leader_id=brokers.leader_id,
-            leader_epoch=brokers.leader_epoch,
+            leader_epoch=leader_epoch(brokers.term, offset),
             replica_nodes=replicas.ids,
             isr_nodes=replicas.in_sync_ids,
             offline_replicas=replicas.offline_ids,
         )
         row = encode(first, request.version, request.is_flexible)
-        heads[shard] = row[:PARTITION_INDEX_POSITION]
-        tails[shard] = row[PARTITION_INDEX_POSITION + INT32.size :]
-    rows = [heads[each] + INT32.pack(number) + tails[each] for number, each in enumerate(placement)]
+        heads[shard, offset] = row[:PARTITION_INDEX_POSITION]
+        tails[shard, offset] = row[PARTITION_INDEX_POSITION + INT32.size :]
+    rows = [heads[each] + INT32.pack(number) + tails[each] for number, each in enumerate(kinds)]
     return encode_array(rows, request.is_flexible)
 
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import NamedTuple, TypeVar
 
 from distlog.errors import DistlogError
+from distlog.records.kafka.header import leader_epoch
 from distlog.records.partitions import TopicPartition
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import read_deadline
@@ -112,8 +113,10 @@ async def _committed(
     #   the consumer.
     shards = all_brokers(context)
     for partition, offset in found.items():
-        epoch = shards[context.log.reads.shard_of(partition)].leader_epoch
-        if offset.leader_epoch > epoch or is_of_earlier_history(offset.leader_epoch, epoch):
+        epoch_offset = context.log.reads.epoch_offset(partition)
+        epoch = leader_epoch(shards[context.log.reads.shard_of(partition)].term, epoch_offset)
+        term = offset.leader_epoch - epoch_offset
+        if offset.leader_epoch > epoch or is_of_earlier_history(term, epoch - epoch_offset):
             found[partition] = offset._replace(leader_epoch=-1)
     found = {partition: each for partition, each in found.items() if partition not in unstable}
     if wanted is None:

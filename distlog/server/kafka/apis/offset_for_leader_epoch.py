@@ -11,6 +11,7 @@ that a running consumer goes back, and reads the new records that took the offse
 from __future__ import annotations
 
 from distlog.errors import DistlogError
+from distlog.records.kafka.header import leader_epoch
 from distlog.records.partitions import TopicPartition
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import RefusalConfirmer
@@ -38,7 +39,7 @@ async def offset_for_leader_epoch(
 ) -> OffsetForLeaderEpochResponse:
     access = request.access()
     code_of_all = await leader_code(context)
-    current_epoch = known_brokers(context).leader_epoch
+    current_term = known_brokers(context).term
     refusals = RefusalConfirmer(context.log, context.limits.read_timeout_s)
     topics = []
     async for topic in paced(body.topics):
@@ -54,11 +55,13 @@ async def offset_for_leader_epoch(
                 if not code:
                     log = TopicPartition(topic.topic, each.partition)
                     extent = context.log.reads.extent(log)
+                    current_epoch = leader_epoch(current_term, extent.epoch_offset)
+                    term = each.leader_epoch - extent.epoch_offset
                     if each.leader_epoch >= 0:
                         epoch = min(each.leader_epoch, current_epoch)
                         end = extent.high_watermark
-                    if is_of_earlier_history(each.leader_epoch, current_epoch):
-                        end = context.log.reads.end_of_term(log, each.leader_epoch)
+                    if is_of_earlier_history(term, current_epoch - extent.epoch_offset):
+                        end = context.log.reads.end_of_term(log, term)
             except DistlogError as error:
                 code = code_of(await refusals.confirmed(error))
             partitions.append(

@@ -28,14 +28,13 @@ from distlog.cluster.queues.dispatch import Delivery, Member
 from distlog.errors import DistlogError, GroupMemberUnknown, NotAuthorized, WrongShard
 from distlog.records.kafka import KafkaRecord
 from distlog.records.kafka.encoding import encode_batch, encode_fields, encode_placed
-from distlog.records.kafka.header import HEADER_SIZE, LOG_APPEND_TIME
+from distlog.records.kafka.header import HEADER_SIZE, LOG_APPEND_TIME, leader_epoch
 from distlog.records.partitions import TopicPartition
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import write_deadline
 from distlog.server.common.quotas import RECORD_S, ROUND_S
 from distlog.server.kafka.apis.fetch import SMALL_FETCH_SIZE
 from distlog.server.kafka.handling.context import KafkaContext
-from distlog.server.kafka.handling.fetch_sessions import INT32_MAX
 from distlog.server.kafka.handling.pacing import paced
 from distlog.server.kafka.handling.request import Api, Request
 from distlog.server.kafka.handling.share_sessions import (
@@ -95,7 +94,7 @@ async def share_fetch(
     for (topic_id, number), part in share.parts.items():
         if part.code or part.deliveries or part.batches or is_new:
             has_append_time = context.log.reads.settings(part.topic).configs.has_append_time
-            records, acquired = _encoded(part.deliveries, share.leader_epoch, has_append_time)
+            records, acquired = _encoded(part.deliveries, share.epoch_of(part), has_append_time)
             data = fetching.PartitionData(
                 partition_index=number,
                 error_code=request.note(part.code if part.is_fetched else 0),
@@ -155,9 +154,10 @@ class Part:
 
     is_fetched: bool = False
     batches: list[Batch] = field(default_factory=list)
-    # `topic` and `partition_id` are valid if `code` is 0.
+    # `topic`, `partition_id` and `epoch_offset` are valid if `code` is 0.
     topic: str = ""
     partition_id: int = 0
+    epoch_offset: int = 0
     code: int = 0
     acknowledge_code: int = 0
     # Another shard has the partition, so this shard's leader is no hint for the client.
@@ -194,7 +194,7 @@ class ShareRequest:
                 part.batches += each.acknowledgement_batches
         self._session = self._session_of(SessionKey(request.caller.subject, group, member_id))
         self.lock_ms = 0
-        self.leader_epoch = 0
+        self._term = 0
 
     def _session_of(self, key: SessionKey) -> ShareSession:
         body = self._body
@@ -254,6 +254,7 @@ class ShareRequest:
                 try:
                     extent = log.reads.extent(TopicPartition(part.topic, number))
                     part.partition_id = extent.partition_id
+                    part.epoch_offset = extent.epoch_offset
                 except DistlogError as error:
                     part.code = code_of(error)
                     part.is_foreign = isinstance(error, WrongShard)
@@ -294,7 +295,7 @@ class ShareRequest:
             member = self._queues.member(group, member_id, subject)
             self._session.member = member
             self.lock_ms = self._queues.queue(group).settings.lock_ms
-            self.leader_epoch = min(self._context.log.nodes().term, INT32_MAX)
+            self._term = self._context.log.nodes().term
         except DistlogError as error:
             self._fail(error)
             return None
@@ -448,19 +449,22 @@ class ShareRequest:
         if self._context.log.is_leader:
             return []
         brokers = known_brokers(self._context, self._request.caller.listener)
-        self.leader_epoch = brokers.leader_epoch
+        self._term = brokers.term
         return [
             {"node_id": each.broker_id, "host": each.host, "port": each.port, "rack": each.rack}
             for each in brokers.reachable
             if each.broker_id == brokers.leader_id
         ]
 
+    def epoch_of(self, part: Part) -> int:
+        return leader_epoch(self._term, part.epoch_offset)
+
     def leader_of(self, part: Part, endpoints: Sequence[Mapping[str, Any]]) -> dict[str, int]:
         if Code.NOT_LEADER_OR_FOLLOWER not in (part.code, part.acknowledge_code):
             return {"leader_id": 0, "leader_epoch": 0}
         if not endpoints or part.is_foreign:
             return {"leader_id": -1, "leader_epoch": -1}
-        return {"leader_id": endpoints[0]["node_id"], "leader_epoch": self.leader_epoch}
+        return {"leader_id": endpoints[0]["node_id"], "leader_epoch": self.epoch_of(part)}
 
 
 def _group_refusal(error: DistlogError) -> TopicRefused:
@@ -499,7 +503,7 @@ def _outcomes(part: Part, locked: Sequence[int]) -> Iterator[Outcome]:
             yield Outcome(part.partition_id, offset, ACTIONS[kind])
 
 
-def _batch_of(records: Sequence[KafkaRecord], leader_epoch: int, attributes: int) -> bytes:
+def _batch_of(records: Sequence[KafkaRecord], epoch: int, attributes: int) -> bytes:
     times = [each.timestamp_ms for each in records]
     first = records[0].offset
     base_ms = min(times)
@@ -510,11 +514,11 @@ def _batch_of(records: Sequence[KafkaRecord], leader_epoch: int, attributes: int
         ]
     )
     span_ms = max(times) - base_ms
-    return encode_batch(data, len(records), first, leader_epoch, base_ms, attributes, span_ms)
+    return encode_batch(data, len(records), first, epoch, base_ms, attributes, span_ms)
 
 
 def _encoded(
-    deliveries: Sequence[Delivery], leader_epoch: int, has_append_time: bool
+    deliveries: Sequence[Delivery], epoch: int, has_append_time: bool
 ) -> tuple[bytes, list[fetching.AcquiredRecords]]:
     """Return batches, and a range for each run of consecutive records with one delivery count."""
     batches = []
@@ -529,9 +533,9 @@ def _encoded(
         if has_append_time:
             # A batch with LogAppendTime has one timestamp for all its records.
             for _, some in groupby(records, lambda each: each.timestamp_ms):
-                batches.append(_batch_of(list(some), leader_epoch, LOG_APPEND_TIME))
+                batches.append(_batch_of(list(some), epoch, LOG_APPEND_TIME))
         else:
-            batches.append(_batch_of(records, leader_epoch, 0))
+            batches.append(_batch_of(records, epoch, 0))
         ranges.append(
             fetching.AcquiredRecords(first_offset=first, last_offset=last, delivery_count=count)
         )

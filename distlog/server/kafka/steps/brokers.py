@@ -1,7 +1,8 @@
 """The members of the cluster as Kafka clients see them.
 
 Each node is a *broker* with a number, a host and a port.
-The leader of a shard leads all partitions of that shard, and its term is their leader epoch.
+The leader of a shard leads all partitions of that shard, and its term is their leader epoch, plus
+an offset for each partition (state/metadata/leader_epochs.py).
 Every member stores these partitions, but a topic lists only as many *replicas* as its replication
 factor says, because tools compare the number of replicas with the factor.
 A cluster without shards is shard 0.
@@ -62,8 +63,7 @@ class Brokers:
     # The leader of every partition; NO_BROKER_ID: it is unknown, or has no address for Kafka
     # clients.
     leader_id: int
-    # The epoch of every partition.
-    leader_epoch: int
+    term: int
     # The node to which clients send administrative requests: the leader.  If there is no leader,
     # this node is named, and waits for the election, unless it is cut off.
     controller_id: int = NO_BROKER_ID
@@ -151,7 +151,7 @@ def brokers_of(
         ids=tuple(ids.values()),
         connected_ids=tuple(ids[node.node_id] for node in nodes.members if node.connected),
         leader_id=leader_id,
-        leader_epoch=min(nodes.term, BROKER_ID_MAX),
+        term=nodes.term,
         controller_id=own_id if leader_id == NO_BROKER_ID else leader_id,
         lost=tuple(lost),
         has_follower_reads=any(node.rack or node.spreads_reads for node in nodes.members),

@@ -34,7 +34,15 @@ INTERNAL_TOPICS = frozenset(
 class KnownTopic:
     """One topic of a response."""
 
-    __slots__ = ("code", "name", "partition_count", "placement", "replication_factor", "uuid")
+    __slots__ = (
+        "code",
+        "epoch_offsets",
+        "name",
+        "partition_count",
+        "placement",
+        "replication_factor",
+        "uuid",
+    )
 
     def __init__(self, name: str | None, uuid: bytes = ZERO_UUID) -> None:
         # None: the client has asked by a UUID, and gets an error.
@@ -43,6 +51,8 @@ class KnownTopic:
         self.partition_count = 0
         # The shard of each partition.
         self.placement: tuple[int, ...] = ()
+        # The leader epoch offset of each partition.
+        self.epoch_offsets: tuple[int, ...] = ()
         self.code = 0
         # 0: the topic has no stored replication factor.
         self.replication_factor = 0
@@ -113,6 +123,7 @@ def _refresh(context: KafkaContext, topic: KnownTopic) -> None:
     assert topic.name is not None, "a topic is looked up by its name"
     try:
         topic.placement = context.log.reads.placement(topic.name)
+        topic.epoch_offsets = context.log.reads.epoch_offsets(topic.name)
         topic.partition_count = len(topic.placement)
         topic.code = 0
         topic.uuid = uuid_of(context.log, topic.name)

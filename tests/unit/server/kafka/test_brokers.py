@@ -59,7 +59,7 @@ def test_member_without_address_is_unreachable() -> None:
         (3, "::1", 9094),
     ]
     assert (brokers.ids, brokers.connected_ids) == ((1, 2, 3), (1, 2))
-    assert (brokers.leader_id, brokers.leader_epoch) == (1, 7)
+    assert (brokers.leader_id, brokers.term) == (1, 7)
 
 
 def test_unreachable_leader_is_reported_as_none() -> None:
