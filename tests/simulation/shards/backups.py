@@ -50,6 +50,17 @@ async def back_up(shards, absent=None):
     return repository
 
 
+def copy_out(disk, path, target):
+    if disk.is_directory(path):
+        target.mkdir(parents=True)
+        for name in disk.list_directory(path):
+            copy_out(disk, f"{path}/{name}", target / name)
+    else:
+        file = disk.open(path, writable=False)
+        target.write_bytes(file.read_at(0, file.size()))
+        file.close()
+
+
 def beside(shards):
     """Return a cluster without shards on the same network."""
     new = SimulatedShards(shards.loop, shards.random.getrandbits(64))

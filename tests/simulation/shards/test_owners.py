@@ -10,7 +10,7 @@ from distlog.state.shards.records import Ownership, PutOwnership
 from distlog.state.shards.table import topic_key
 from distlog.state.topics import NewLog
 from tests.simulation.object_store.tiered import SETTINGS
-from tests.simulation.shards.backups import Transactions, back_up, restored
+from tests.simulation.shards.backups import Transactions, back_up, copy_out, restored
 from tests.simulation.shards.python_clients import any_client
 from tests.simulation.shards.queue_jobs import state_of
 from tests.simulation.shards.recoveries import (
@@ -22,7 +22,6 @@ from tests.simulation.shards.recoveries import (
     snapshot,
     write,
 )
-from tests.simulation.shards.test_stopped_nodes import copy_out
 from tests.support.faulty_store import FaultyStore
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded

@@ -12,20 +12,9 @@ from distlog.cli.main import main
 from distlog.errors import DataDirectoryUnusable
 from distlog.state.access import encode_user
 from distlog.state.shards import table
-from tests.simulation.shards.backups import Transactions
+from tests.simulation.shards.backups import Transactions, copy_out
 from tests.simulation.shards.python_clients import any_client
 from tests.support.simulated_shards import sharded
-
-
-def copy_out(disk, path, target):
-    if disk.is_directory(path):
-        target.mkdir(parents=True)
-        for name in disk.list_directory(path):
-            copy_out(disk, f"{path}/{name}", target / name)
-    else:
-        file = disk.open(path, writable=False)
-        target.write_bytes(file.read_at(0, file.size()))
-        file.close()
 
 
 @pytest.fixture(scope="module")
