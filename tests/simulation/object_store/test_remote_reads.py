@@ -56,7 +56,7 @@ async def read_in_turns(partition_count: int, batch_size: int) -> tuple[float, f
     while offsets:
         downloads = []
         for number, offset in list(offsets.items()):
-            partition = SimpleNamespace(partition_id=number, archive=archive)
+            partition = SimpleNamespace(partition_id=number, log_id=number, archive=archive)
             try:
                 batches = remote.read(partition, offset, MIB)
             except Downloading as downloading:
