@@ -1,4 +1,4 @@
-# By Helm from the chart with the digest df3cec663402545a7c71a6994e68f5c47bae117eb331c48056685ee686cb90dd
+# By Helm from the chart with the digest f604ba2bc2b2edb958ab5ef292df7f56a0093c10920da7160669153fd3b04f86
 ---
 # Source: distlog/templates/disruption-budget.yaml
 apiVersion: policy/v1

@@ -1,3 +1,3 @@
-# By Helm from the chart with the digest df3cec663402545a7c71a6994e68f5c47bae117eb331c48056685ee686cb90dd
+# By Helm from the chart with the digest f604ba2bc2b2edb958ab5ef292df7f56a0093c10920da7160669153fd3b04f86
 # Error: execution error at (distlog/templates/statefulset.yaml:2:4): journal.move needs journal.size: keep the journal's volume until every node has moved its journal back
 # Use --debug flag to render out invalid YAML
