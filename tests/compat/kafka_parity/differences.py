@@ -119,7 +119,9 @@ INTENDED = (
         {"Metadata": r"internal .*: (0 -> 3|present -> absent)$"},
     ),
     Difference(
-        "The leader epoch is Raft's term. Every epoch ends at the end of the partition, and "
+        "The leader epoch is Raft's term, with shards plus "
+        "[an offset](../decisions/0097-one-table-names-the-owners.md). "
+        "Every epoch ends at the end of the partition, and "
         "ListOffsets names none",
         "logs hold only committed records, so consumers have no truncation to detect",
         {
