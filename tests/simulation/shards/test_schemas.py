@@ -14,7 +14,7 @@ from distlog.errors import InvalidRequest, OutcomeUnknown, SchemaNotFound, Shard
 from distlog.state.commands import RegisterSchema
 from distlog.state.kinds.schemas import ID_JUMP
 from distlog.state.levels import FENCING_LEVEL, SHARDING
-from distlog.state.metadata.schema_metadata import whole_registry
+from distlog.state.metadata.schema_metadata import SCHEMAS, whole_registry
 from distlog.state.shards import table
 from tests.simulation.shards.backups import back_up, restore_group, restored
 from tests.simulation.shards.queue_jobs import state_of
@@ -269,6 +269,8 @@ async def test_schemas_may_exceed_a_call_and_a_metadata_log(shards):
     for number in range(CALL_SIZE_MAX // size + 1):
         schema = stored(str(number))._replace(descriptor=shards.random.randbytes(size))
         await first.writes.execute(lambda each=schema: RegisterSchema(each.text, 0, 0, each))
+    # The test bypasses the registry, which would wait.  The last schema found the log full.
+    await first.shards.confirm_applied(SCHEMAS)
     expected = whole_registry(state_of(shards[0]).schemas)
     await recover(shards[0], saved)
     await replace(shards, 0)
