@@ -35,6 +35,7 @@ from tests.support.released import RELEASES
 from tests.support.simulated_client import client_of
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.simulated_shards import sharded
+from tests.support.stories import led
 
 EPISODE_COUNT = 3
 # Within this time both sides have seen a metadata record that follows the first writes.
@@ -205,6 +206,7 @@ class Schedule:
     async def _save(self):
         for number in self._numbers:
             await asyncio.sleep(self._random.choice((0, 0, 1)) * self._random.random())
+            await led(self._shards[number])
             kept = dict(self._model.kept[number])
             snapshot = recoveries.snapshot(self._shards[number])
             self._saved[number].append(Saved(snapshot, kept, self._now_s))
@@ -221,7 +223,7 @@ class Schedule:
         self._rolled_back.clear()
         faults = self._only or self._choose_faults()
         # A reader that is away notices no shorter log.
-        has_readers = random.random() < 0.6
+        has_readers = not self._only and random.random() < 0.6
         if not has_readers:
             await self._restart_programs(with_readers=False)
         for name, number in faults:
@@ -354,6 +356,8 @@ class Schedule:
 
     async def _cut_power(self, number):
         numbers = self._random.choice(([number], self._numbers))
+        if self._durability is Durability.OS:
+            await self._await_metadata()
         self._note("power cut", f"of {numbers}")
         for each in numbers:
             group = self._shards[each]
@@ -367,6 +371,16 @@ class Schedule:
                 recoveries.forget_history(group)
         for each in numbers:
             await self._shards[each].restart_all()
+
+    async def _await_metadata(self):
+        """Wait a moment for shard 1 to apply a metadata record, which no flush has reached yet."""
+        if leader := self._shards[1].leader():
+            table = leader.replica.state_machine.shards
+            applied = table.applied
+            for _ in range(100):
+                if table.applied != applied:
+                    return
+                await asyncio.sleep(0.03)
 
     async def _drill(self, number):
         """Restore a backup beside the cluster, and let a shard of it call the wrong shard 0."""

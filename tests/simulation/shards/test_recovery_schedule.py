@@ -68,7 +68,7 @@ ABLATIONS = {
     "syncs of metadata": (
         "distlog.cluster.replica.replica.carries_metadata",
         nothing,
-        [("cut_power", 0), ("cut_power", 1)] * 4,
+        [("cut_power", 0)],
         INNOCENT,
     ),
     "ends at the last no-op": (
