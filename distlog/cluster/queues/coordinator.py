@@ -10,7 +10,7 @@ import contextlib
 import logging
 import math
 from collections import defaultdict
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Collection, Hashable, Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from itertools import chain, islice
@@ -49,7 +49,7 @@ from distlog.records.delays import DELAY_MS_MAX
 from distlog.state.commands import ConfigureQueue
 from distlog.state.queues.rows import Row, Status
 from distlog.state.queues.settings import QueueSettings, parse_settings
-from distlog.state.queues.table import StoredQueue
+from distlog.state.queues.table import Position, StoredQueue
 from distlog.state.topics import Partition, Topic
 
 logger = logging.getLogger("distlog.consensus.queues")
@@ -550,7 +550,7 @@ class QueueCoordinator:
             partition = dispatcher.partition
             if self._dispatcher(dispatcher.queue, queue, partition.partition_id) is not dispatcher:
                 break
-            if self._held_back_ms(queue, dispatcher):
+            if self._held_back_ms(queue, dispatcher.position):
                 break
             take.settings = queue.settings
             take.now_ms = self._clock.wall_ms()
@@ -629,14 +629,14 @@ class QueueCoordinator:
             return None
         if self._attachment.attached is None or not dispatcher.is_open(queue.settings):
             return None
-        if held_ms := self._held_back_ms(queue, dispatcher):
+        if held_ms := self._held_back_ms(queue, dispatcher.position):
             return now_ms + held_ms
         room = self.capacity.room(queue.stored)
         return dispatcher.next_work_ms(now_ms, self._end(queue, partition), room)
 
-    def _held_back_ms(self, queue: RunningQueue, dispatcher: Dispatcher) -> int:
+    def _held_back_ms(self, queue: RunningQueue, position: Position) -> int:
         """Return how much longer a new leader waits for members to name their locks."""
-        if not queue.settings.resumes or dispatcher.position.version > self._first_index:
+        if not queue.settings.resumes or position.version > self._first_index:
             return 0
         return max(0, math.ceil(1000 * (self._held_until_s - self._now_s)))
 
@@ -889,6 +889,26 @@ class QueueCoordinator:
         for dispatcher, rows in restored.items():
             pending += self.settling.store(dispatcher, rows)
         return pending
+
+    # --- Moves -----------------------------------------------------------------------------------
+
+    def running_jobs(self, partition_ids: Collection[int]) -> str:
+        """Describe the jobs that would run twice if these partitions moved now; "" if none."""
+        self._lead()
+        moving_ids = set(partition_ids)
+        for name, stored in self._attachment.state.queues.by_name.items():
+            count = 0
+            for partition_id in moving_ids.intersection(stored.positions):
+                queue = self.queue(name)
+                position = stored.positions[partition_id]
+                if self._held_back_ms(queue, position):
+                    return f"the workers of the queue {name!r} are still joining a new leader"
+                dispatcher = queue.dispatchers.get(partition_id)
+                if dispatcher is not None and dispatcher.position is position:
+                    count += len(dispatcher.locks) + len(dispatcher.settling)
+            if count:
+                return f"the queue {name!r} has {count} running {'job' if count == 1 else 'jobs'}"
+        return ""
 
     # --- Leading ---------------------------------------------------------------------------------
 
