@@ -1720,16 +1720,18 @@ class JobOutcomes(_message.Message):
     def __init__(self, jobs: _Optional[_Union[JobIds, _Mapping]] = ..., action: _Optional[_Union[JobAction, str]] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class WorkResponse(_message.Message):
-    __slots__ = ("jobs", "confirmation", "is_empty", "has_jobs")
+    __slots__ = ("jobs", "confirmation", "is_empty", "has_jobs", "shards")
     JOBS_FIELD_NUMBER: _ClassVar[int]
     CONFIRMATION_FIELD_NUMBER: _ClassVar[int]
     IS_EMPTY_FIELD_NUMBER: _ClassVar[int]
     HAS_JOBS_FIELD_NUMBER: _ClassVar[int]
+    SHARDS_FIELD_NUMBER: _ClassVar[int]
     jobs: _containers.RepeatedCompositeFieldContainer[PartitionJobs]
     confirmation: WorkConfirmation
     is_empty: bool
     has_jobs: bool
-    def __init__(self, jobs: _Optional[_Iterable[_Union[PartitionJobs, _Mapping]]] = ..., confirmation: _Optional[_Union[WorkConfirmation, _Mapping]] = ..., is_empty: _Optional[bool] = ..., has_jobs: _Optional[bool] = ...) -> None: ...
+    shards: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, jobs: _Optional[_Iterable[_Union[PartitionJobs, _Mapping]]] = ..., confirmation: _Optional[_Union[WorkConfirmation, _Mapping]] = ..., is_empty: _Optional[bool] = ..., has_jobs: _Optional[bool] = ..., shards: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class WorkConfirmation(_message.Message):
     __slots__ = ("lost", "lock_ms", "warning", "shards")
