@@ -72,6 +72,7 @@ from distlog.client.group_values import (
     TopicPartition,
 )
 from distlog.client.identity import Identity
+from distlog.client.move_admin import MovedTopic, MovePlan, MoveStatus
 from distlog.client.producing.producer import Producer
 from distlog.client.queue_admin import (
     QueueDescription,
@@ -142,6 +143,9 @@ __all__ = [
     "LogLine",
     "Member",
     "Membership",
+    "MovePlan",
+    "MoveStatus",
+    "MovedTopic",
     "NewRecord",
     "NodeStatus",
     "OffsetReset",

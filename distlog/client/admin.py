@@ -19,6 +19,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER, data_shards_in
 from distlog.client.arguments import (
     Configs,
+    Duration,
     Moment,
     check_integers,
     check_texts,
@@ -26,6 +27,7 @@ from distlog.client.arguments import (
     config_texts,
     configure_request,
     duration_ms,
+    duration_s,
     flag,
     list_of,
     optional_number,
@@ -40,6 +42,14 @@ from distlog.client.group_values import (
     OffsetReset,
 )
 from distlog.client.identity import Identity, identity_at
+from distlog.client.move_admin import (
+    MOVE_RATE_MAX,
+    MoveAdmin,
+    MovePlan,
+    MoveStatus,
+    drain_move,
+    topics_move,
+)
 from distlog.client.producing.partitioning import KnownPartitions
 from distlog.client.queue_admin import QueueAdmin, QueueDescription, QueueSummary, RedriveResult
 from distlog.client.quota_admin import ClientQuota, QuotaAdmin, QuotaUsage
@@ -1379,6 +1389,144 @@ class AdminMethods:
             NoLeader: Shard 0 has no leader.
         """
         return await list_shards(self._routing, self._deadline())
+
+    async def move_topics(
+        self,
+        topics: str | Sequence[str],
+        *,
+        to: int,
+        partitions: Sequence[int] | None = None,
+        rate_max: int = MOVE_RATE_MAX,
+        allow_split: bool = False,
+        allow_leaving_first_shard: bool = False,
+        rerun_jobs: bool = False,
+        dry_run: bool = False,
+    ) -> MovePlan:
+        """Begin to move partitions to another shard, and return the plan.
+
+        The cluster finishes the move by itself: see `wait_for_move`.  A repeated call returns the
+        running move.  A move has one source, so call again for the plan's `later_sources`.
+
+        Args:
+            topics: A topic, or several that change their shard at the same instant.
+            to: The shard that gets the partitions.
+            partitions: The numbers of the partitions in each topic; None for all.
+            rate_max: The limit of the copy in bytes per second, 50 MiB by default; 0 for none.
+            allow_split: Whether a topic on one shard may end up on several.  Python's transactions
+                can then no longer write to it.
+            allow_leaving_first_shard: Whether a topic may leave shard 0.  Clients before 0.5.0
+                then lose it, and so do Python's transactions that commit offsets.
+            rerun_jobs: Whether to go ahead while jobs of queues run.  They then run again.
+            dry_run: Whether to return the plan without starting the move.
+
+        Raises:
+            InvalidRequest: The partitions cannot move, a consent is missing, or another move runs.
+            TopicNotFound: A topic does not exist.
+        """
+        move = topics_move(
+            topics,
+            partitions,
+            to,
+            rate_max=rate_max,
+            allow_split=allow_split,
+            allow_leaving_first_shard=allow_leaving_first_shard,
+            rerun_jobs=rerun_jobs,
+        )
+        moves = self._moves()
+        return await (moves.plan(move) if flag("dry_run", dry_run) else moves.start(move))
+
+    async def drain_shard(
+        self,
+        shard: int,
+        *,
+        to: int | None = None,
+        rate_max: int = MOVE_RATE_MAX,
+        allow_split: bool = False,
+        allow_leaving_first_shard: bool = False,
+        rerun_jobs: bool = False,
+        dry_run: bool = False,
+    ) -> MovePlan:
+        """Keep new partitions off a shard, begin to move its partitions, and return the plan.
+
+        The plan's `unmovable` names the topics that stay.  The shard remains in the cluster.
+
+        Args:
+            shard: The shard to empty.
+            to: The shard that gets the partitions; None for the one with the most free space.
+            rate_max: As for `move_topics`.
+            allow_split: As for `move_topics`.
+            allow_leaving_first_shard: As for `move_topics`.
+            rerun_jobs: As for `move_topics`.
+            dry_run: Whether to return the plan without changing anything.
+
+        Raises:
+            InvalidRequest: No shard can take the partitions, a consent is missing, or another move
+                runs.
+        """
+        move = drain_move(
+            shard,
+            to,
+            rate_max=rate_max,
+            allow_split=allow_split,
+            allow_leaving_first_shard=allow_leaving_first_shard,
+            rerun_jobs=rerun_jobs,
+        )
+        moves = self._moves()
+        return await (moves.plan(move) if flag("dry_run", dry_run) else moves.start(move))
+
+    async def undrain_shard(self, shard: int) -> None:
+        """Allow new partitions on a shard again.  Nothing moves back, and a running move goes on.
+
+        Args:
+            shard: The shard's number.
+        """
+        await self._moves().set_draining(shard, is_draining=False)
+
+    async def describe_move(self) -> MoveStatus | None:
+        """Return the running move, or else the last one; None if there has been none."""
+        return await self._moves().describe()
+
+    async def wait_for_move(self, move_id: int, *, timeout_s: Duration) -> MoveStatus:
+        """Wait until a move is "done", "cancelled" or "waiting", and return its status.
+
+        Args:
+            move_id: The id from the move's plan.
+            timeout_s: After this time, return the status in any phase.  The move goes on.
+
+        Raises:
+            InvalidRequest: This is not the cluster's latest move.
+        """
+        move_id = whole_number("move_id", move_id)
+        return await self._moves().wait(move_id, duration_s("timeout_s", timeout_s))
+
+    async def cancel_move(self, move_id: int) -> None:
+        """Cancel a move.  The partitions stay on the source, and the target deletes its copy.
+
+        Args:
+            move_id: The id from the move's plan or status.
+
+        Raises:
+            InvalidRequest: The move is unknown, or already committed.
+        """
+        await self._moves().cancel(move_id)
+
+    async def resume_move(
+        self, move_id: int, *, rate_max: int | None = None, rerun_jobs: bool | None = None
+    ) -> None:
+        """Let a waiting move try again, or change the settings of a running one.
+
+        Args:
+            move_id: The id from the move's plan or status.
+            rate_max: As for `move_topics`; None keeps the setting.
+            rerun_jobs: As for `move_topics`; None keeps the setting.
+
+        Raises:
+            InvalidRequest: The move does not run.
+        """
+        await self._moves().resume(move_id, rate_max, rerun_jobs)
+
+    def _moves(self) -> MoveAdmin:
+        return MoveAdmin(self._routing, self._deadline)
 
     async def _refuse_guess(self, topic: str | None, offset: int, remedy: str) -> None:
         """Raise InvalidRequest for a change that names no partition, unless there is only one.

@@ -41,6 +41,7 @@ class ShardSummary:
             are None if the shard has not reported them lately.
         byte_rate: The bytes that it appends in a second, over the last 10 seconds.
         record_rate: The same in records.
+        is_draining: Whether it gets no new partitions, after `drain_shard`.
     """
 
     number: int
@@ -57,6 +58,7 @@ class ShardSummary:
     free_size: int | None = None
     byte_rate: int | None = None
     record_rate: float | None = None
+    is_draining: bool = False
 
 
 async def list_shards(routing: Routing, deadline: Deadline) -> list[ShardSummary]:
@@ -86,6 +88,7 @@ async def list_shards(routing: Routing, deadline: Deadline) -> list[ShardSummary
             free_size=each.free_size if each.HasField("free_size") else None,
             byte_rate=each.byte_rate if each.HasField("byte_rate") else None,
             record_rate=each.record_rate if each.HasField("record_rate") else None,
+            is_draining=each.is_draining,
         )
         for each in response.shards
     ]

@@ -1,4 +1,4 @@
-"""List the shards of a cluster, remove an empty one, or accept a new group of nodes for one.
+"""List, drain and remove shards, watch moves, or accept a new group of nodes for a shard.
 
 A shard is added by starting its nodes with `distlog serve --shard N --first-shard HOST:PORT`.
 """
@@ -12,9 +12,16 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING
 
 from distlog.base.display import printable, size_text
+from distlog.cli.admin.moves import add_drain, add_moves, run_moves, show_moves, undo_drain
 from distlog.cli.common.arguments import add_action, shard_number
 from distlog.cli.common.connecting import ActionResult, connected, print_action
-from distlog.cli.common.terminal import UNKNOWN, add_yes_argument, is_confirmed, table
+from distlog.cli.common.terminal import (
+    UNKNOWN,
+    add_yes_argument,
+    is_confirmed,
+    print_warning,
+    table,
+)
 from distlog.errors import ConfigurationInvalid
 
 if TYPE_CHECKING:
@@ -39,6 +46,8 @@ COLUMNS = (
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     actions = parser.add_subparsers(dest="action", required=True, metavar="ACTION")
     add_action(actions, "list", "show each shard's state, nodes, space and writes", EXAMPLES[0])
+    add_moves(actions)
+    add_drain(actions)
     removing = add_action(actions, "remove", "remove a shard that has no partitions", EXAMPLES[1])
     replacing = add_action(
         actions, "replace", "accept a recovered, restored or empty group as a shard", EXAMPLES[2]
@@ -52,8 +61,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(namespace: argparse.Namespace) -> int:
     if namespace.action == "replace":
         return replace(namespace)
-    action = list_shards if namespace.action == "list" else remove
-    asyncio.run(print_action(namespace, action))
+    if namespace.action == "drain" and not namespace.undo:
+        return asyncio.run(run_moves(namespace))
+    actions = {"list": list_shards, "moves": show_moves, "drain": undo_drain, "remove": remove}
+    asyncio.run(print_action(namespace, actions[namespace.action]))
     return 0
 
 
@@ -68,7 +79,7 @@ async def list_shards(client: Client, namespace: argparse.Namespace) -> ActionRe
 def _row(shard: ShardSummary) -> list[str]:
     return [
         str(shard.number),
-        shard.state,
+        f"{shard.state},draining" if shard.is_draining else shard.state,
         shard.leader_id or UNKNOWN,
         ",".join(each.node_id for each in shard.members) or UNKNOWN,
         str(shard.partition_count),
@@ -102,6 +113,10 @@ async def remove(client: Client, namespace: argparse.Namespace) -> ActionResult:
             "shard": namespace.number,
             "removed": False,
         }, f"there is no shard {namespace.number}"
+    print_warning(
+        f"the producer ids that shard {namespace.number} gave out are now unknown: restart the "
+        "producers that fail with an unknown id"
+    )
     text = (
         f"shard {namespace.number} is removed. Next: stop its nodes, and remove their data "
         "directories"

@@ -1,4 +1,4 @@
-"""Manage topics: list, create, describe, configure, trim and delete them."""
+"""Manage topics: list, create, describe, configure, move, trim and delete them."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from distlog.base.display import size_text, time_text
 from distlog.base.shard_roles import data_shards_in
+from distlog.cli.admin.moves import add_move, run_moves
 from distlog.cli.common.arguments import (
     PARTITION_MAX,
     add_action,
@@ -97,6 +98,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     describe = add_action(actions, "describe", "show one topic", "distlog topic describe orders")
     _add_name(describe, optional=True)
     _add_configure(actions)
+    add_move(actions, topic_name)
     trim = add_action(
         actions,
         "trim",
@@ -135,7 +137,7 @@ def _add_configure(actions: Any) -> None:
     )
     _add_name(configure)
     _add_partitions(configure, "new number of partitions; it can only grow")
-    _add_shards(configure, "the shards for new partitions; existing partitions stay where they are")
+    _add_shards(configure, "the shards for new partitions; `topic move` moves existing ones")
     _add_limits(configure, None, ("unchanged",) * 3)
     _add_retention(configure, ("unchanged", "unchanged"))
     _add_configs(configure, "unchanged")
@@ -310,6 +312,8 @@ def placement(text: str) -> str:
 
 
 def run(namespace: argparse.Namespace) -> int:
+    if namespace.action == "move":
+        return asyncio.run(run_moves(namespace))
     # Check the combination of arguments before calling the cluster.
     if namespace.action == "create":
         _configs(namespace)
@@ -437,7 +441,7 @@ async def configure_topic(client: Client, namespace: argparse.Namespace) -> Acti
         _print_lifted_guards(before, after, namespace)
     fields, text = _outcome(after, f"configured {name}")
     if PLACEMENT in changed.get("configs", ()):
-        text += "\nexisting partitions stay on their shards; the setting places only new ones"
+        text += "\nthe setting places only new partitions; `distlog topic move` moves existing ones"
     return fields, text
 
 

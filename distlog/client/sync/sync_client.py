@@ -24,6 +24,7 @@ from distlog.client.frames.scan import Scan
 from distlog.client.group_values import GroupDescription, GroupOptions, GroupSummary, OffsetReset
 from distlog.client.identity import Identity
 from distlog.client.loop_thread import Work
+from distlog.client.move_admin import MOVE_RATE_MAX, MovePlan, MoveStatus
 from distlog.client.producing.producer import RESPONSE_TIMEOUT_S
 from distlog.client.producing.window import BATCH_RECORD_COUNT, BATCH_SIZE, MEMORY_SIZE
 from distlog.client.queue_admin import QueueDescription, QueueSummary, RedriveResult
@@ -1728,3 +1729,141 @@ class SyncClient(SyncBase):
             NoLeader: Shard 0 has no leader.
         """
         return self._thread.run(self._client.list_shards())
+
+    def move_topics(
+        self,
+        topics: str | Sequence[str],
+        *,
+        to: int,
+        partitions: Sequence[int] | None = None,
+        rate_max: int = MOVE_RATE_MAX,
+        allow_split: bool = False,
+        allow_leaving_first_shard: bool = False,
+        rerun_jobs: bool = False,
+        dry_run: bool = False,
+    ) -> MovePlan:
+        """Begin to move partitions to another shard, and return the plan.
+
+        The cluster finishes the move by itself: see `wait_for_move`.  A repeated call returns the
+        running move.  A move has one source, so call again for the plan's `later_sources`.
+
+        Args:
+            topics: A topic, or several that change their shard at the same instant.
+            to: The shard that gets the partitions.
+            partitions: The numbers of the partitions in each topic; None for all.
+            rate_max: The limit of the copy in bytes per second, 50 MiB by default; 0 for none.
+            allow_split: Whether a topic on one shard may end up on several.  Python's transactions
+                can then no longer write to it.
+            allow_leaving_first_shard: Whether a topic may leave shard 0.  Clients before 0.5.0
+                then lose it, and so do Python's transactions that commit offsets.
+            rerun_jobs: Whether to go ahead while jobs of queues run.  They then run again.
+            dry_run: Whether to return the plan without starting the move.
+
+        Raises:
+            InvalidRequest: The partitions cannot move, a consent is missing, or another move runs.
+            TopicNotFound: A topic does not exist.
+        """
+        return self._thread.run(
+            self._client.move_topics(
+                topics,
+                to=to,
+                partitions=partitions,
+                rate_max=rate_max,
+                allow_split=allow_split,
+                allow_leaving_first_shard=allow_leaving_first_shard,
+                rerun_jobs=rerun_jobs,
+                dry_run=dry_run,
+            )
+        )
+
+    def drain_shard(
+        self,
+        shard: int,
+        *,
+        to: int | None = None,
+        rate_max: int = MOVE_RATE_MAX,
+        allow_split: bool = False,
+        allow_leaving_first_shard: bool = False,
+        rerun_jobs: bool = False,
+        dry_run: bool = False,
+    ) -> MovePlan:
+        """Keep new partitions off a shard, begin to move its partitions, and return the plan.
+
+        The plan's `unmovable` names the topics that stay.  The shard remains in the cluster.
+
+        Args:
+            shard: The shard to empty.
+            to: The shard that gets the partitions; None for the one with the most free space.
+            rate_max: As for `move_topics`.
+            allow_split: As for `move_topics`.
+            allow_leaving_first_shard: As for `move_topics`.
+            rerun_jobs: As for `move_topics`.
+            dry_run: Whether to return the plan without changing anything.
+
+        Raises:
+            InvalidRequest: No shard can take the partitions, a consent is missing, or another move
+                runs.
+        """
+        return self._thread.run(
+            self._client.drain_shard(
+                shard,
+                to=to,
+                rate_max=rate_max,
+                allow_split=allow_split,
+                allow_leaving_first_shard=allow_leaving_first_shard,
+                rerun_jobs=rerun_jobs,
+                dry_run=dry_run,
+            )
+        )
+
+    def undrain_shard(self, shard: int) -> None:
+        """Allow new partitions on a shard again.  Nothing moves back, and a running move goes on.
+
+        Args:
+            shard: The shard's number.
+        """
+        return self._thread.run(self._client.undrain_shard(shard))
+
+    def describe_move(self) -> MoveStatus | None:
+        """Return the running move, or else the last one; None if there has been none."""
+        return self._thread.run(self._client.describe_move())
+
+    def wait_for_move(self, move_id: int, *, timeout_s: Duration) -> MoveStatus:
+        """Wait until a move is "done", "cancelled" or "waiting", and return its status.
+
+        Args:
+            move_id: The id from the move's plan.
+            timeout_s: After this time, return the status in any phase.  The move goes on.
+
+        Raises:
+            InvalidRequest: This is not the cluster's latest move.
+        """
+        return self._thread.run(self._client.wait_for_move(move_id, timeout_s=timeout_s))
+
+    def cancel_move(self, move_id: int) -> None:
+        """Cancel a move.  The partitions stay on the source, and the target deletes its copy.
+
+        Args:
+            move_id: The id from the move's plan or status.
+
+        Raises:
+            InvalidRequest: The move is unknown, or already committed.
+        """
+        return self._thread.run(self._client.cancel_move(move_id))
+
+    def resume_move(
+        self, move_id: int, *, rate_max: int | None = None, rerun_jobs: bool | None = None
+    ) -> None:
+        """Let a waiting move try again, or change the settings of a running one.
+
+        Args:
+            move_id: The id from the move's plan or status.
+            rate_max: As for `move_topics`; None keeps the setting.
+            rerun_jobs: As for `move_topics`; None keeps the setting.
+
+        Raises:
+            InvalidRequest: The move does not run.
+        """
+        return self._thread.run(
+            self._client.resume_move(move_id, rate_max=rate_max, rerun_jobs=rerun_jobs)
+        )

@@ -1309,7 +1309,7 @@ class ListShardsResponse(_message.Message):
     def __init__(self, shards: _Optional[_Iterable[_Union[ShardSummary, _Mapping]]] = ...) -> None: ...
 
 class ShardSummary(_message.Message):
-    __slots__ = ("number", "cluster_id", "state", "problem", "leader_id", "members", "partition_count", "size", "orders_behind", "differing_flags", "is_full", "free_size", "byte_rate", "record_rate")
+    __slots__ = ("number", "cluster_id", "state", "problem", "leader_id", "members", "partition_count", "size", "orders_behind", "differing_flags", "is_full", "free_size", "byte_rate", "record_rate", "is_draining")
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
@@ -1324,6 +1324,7 @@ class ShardSummary(_message.Message):
     FREE_SIZE_FIELD_NUMBER: _ClassVar[int]
     BYTE_RATE_FIELD_NUMBER: _ClassVar[int]
     RECORD_RATE_FIELD_NUMBER: _ClassVar[int]
+    IS_DRAINING_FIELD_NUMBER: _ClassVar[int]
     number: int
     cluster_id: str
     state: str
@@ -1338,7 +1339,8 @@ class ShardSummary(_message.Message):
     free_size: int
     byte_rate: int
     record_rate: float
-    def __init__(self, number: _Optional[int] = ..., cluster_id: _Optional[str] = ..., state: _Optional[str] = ..., problem: _Optional[str] = ..., leader_id: _Optional[str] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., partition_count: _Optional[int] = ..., size: _Optional[int] = ..., orders_behind: _Optional[int] = ..., differing_flags: _Optional[_Iterable[str]] = ..., is_full: _Optional[bool] = ..., free_size: _Optional[int] = ..., byte_rate: _Optional[int] = ..., record_rate: _Optional[float] = ...) -> None: ...
+    is_draining: bool
+    def __init__(self, number: _Optional[int] = ..., cluster_id: _Optional[str] = ..., state: _Optional[str] = ..., problem: _Optional[str] = ..., leader_id: _Optional[str] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., partition_count: _Optional[int] = ..., size: _Optional[int] = ..., orders_behind: _Optional[int] = ..., differing_flags: _Optional[_Iterable[str]] = ..., is_full: _Optional[bool] = ..., free_size: _Optional[int] = ..., byte_rate: _Optional[int] = ..., record_rate: _Optional[float] = ..., is_draining: _Optional[bool] = ...) -> None: ...
 
 class RemoveShardRequest(_message.Message):
     __slots__ = ("number",)
@@ -1375,6 +1377,161 @@ class ReplaceShardResponse(_message.Message):
     old_cluster_ids: _containers.RepeatedScalarFieldContainer[str]
     announced_addresses: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, cluster_id: _Optional[str] = ..., is_done: _Optional[bool] = ..., plan_id: _Optional[str] = ..., effects: _Optional[_Iterable[str]] = ..., old_cluster_ids: _Optional[_Iterable[str]] = ..., announced_addresses: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class WantedMove(_message.Message):
+    __slots__ = ("topics", "partitions", "drained_shard", "target", "rate_max", "allow_split", "allow_leaving_first_shard", "rerun_jobs")
+    TOPICS_FIELD_NUMBER: _ClassVar[int]
+    PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    DRAINED_SHARD_FIELD_NUMBER: _ClassVar[int]
+    TARGET_FIELD_NUMBER: _ClassVar[int]
+    RATE_MAX_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_SPLIT_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_LEAVING_FIRST_SHARD_FIELD_NUMBER: _ClassVar[int]
+    RERUN_JOBS_FIELD_NUMBER: _ClassVar[int]
+    topics: _containers.RepeatedScalarFieldContainer[str]
+    partitions: _containers.RepeatedScalarFieldContainer[int]
+    drained_shard: int
+    target: int
+    rate_max: int
+    allow_split: bool
+    allow_leaving_first_shard: bool
+    rerun_jobs: bool
+    def __init__(self, topics: _Optional[_Iterable[str]] = ..., partitions: _Optional[_Iterable[int]] = ..., drained_shard: _Optional[int] = ..., target: _Optional[int] = ..., rate_max: _Optional[int] = ..., allow_split: _Optional[bool] = ..., allow_leaving_first_shard: _Optional[bool] = ..., rerun_jobs: _Optional[bool] = ...) -> None: ...
+
+class MovedTopic(_message.Message):
+    __slots__ = ("name", "partitions", "size")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    SIZE_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    partitions: _containers.RepeatedScalarFieldContainer[int]
+    size: int
+    def __init__(self, name: _Optional[str] = ..., partitions: _Optional[_Iterable[int]] = ..., size: _Optional[int] = ...) -> None: ...
+
+class MovePlan(_message.Message):
+    __slots__ = ("move_id", "source", "target", "topics", "warnings", "objections", "unmovable", "later_sources")
+    class UnmovableEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    MOVE_ID_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    TARGET_FIELD_NUMBER: _ClassVar[int]
+    TOPICS_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    OBJECTIONS_FIELD_NUMBER: _ClassVar[int]
+    UNMOVABLE_FIELD_NUMBER: _ClassVar[int]
+    LATER_SOURCES_FIELD_NUMBER: _ClassVar[int]
+    move_id: int
+    source: int
+    target: int
+    topics: _containers.RepeatedCompositeFieldContainer[MovedTopic]
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    objections: _containers.RepeatedScalarFieldContainer[str]
+    unmovable: _containers.ScalarMap[str, str]
+    later_sources: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, move_id: _Optional[int] = ..., source: _Optional[int] = ..., target: _Optional[int] = ..., topics: _Optional[_Iterable[_Union[MovedTopic, _Mapping]]] = ..., warnings: _Optional[_Iterable[str]] = ..., objections: _Optional[_Iterable[str]] = ..., unmovable: _Optional[_Mapping[str, str]] = ..., later_sources: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class MoveStatus(_message.Message):
+    __slots__ = ("move_id", "source", "target", "topics", "phase", "size", "remaining_size", "rate_max", "rerun_jobs", "failure_count", "problem", "is_stuck")
+    MOVE_ID_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    TARGET_FIELD_NUMBER: _ClassVar[int]
+    TOPICS_FIELD_NUMBER: _ClassVar[int]
+    PHASE_FIELD_NUMBER: _ClassVar[int]
+    SIZE_FIELD_NUMBER: _ClassVar[int]
+    REMAINING_SIZE_FIELD_NUMBER: _ClassVar[int]
+    RATE_MAX_FIELD_NUMBER: _ClassVar[int]
+    RERUN_JOBS_FIELD_NUMBER: _ClassVar[int]
+    FAILURE_COUNT_FIELD_NUMBER: _ClassVar[int]
+    PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    IS_STUCK_FIELD_NUMBER: _ClassVar[int]
+    move_id: int
+    source: int
+    target: int
+    topics: _containers.RepeatedCompositeFieldContainer[MovedTopic]
+    phase: str
+    size: int
+    remaining_size: int
+    rate_max: int
+    rerun_jobs: bool
+    failure_count: int
+    problem: str
+    is_stuck: bool
+    def __init__(self, move_id: _Optional[int] = ..., source: _Optional[int] = ..., target: _Optional[int] = ..., topics: _Optional[_Iterable[_Union[MovedTopic, _Mapping]]] = ..., phase: _Optional[str] = ..., size: _Optional[int] = ..., remaining_size: _Optional[int] = ..., rate_max: _Optional[int] = ..., rerun_jobs: _Optional[bool] = ..., failure_count: _Optional[int] = ..., problem: _Optional[str] = ..., is_stuck: _Optional[bool] = ...) -> None: ...
+
+class PlanMoveRequest(_message.Message):
+    __slots__ = ("move",)
+    MOVE_FIELD_NUMBER: _ClassVar[int]
+    move: WantedMove
+    def __init__(self, move: _Optional[_Union[WantedMove, _Mapping]] = ...) -> None: ...
+
+class PlanMoveResponse(_message.Message):
+    __slots__ = ("plan",)
+    PLAN_FIELD_NUMBER: _ClassVar[int]
+    plan: MovePlan
+    def __init__(self, plan: _Optional[_Union[MovePlan, _Mapping]] = ...) -> None: ...
+
+class StartMoveRequest(_message.Message):
+    __slots__ = ("move",)
+    MOVE_FIELD_NUMBER: _ClassVar[int]
+    move: WantedMove
+    def __init__(self, move: _Optional[_Union[WantedMove, _Mapping]] = ...) -> None: ...
+
+class StartMoveResponse(_message.Message):
+    __slots__ = ("plan",)
+    PLAN_FIELD_NUMBER: _ClassVar[int]
+    plan: MovePlan
+    def __init__(self, plan: _Optional[_Union[MovePlan, _Mapping]] = ...) -> None: ...
+
+class DescribeMoveRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class DescribeMoveResponse(_message.Message):
+    __slots__ = ("move",)
+    MOVE_FIELD_NUMBER: _ClassVar[int]
+    move: MoveStatus
+    def __init__(self, move: _Optional[_Union[MoveStatus, _Mapping]] = ...) -> None: ...
+
+class CancelMoveRequest(_message.Message):
+    __slots__ = ("move_id",)
+    MOVE_ID_FIELD_NUMBER: _ClassVar[int]
+    move_id: int
+    def __init__(self, move_id: _Optional[int] = ...) -> None: ...
+
+class CancelMoveResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ResumeMoveRequest(_message.Message):
+    __slots__ = ("move_id", "rate_max", "rerun_jobs")
+    MOVE_ID_FIELD_NUMBER: _ClassVar[int]
+    RATE_MAX_FIELD_NUMBER: _ClassVar[int]
+    RERUN_JOBS_FIELD_NUMBER: _ClassVar[int]
+    move_id: int
+    rate_max: int
+    rerun_jobs: bool
+    def __init__(self, move_id: _Optional[int] = ..., rate_max: _Optional[int] = ..., rerun_jobs: _Optional[bool] = ...) -> None: ...
+
+class ResumeMoveResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class SetDrainingRequest(_message.Message):
+    __slots__ = ("shard", "is_draining")
+    SHARD_FIELD_NUMBER: _ClassVar[int]
+    IS_DRAINING_FIELD_NUMBER: _ClassVar[int]
+    shard: int
+    is_draining: bool
+    def __init__(self, shard: _Optional[int] = ..., is_draining: _Optional[bool] = ...) -> None: ...
+
+class SetDrainingResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
 
 class BackupRequest(_message.Message):
     __slots__ = ("step", "segment", "position", "skipped", "keeps_open", "reports_damage", "as_is", "shard")

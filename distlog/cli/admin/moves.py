@@ -1,0 +1,390 @@
+"""The actions that move partitions: `topic move`, `shard drain` and `shard moves`.
+
+The cluster runs each move by itself.  A command only starts it and watches it.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import sys
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import asdict
+from functools import partial
+from itertools import groupby
+from typing import TYPE_CHECKING, Any
+
+from distlog.base.display import count_text, printable, size_text
+from distlog.base.shard_roles import CONTROLLER
+from distlog.cli.common.arguments import add_action, partition, shard_number
+from distlog.cli.common.connecting import ActionResult, connected
+from distlog.cli.common.terminal import (
+    UNKNOWN,
+    ProgressBar,
+    clear_progress,
+    is_terminal,
+    line,
+    print_error,
+    print_remark,
+    table,
+)
+from distlog.cli.common.units import size
+from distlog.errors import ConfigurationInvalid, DistlogError, InvalidRequest
+
+if TYPE_CHECKING:
+    from distlog.client import Client, MovePlan, MoveStatus
+
+# The time between two looks at a move, and between two lines of progress without a terminal.
+WATCH_INTERVAL_S = 0.25
+LINE_INTERVAL_S = 10.0
+GOES_ON = "the move goes on: watch it with `distlog shard moves`, or stop it with its --cancel"
+WAITING_REMEDY = "Remove the obstacle and run `distlog shard moves --resume`, or give --cancel"
+BACK_UP = "Next: run `distlog backup`, because older backups have these partitions on another shard"
+COLUMNS = ("TOPIC", "PARTITIONS", "FROM", "TO", "PHASE", "COPIED", "RATE LIMIT")
+
+
+def add_move(actions: Any, topic_name: Callable[[str], str]) -> None:
+    parser = add_action(
+        actions,
+        "move",
+        "move partitions to another shard, while clients use them",
+        "distlog topic move orders --to 1 --dry-run",
+        "distlog topic move jobs jobs.dead --to 2 --rate 200MiB",
+    )
+    parser.add_argument(
+        "topics", type=topic_name, nargs="+", metavar="NAME", help="the topics; they move together"
+    )
+    parser.add_argument(
+        "--to", type=shard_number, required=True, metavar="N", help="the shard that gets them"
+    )
+    parser.add_argument(
+        "--partitions",
+        type=partition_numbers,
+        metavar="N,...",
+        help="the numbers of the partitions to move (default: all)",
+    )
+    _add_start_flags(parser)
+
+
+def add_drain(actions: Any) -> None:
+    parser = add_action(
+        actions,
+        "drain",
+        "move all partitions off a shard, and keep new ones off it",
+        "distlog shard drain 2",
+        "distlog shard drain 2 --undo",
+    )
+    parser.add_argument("number", type=shard_number, metavar="N", help="the shard's number")
+    choice = parser.add_mutually_exclusive_group()
+    choice.add_argument(
+        "--to",
+        type=shard_number,
+        metavar="N",
+        help="the shard that gets the partitions (default: the one with the most free space)",
+    )
+    choice.add_argument(
+        "--undo", action="store_true", help="allow new partitions again; nothing moves back"
+    )
+    _add_start_flags(parser)
+
+
+def add_moves(actions: Any) -> None:
+    parser = add_action(
+        actions,
+        "moves",
+        "show the running or the last move, or cancel or resume it",
+        "distlog shard moves",
+        "distlog shard moves --resume --rate 10MiB",
+    )
+    choice = parser.add_mutually_exclusive_group()
+    choice.add_argument(
+        "--cancel", action="store_true", help="leave the partitions on the source; delete the copy"
+    )
+    choice.add_argument(
+        "--resume",
+        action="store_true",
+        help="let a waiting move try again; also applies --rate and --rerun-jobs to a running one",
+    )
+    _add_settings(parser, "unchanged")
+
+
+def _add_start_flags(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--dry-run", action="store_true", help="only show the plan")
+    _add_settings(parser, "50MiB")
+    parser.add_argument(
+        "--allow-split",
+        action="store_true",
+        help="let a topic end up on several shards, although Python's transactions then lose it",
+    )
+    parser.add_argument(
+        "--allow-leaving-first-shard",
+        action="store_true",
+        help=(
+            "let a topic leave shard 0, although Python clients before 0.5.0 and Python's "
+            "transactions that commit offsets then lose it"
+        ),
+    )
+
+
+def _add_settings(parser: argparse.ArgumentParser, default_rate: str) -> None:
+    parser.add_argument(
+        "--rate",
+        type=rate,
+        metavar="BYTES",
+        help=f"copy at most this much in a second; 0 for no limit (default: {default_rate})",
+    )
+    parser.add_argument(
+        "--rerun-jobs",
+        action="store_true",
+        help="do not wait for the running jobs of queues; they run again after the move",
+    )
+
+
+def rate(text: str) -> int:
+    """Parse bytes per second: 0, 50MiB, 50MiB/s."""
+    amount = text.removesuffix("/s")
+    return 0 if amount == "0" else size(amount)
+
+
+def partition_numbers(text: str) -> list[int]:
+    """Parse numbers with commas between them."""
+    return [partition(each.strip()) for each in text.split(",")]
+
+
+async def run_moves(namespace: argparse.Namespace) -> int:
+    """Run `topic move` or `shard drain`, and return the exit code."""
+    async with connected(namespace, timeout_s=namespace.timeout) as client:
+        return await MoveCommand(client, namespace).run()
+
+
+class MoveCommand:
+    """Runs the moves that one command needs, one for each source."""
+
+    def __init__(self, client: Client, namespace: argparse.Namespace) -> None:
+        self._client = client
+        self._namespace = namespace
+        self._is_drain = namespace.action == "drain"
+        self._request = _request_of(client, namespace)
+        # The plans that the command has shown, and the last status of each started move.
+        self._plans: list[MovePlan] = []
+        self._moves: list[MoveStatus] = []
+
+    async def run(self) -> int:
+        """Print the plans, the progress and the result.  Return the exit code."""
+        if self._namespace.dry_run:
+            plan = await self._show_plan()
+            for objection in plan.objections:
+                self._say(f"needs consent: {printable(objection)}")
+            self._say("this was a dry run: nothing has changed")
+            failure = ""
+        else:
+            failure = await self._move_all()
+        if self._namespace.json:
+            fields = {
+                "plans": [asdict(each) for each in self._plans],
+                "moves": [asdict(each) for each in self._moves],
+            }
+            print(json.dumps(fields, indent=2))
+        if failure:
+            print_error(printable(failure))
+        return 1 if failure else 0
+
+    async def _move_all(self) -> str:
+        """Return why some partitions have not moved, or ""."""
+        while True:
+            await self._show_plan()
+            plan = await self._request(dry_run=False)
+            if not plan.topics:
+                break
+            status = await self._follow(plan.move_id)
+            self._moves.append(status)
+            if status.phase == "waiting":
+                return f"the move waits for you: {status.problem}. {WAITING_REMEDY}"
+            if status.phase == "cancelled":
+                return f"the move was cancelled: {status.problem}"
+            self._say(f"moved {_partition_count_text(plan)} to shard {plan.target}")
+            if not plan.later_sources:
+                break
+        if self._moves:
+            self._say(BACK_UP)
+        return await self._end_drain() if self._is_drain else ""
+
+    async def _show_plan(self) -> MovePlan:
+        plan = await self._request(dry_run=True)
+        self._plans.append(plan)
+        self._say(_plan_text(plan))
+        return plan
+
+    async def _follow(self, move_id: int) -> MoveStatus:
+        """Give the move this command's settings, and watch it until it ends or waits."""
+        try:
+            status = await self._client.wait_for_move(move_id, timeout_s=0)
+            if _needs_resume(status, self._namespace):
+                await _resume(self._client, move_id, self._namespace)
+            return await _watch(self._client, move_id)
+        except InvalidRequest:
+            # The move has ended.
+            raise
+        except (asyncio.CancelledError, DistlogError):
+            print_remark(GOES_ON)
+            raise
+
+    async def _end_drain(self) -> str:
+        """Name the next step, or return why the shard is not empty."""
+        number = self._namespace.number
+        shards = await self._client.list_shards()
+        if left_count := sum(each.partition_count for each in shards if each.number == number):
+            return (
+                f"shard {number} still has {count_text(left_count, 'partition')}: follow the "
+                "remedies in the plan, and repeat the command"
+            )
+        text = f"shard {number} is empty, and gets no new partitions"
+        if number != CONTROLLER:
+            text += f". To retire it: `distlog shard remove {number}`"
+        self._say(text)
+        return ""
+
+    def _say(self, text: str) -> None:
+        if not self._namespace.json:
+            clear_progress()
+            print(text, flush=True)
+
+
+def _request_of(
+    client: Client, namespace: argparse.Namespace
+) -> Callable[..., Awaitable[MovePlan]]:
+    """Return the client's call for the command, which lacks only `dry_run`."""
+    options = {
+        "to": namespace.to,
+        "allow_split": namespace.allow_split,
+        "allow_leaving_first_shard": namespace.allow_leaving_first_shard,
+        "rerun_jobs": namespace.rerun_jobs,
+    }
+    if namespace.rate is not None:
+        options["rate_max"] = namespace.rate
+    if namespace.action == "drain":
+        return partial(client.drain_shard, namespace.number, **options)
+    return partial(client.move_topics, namespace.topics, partitions=namespace.partitions, **options)
+
+
+def _needs_resume(status: MoveStatus, namespace: argparse.Namespace) -> bool:
+    """Return whether a repeated command finds its move waiting, or with other settings."""
+    if status.phase not in ("copying", "quiescing"):
+        return status.phase == "waiting"
+    has_new_rate = namespace.rate not in (None, status.rate_max)
+    return has_new_rate or (namespace.rerun_jobs and not status.rerun_jobs)
+
+
+async def _resume(client: Client, move_id: int, namespace: argparse.Namespace) -> None:
+    rerun_jobs = namespace.rerun_jobs or None
+    await client.resume_move(move_id, rate_max=namespace.rate, rerun_jobs=rerun_jobs)
+
+
+async def _watch(client: Client, move_id: int) -> MoveStatus:
+    """Show the progress and each new obstacle, until the move ends or waits."""
+    now = asyncio.get_running_loop().time
+    next_line_at = now() + LINE_INTERVAL_S
+    shown_problem = ""
+    with ProgressBar("copied") as bar:
+        while True:
+            status = await client.wait_for_move(move_id, timeout_s=WATCH_INTERVAL_S)
+            if status.has_ended or status.phase == "waiting":
+                return status
+            if status.problem not in ("", shown_problem):
+                shown_problem = status.problem
+                print_remark(f"the move is delayed: {printable(status.problem)}")
+            if not status.size:
+                continue
+            bar.sized(status.phase)(_copied_size(status), status.size)
+            if not is_terminal(sys.stderr) and now() >= next_line_at:
+                next_line_at = now() + LINE_INTERVAL_S
+                print_remark(line(status.phase, _copied_size(status), status.size))
+
+
+def _copied_size(status: MoveStatus) -> int:
+    return max(0, status.size - status.remaining_size)
+
+
+def _plan_text(plan: MovePlan) -> str:
+    lines = ["nothing to move"]
+    if plan.topics:
+        total = size_text(sum(each.size for each in plan.topics))
+        rows = [
+            (each.name, _ranges_text(each.partitions), size_text(each.size)) for each in plan.topics
+        ]
+        lines = [
+            f"{'running' if plan.move_id else 'plan'}: move {_partition_count_text(plan)} "
+            f"({total}) from shard {plan.source} to shard {plan.target}",
+            table(("TOPIC", "PARTITIONS", "SIZE"), rows),
+        ]
+    lines += [f"warning: {printable(each)}" for each in plan.warnings]
+    lines += [f"{name} cannot move: {printable(why)}" for name, why in plan.unmovable.items()]
+    lines += [f"then: the partitions on shard {each}" for each in plan.later_sources]
+    return "\n".join(lines)
+
+
+def _partition_count_text(plan: MovePlan) -> str:
+    return count_text(sum(len(each.partitions) for each in plan.topics), "partition")
+
+
+def _ranges_text(numbers: Sequence[int]) -> str:
+    """Return ascending numbers in the form "0-3,7"."""
+    parts = []
+    for _, pairs in groupby(enumerate(numbers), key=lambda pair: pair[1] - pair[0]):
+        first, *others = (number for _, number in pairs)
+        parts.append(f"{first}-{others[-1]}" if others else str(first))
+    return ",".join(parts)
+
+
+async def undo_drain(client: Client, namespace: argparse.Namespace) -> ActionResult:
+    """Run `shard drain --undo`."""
+    if namespace.dry_run:
+        raise ConfigurationInvalid("--undo and --dry-run", "exclude each other")
+    await client.undrain_shard(namespace.number)
+    text = f"shard {namespace.number} gets new partitions again"
+    status = await client.describe_move()
+    if status and not status.has_ended and status.source == namespace.number:
+        text += f"\n{GOES_ON}"
+    return {"shard": namespace.number, "is_draining": False}, text
+
+
+async def show_moves(client: Client, namespace: argparse.Namespace) -> ActionResult:
+    """Run `shard moves`."""
+    if not namespace.resume and (namespace.rate is not None or namespace.rerun_jobs):
+        raise ConfigurationInvalid("--rate and --rerun-jobs", "need --resume")
+    status = await client.describe_move()
+    if namespace.cancel or namespace.resume:
+        if status is None or status.has_ended:
+            raise InvalidRequest("--cancel" if namespace.cancel else "--resume", "no move runs")
+        if namespace.cancel:
+            await client.cancel_move(status.move_id)
+        else:
+            await _resume(client, status.move_id, namespace)
+        status = await client.describe_move()
+    if status is None:
+        return {"moves": []}, "no move runs"
+    return {"moves": [asdict(status)]}, _status_text(status)
+
+
+def _status_text(status: MoveStatus) -> str:
+    has_progress = status.size and not status.has_ended
+    copied = f"{size_text(_copied_size(status))} of {size_text(status.size)}"
+    whole = [
+        str(status.source),
+        str(status.target),
+        status.phase,
+        copied if has_progress else UNKNOWN,
+        f"{size_text(status.rate_max)}/s" if status.rate_max else "none",
+    ]
+    # The topics of an ended move may have been deleted.
+    topics = [[each.name, _ranges_text(each.partitions)] for each in status.topics]
+    first, *others = topics or [[UNKNOWN, UNKNOWN]]
+    blanks = ["" for _ in whole]
+    lines = [table(COLUMNS, [first + whole, *(each + blanks for each in others)])]
+    if status.problem or status.is_stuck:
+        label = "stuck" if status.is_stuck else "reason" if status.has_ended else "delayed"
+        lines += ["", f"{label}: {printable(status.problem) or 'it does not advance'}"]
+    if status.phase == "waiting":
+        lines.append(WAITING_REMEDY)
+    return "\n".join(lines)
