@@ -604,6 +604,7 @@ class Client(AdminMethods):
             tracer=self._tracer,
             partition=partition,
             shards=shards,
+            topic_id=identity.topic_id,
             pack=pack,
             rate_max=identity.rate_max,
             record_size_max=identity.record_size_max,

@@ -18,6 +18,7 @@ from distlog.base.throttle import Throttle
 from distlog.client.batches import Batch, PartitionCount
 from distlog.client.transport.attempts import READ_ELSEWHERE, Deadline
 from distlog.client.transport.placement import (
+    check_owner,
     forget_placement,
     routing_for,
     shards_to_call,
@@ -109,6 +110,8 @@ class PartitionReader:
         # The routing of shard 0, and that of the partition's shard.
         self._controller = routing
         self._routing = routing
+        # The last shard that the partition was found to have left.
+        self._redirected_by: Routing | None = None
         # The highest number of partitions that a lookup has found.
         self._partition_count = 1
         self._settings = settings
@@ -165,6 +168,7 @@ class PartitionReader:
                     await self._move(error)
                 continue
             self._failing_since = None
+            self._redirected_by = None
             if isinstance(found, Batch):
                 self.next_offset = found.wanted.stop
                 self._follows_trim = False
@@ -245,8 +249,17 @@ class PartitionReader:
         """
         self.close()
         error = self._routing.naming_shard(error)
-        if isinstance(error, WrongShard):
-            forget_placement(self._controller, self._settings.topic, error)
+        topic = self._settings.topic
+        deadline = Deadline(self._settings.timeout_s)
+        try:
+            await check_owner([(topic, self.partition)], deadline, self._routing, error)
+        except WrongShard as redirect:
+            error = redirect
+            forget_placement(self._controller, topic, redirect)
+            if self._redirected_by is not self._routing:
+                # The failures of the former owner do not count against the new one.
+                self._redirected_by = self._routing
+                self._failing_since = None
         loop = asyncio.get_running_loop()
         now = loop.time()
         # At the end of a log no batches arrive, so only the lifetime of the stream shows that it

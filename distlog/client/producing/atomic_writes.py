@@ -75,11 +75,7 @@ class AtomicWrites:
         topics = list(dict.fromkeys(write.topic for write in writes))
         while True:
             # A retry must keep its partitions, so the first attempt needs the right placement.
-            try:
-                shard = await self._shard_of(topics, has_offsets, deadline, math.inf)
-            except InvalidRequest:
-                # A topic may have been created again since the client asked.
-                shard = await self._shard_of(topics, has_offsets, deadline, 0)
+            shard = await self._find_shard(topics, has_offsets, deadline)
             if shard not in self._identities:
                 self._identities[shard] = IdentityPool(self._routing.of_shard(shard))
             identities = self._identities[shard]
@@ -102,6 +98,18 @@ class AtomicWrites:
             for offset, place in enumerate(places[topic, partition], base):
                 offsets[place] = offset_type(offset)
         return offsets
+
+    async def _find_shard(
+        self, topics: Sequence[str], has_offsets: bool, deadline: Deadline
+    ) -> int:
+        """Return the result of `_shard_of`, but believe only its third refusal."""
+        # The remembered placements may be old, and a move may switch topics between two lookups.
+        for age_max_s in (math.inf, 0):
+            try:
+                return await self._shard_of(topics, has_offsets, deadline, age_max_s)
+            except InvalidRequest:
+                continue
+        return await self._shard_of(topics, has_offsets, deadline, 0)
 
     async def _shard_of(
         self, topics: Sequence[str], has_offsets: bool, deadline: Deadline, age_max_s: float

@@ -5,6 +5,9 @@ different identities, because one failed request would block the sequences behin
 takes an identity from a small pool, and is sent with the identity's next sequence until its outcome
 is known.  Then the identity returns to the pool.  If the outcome stays unknown, the identity is
 discarded, because its next sequence is unknown too.
+
+A partition takes its sequences along when it moves.  So a request that is in doubt follows it, with
+the same identity and sequence.  Any other request is refused, and its caller asks the new owner.
 """
 
 from __future__ import annotations
@@ -16,11 +19,13 @@ from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
 from distlog.api.log.v1 import log_pb2
+from distlog.base.shard_roles import CONTROLLER
 from distlog.base.tracing.spans import Span
 from distlog.client.traced import attempt
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import AMBIGUOUS, Deadline
 from distlog.client.transport.nodes import RemoteNode
+from distlog.client.transport.placement import check_owner, placement_of
 from distlog.client.transport.routing import Routing
 from distlog.client.values import DEFAULT_TOPIC
 from distlog.errors import (
@@ -64,6 +69,8 @@ class ProducerIdentity:
     rate_max: int = 0
     # The limit for a record of that topic; 0: the node has not named it.
     record_size_max: int = 0
+    # The id of that topic; 0: unknown.
+    topic_id: int = 0
     # The next sequence, by topic and partition.
     sequences: Counter[tuple[str, int]] = field(default_factory=Counter)
 
@@ -85,6 +92,17 @@ class Delivery(Generic[Response]):
     response: Response | None = None
     # Held by the caller that sends the request.  Each record of a shared block has a caller.
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    # The id of each topic at the first attempt, if the client knew it.
+    topic_ids: dict[str, int] | None = None
+
+    @property
+    def partitions(self) -> list[tuple[str, int]]:
+        """The partition of each append.  "" and the default topic share their sequences."""
+        return [(each.topic or DEFAULT_TOPIC, each.partition) for each in self.appends]
+
+    async def check_owner(self, routing: Routing, error: DistlogError) -> None:
+        """Raise WrongShard if an attempt has failed because a partition has left the shard."""
+        await check_owner(self.partitions, self.deadline, routing, error)
 
 
 class IdentityPool:
@@ -136,7 +154,9 @@ class IdentityPool:
                 await retries.meet(self._routing, delivery.deadline)
                 if self._routing.shards.by_number:
                     raise WrongShard(delivery.appends[0].topic, delivery.appends[0].partition, 0)
-            identity = await open_identity(self._routing, 0, delivery.deadline, delivery.span)
+            identity = await open_identity(
+                self._routing, 0, delivery.deadline, delivery.span, check_owner=delivery.check_owner
+            )
             self.first_producer_id = self.first_producer_id or identity.producer_id
             return await self._deliver(identity, delivery)
 
@@ -157,8 +177,10 @@ class IdentityPool:
         # Whether the request was sent before, so that its partition may already hold it.
         is_in_doubt = delivery.identity is identity
         delivery.identity = identity
-        # "" and the default topic share their sequences.
-        logs = [(each.topic or DEFAULT_TOPIC, each.partition) for each in appends]
+        logs = delivery.partitions
+        known = self._routing.shards
+        if known.by_number and not is_in_doubt:
+            delivery.topic_ids = {topic: known.topic_id(topic) for topic, _ in logs}
         for request, log in zip(appends, logs, strict=True):
             if is_in_doubt:
                 request.partition_count = 0
@@ -179,9 +201,12 @@ class IdentityPool:
                 mismatch = error
 
         try:
-            answer = await retries.write(
-                self._routing, delivery.send, delivery.deadline, failed=failed
-            )
+            try:
+                answer = await _write(self._routing, delivery, failed)
+            except WrongShard:
+                if not is_in_doubt:
+                    raise
+                answer = await self._follow(identity, delivery, failed)
         except DistlogError as error:
             if not is_in_doubt:
                 delivery.identity = None
@@ -203,6 +228,61 @@ class IdentityPool:
             raise AnswerInvalid(logs[0][0], problem)
         return answer
 
+    async def _follow(
+        self,
+        identity: ProducerIdentity,
+        delivery: Delivery[Response],
+        failed: Callable[[DistlogError], None],
+    ) -> Response:
+        """Repeat a request that is in doubt at the new owner.  Raises only OutcomeUnknown."""
+        pauses = self._routing.retry_pauses()
+        while True:
+            try:
+                owner = await self._owner_of(delivery)
+                # The new owner knows the identity only if it has written to a moved partition.
+                await open_identity(
+                    owner,
+                    identity.producer_id,
+                    delivery.deadline,
+                    epoch=identity.epoch,
+                    check_owner=delivery.check_owner,
+                )
+                return await _write(owner, delivery, failed)
+            except DistlogError as error:
+                pause_s = pauses.next_pause_s(error)
+                if not isinstance(error, WrongShard) or not delivery.deadline.allows(pause_s):
+                    raise OutcomeUnknown(str(getattr(error, "cause", error))) from None
+            await asyncio.sleep(pause_s)
+
+    async def _owner_of(self, delivery: Delivery[Response]) -> Routing:
+        """Return the shard that can recognise a repeat.  Raises OutcomeUnknown if none can."""
+        # A move may switch its topics between two lookups, so a separation must show twice.
+        for _ in range(2):
+            owners = await self._look_up_owners(delivery)
+            if len(owners) == 1:
+                return self._routing.of_shard(owners.pop())
+        raise OutcomeUnknown("its response was lost, and then a move separated its partitions")
+
+    async def _look_up_owners(self, delivery: Delivery[Response]) -> set[int]:
+        controller = self._routing.of_shard(CONTROLLER)
+        placements = {
+            topic: await placement_of(controller, topic, delivery.deadline, age_max_s=0)
+            for topic in dict(delivery.partitions)
+        }
+        topic_ids = delivery.topic_ids or {}
+        for topic, partition in delivery.partitions:
+            if not placements[topic].continues(topic_ids.get(topic, 0), partition + 1):
+                raise OutcomeUnknown(f"its response was lost, and then {topic} was created again")
+        return {placements[topic].shards[partition] for topic, partition in delivery.partitions}
+
+
+def _write(
+    routing: Routing, delivery: Delivery[Response], failed: Callable[[DistlogError], None]
+) -> Awaitable[Response]:
+    return retries.write(
+        routing, delivery.send, delivery.deadline, failed=failed, check_owner=delivery.check_owner
+    )
+
 
 async def open_identity(
     routing: Routing,
@@ -211,6 +291,7 @@ async def open_identity(
     span: Span | None = None,
     topic: str = "",
     epoch: int | None = None,
+    check_owner: retries.OwnerCheck | None = None,
 ) -> ProducerIdentity:
     """Get a new producer id from the cluster, or the next epoch of `producer_id` unless that is 0.
 
@@ -221,12 +302,14 @@ async def open_identity(
         span: The parent span in a trace.
         topic: The topic whose number of partitions the identity reports.
         epoch: The epoch that another shard has given to `producer_id`, instead of the next one.
+        check_owner: See `retries.write`.
     """
     request = log_pb2.OpenProducerRequest(producer_id=producer_id, topic=topic, epoch=epoch)
     answer: log_pb2.OpenProducerResponse = await retries.write(
         routing,
         lambda node, timeout_s: attempt(span, node, "OpenProducer", request, timeout_s),
         deadline,
+        check_owner=check_owner,
     )
     if answer.has_shards:
         routing.shards.expect(())

@@ -4,10 +4,14 @@ One shard, the producer's *home*, gives out its id and its epochs.  The other sh
 identity.  A new producer asks each shard before its first block there, so it can begin while a
 shard is down.  A producer that takes over an id asks all shards of its topic at once, because only
 that fences the older instances.
+
+A move carries the epochs that its source knows at the seal.  So the fence holds on every later
+owner, if the shard that has admitted the new epoch still serves the partition afterwards.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import itertools
 from collections.abc import Sequence
@@ -16,16 +20,18 @@ from distlog.base.shard_roles import CONTROLLER
 from distlog.client.producing.identities import ProducerIdentity, open_identity
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline, is_retried
-from distlog.client.transport.placement import shards_to_call
+from distlog.client.transport.placement import require_served, shards_to_call
 from distlog.client.transport.routing import Routing
 from distlog.client.values import DEFAULT_TOPIC
 from distlog.errors import (
     DistlogError,
+    NotAuthorized,
     OutcomeUnknown,
     ProducerFenced,
     ProducerUnknown,
     ShardUnavailable,
     TopicNotFound,
+    WrongShard,
 )
 from distlog.records.producer_ids import home_of
 
@@ -43,8 +49,7 @@ async def open_for_topic(
         producer_id: The id to take over; 0 for a new one.
     """
     await retries.meet(routing, deadline)
-    home = home_of(producer_id)
-    if home != CONTROLLER and home not in await routing.shard_numbers():
+    if await has_lost_home(routing, producer_id):
         raise ProducerUnknown(producer_id)
     if not routing.shards.by_number:
         identity = await open_identity(routing, producer_id, deadline, topic=topic)
@@ -55,11 +60,19 @@ async def open_for_topic(
     used = sorted(set(shards))
     if producer_id:
         identity = await _take_over(routing, producer_id, used, deadline)
+        shards = await _fence_new_owners(routing, topic, partition, identity, shards, deadline)
     else:
         identity = await _open_new(routing, used, deadline)
     placement = routing.shards.placements.get(topic or DEFAULT_TOPIC)
     identity.record_size_max = 0 if placement is None else placement.record_size_max
+    identity.topic_id = 0 if placement is None else placement.topic_id
     return identity, shards
+
+
+async def has_lost_home(routing: Routing, producer_id: int) -> bool:
+    """Tell whether no shard gives out the epochs of an id.  Raises the errors of `ask_all`."""
+    home = home_of(producer_id)
+    return home != CONTROLLER and home not in await routing.shard_numbers()
 
 
 async def _shards_of(
@@ -111,10 +124,46 @@ async def _take_over(
             return identity
 
 
-async def admit(routing: Routing, producer_id: int, epoch: int, deadline: Deadline) -> None:
+async def _fence_new_owners(
+    routing: Routing,
+    topic: str,
+    partition: int | None,
+    identity: ProducerIdentity,
+    shards: Sequence[int],
+    deadline: Deadline,
+) -> Sequence[int]:
+    """Admit a new epoch wherever partitions have moved meanwhile, and return their shards."""
+    pauses = routing.retry_pauses()
+    while True:
+        try:
+            for shard in sorted(set(shards)):
+                owned = [number for number, each in enumerate(shards) if each == shard]
+                used = owned if partition is None else [partition]
+                # After these errors, only the first record fails.
+                with contextlib.suppress(NotAuthorized, TopicNotFound):
+                    await require_served(routing.of_shard(shard), topic, used, deadline)
+        except WrongShard as error:
+            pause_s = pauses.next_pause_s(error)
+            if not deadline.allows(pause_s):
+                raise
+        else:
+            return shards
+        await asyncio.sleep(pause_s)
+        shards = await _shards_of(routing, topic, partition, deadline)
+        for shard in sorted(set(shards)):
+            await admit(routing.of_shard(shard), identity.producer_id, identity.epoch, deadline)
+
+
+async def admit(
+    routing: Routing,
+    producer_id: int,
+    epoch: int,
+    deadline: Deadline,
+    check_owner: retries.OwnerCheck | None = None,
+) -> None:
     """Let an identity write to a shard.  Raises ProducerFenced if the shard knows a newer one."""
     try:
-        await open_identity(routing, producer_id, deadline, epoch=epoch)
+        await open_identity(routing, producer_id, deadline, epoch=epoch, check_owner=check_owner)
     except OutcomeUnknown as error:
         # No record is in doubt.
         raise ShardUnavailable(error.cause, 0.0, routing.shard) from None

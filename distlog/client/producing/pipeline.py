@@ -10,6 +10,9 @@ A record that a node finds too large fails alone, and the others are sent again 
 The cluster forgets a producer that was idle for a week, and the sequences of a deleted topic.
 The producer then continues with a new identity, unless the log may hold an unacknowledged record.
 It does the same if the topic was created again on other shards.
+
+A partition that moves takes the producer's sequences along.  So its blocks only change the sender,
+and the new owner recognises those that the former owner has written.
 """
 
 from __future__ import annotations
@@ -25,14 +28,14 @@ from types import TracebackType
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER
 from distlog.client.producing.backlog import Backlog, BlockSerials
-from distlog.client.producing.opening import admit, open_for_topic
+from distlog.client.producing.opening import admit, has_lost_home, open_for_topic
 from distlog.client.producing.sender import Sender, deliver_all
 from distlog.client.producing.window import (
     OpenBlock,
     PendingBlock,
     Window,
 )
-from distlog.client.transport.attempts import Deadline
+from distlog.client.transport.attempts import Deadline, is_retried
 from distlog.client.transport.placement import placement_of
 from distlog.client.transport.routing import Routing
 from distlog.client.values import DEFAULT_TOPIC, offset_in
@@ -61,6 +64,8 @@ NEVER_WRITTEN = (InvalidRequest, RecordTooLarge)
 RECORD_SIZE_MAX = 32 << 20
 # The stored forms of a record or of a header differ by fewer bytes than this.
 FORM_SIZE_MAX = 80
+# At this interval, a producer that writes to other shards tells its home that its id is in use.
+KEEP_ALIVE_INTERVAL_S = 3600.0
 
 
 class Pipeline:
@@ -75,6 +80,7 @@ class Pipeline:
         *,
         partition: int | None,
         shards: Sequence[int],
+        topic_id: int,
         record_size_max: int,
         new_window: Callable[..., Window],
         delivery_timeout_s: float,
@@ -86,6 +92,8 @@ class Pipeline:
     ) -> None:
         self._routing = routing
         self.topic = topic
+        # The topic that the sequences belong to; 0 if the producer has not looked it up.
+        self._topic_id = topic_id
         self.producer_id = producer_id
         self.epoch = epoch
         self.record_size_max = record_size_max or RECORD_SIZE_MAX
@@ -132,6 +140,8 @@ class Pipeline:
         self._identity_renewed_at: int | None = None
         # Whether records have failed since the producer got its identity.
         self._needs_identity = False
+        # When the producer last told its home of its id, on the loop's clock.
+        self._kept_alive_at = self._loop.time()
         # Interrupts the running senders; None while they do not run.
         self._delivery: asyncio.Timeout | None = None
 
@@ -172,17 +182,50 @@ class Pipeline:
         if self.partition is None:
             running = set(self.sender_of)
             self._add_partitions(found.shards)
-            if self._delivery and not self._delivery.expired() and running != set(self.sender_of):
-                self._delivery.reschedule(self._loop.time())
+            if running != set(self.sender_of):
+                self._restart_senders()
+
+    def _restart_senders(self) -> None:
+        if self._delivery and not self._delivery.expired():
+            self._delivery.reschedule(self._loop.time())
+
+    async def _follow_move(self, source: Sender) -> bool:
+        """Give the partitions that have left a sender's shard to the senders of their new owners.
+
+        Returns False if the topic was deleted.  After a failed or outdated lookup nothing changes,
+        so the sender is refused again.
+        """
+        deadline = Deadline(self._response_timeout_s)
+        try:
+            found = await placement_of(self._routing, self.topic, deadline, age_max_s=0)
+        except DistlogError as error:
+            return is_retried(error)
+        if not found.continues(self._topic_id, self.partition_count):
+            return False
+        for partition, sender in enumerate(self.sender_of):
+            # A producer for one partition has only one sender.
+            shard = found.shards[partition if self.partition is None else self.partition]
+            if sender is source and (target := self._sender_at(shard)) is not source:
+                source.hand_over(partition, target)
+                self.sender_of[partition] = target
+                self._restart_senders()
+        self._note_senders()
+        return True
 
     def _add_partitions(self, shards: Sequence[int]) -> None:
         """Give each new partition the sender of its shard.  `shards` covers all partitions."""
         for shard in shards[len(self.sender_of) :]:
-            if shard not in self.senders:
-                self._add_sender(shard)
-            self.sender_of.append(self.senders[shard])
+            self.sender_of.append(self._sender_at(shard))
+        self._note_senders()
+
+    def _note_senders(self) -> None:
         self.partition_count = len(self.sender_of)
         self.only = self.sender_of[0] if len(set(self.sender_of)) == 1 else None
+
+    def _sender_at(self, shard: int) -> Sender:
+        if shard not in self.senders:
+            self._add_sender(shard)
+        return self.senders[shard]
 
     def _add_sender(self, shard: int) -> None:
         sender = Sender(
@@ -194,6 +237,7 @@ class Pipeline:
             linger_s=self._linger_s,
             idle=self.idle,
             on_acknowledged=self._acknowledged,
+            follow_move=self._follow_move,
         )
         sender.use_identity(self.producer_id, self.epoch)
         self.senders[shard] = sender
@@ -210,15 +254,19 @@ class Pipeline:
                 await self._begin_again()
                 continue
             senders = list(dict.fromkeys(self.sender_of))
+            is_at_home = senders == [self.senders.get(home_of(self.producer_id))]
+            keeping_alive = None if is_at_home else asyncio.create_task(self._keep_id_alive())
             try:
                 async with asyncio.timeout(None) as self._delivery:
                     ended, error = await deliver_all(senders, self._patience_s)
             except TimeoutError:
-                # A lookup has found a data shard.
+                # A lookup has found another shard.
                 self.note_interruption()
                 continue
             finally:
                 self._delivery = None
+                if keeping_alive is not None:
+                    keeping_alive.cancel()
             await self._handle(error, ended)
 
     def note_interruption(self) -> None:
@@ -272,6 +320,16 @@ class Pipeline:
 
     # --- Identities ---
 
+    async def _keep_id_alive(self) -> None:
+        """Keep the home from expiring the id while the records go to other shards."""
+        home = self._routing.of_shard(home_of(self.producer_id))
+        while not home.shards.is_removed(home.shard):
+            await asyncio.sleep(self._kept_alive_at + KEEP_ALIVE_INTERVAL_S - self._loop.time())
+            self._kept_alive_at = self._loop.time()
+            # The id outlasts many failures, and the next block finds out about a fence.
+            with contextlib.suppress(DistlogError):
+                await admit(home, self.producer_id, self.epoch, Deadline(self._response_timeout_s))
+
     def _may_renew_identity(self, error: DistlogError) -> bool:
         """Return whether the cluster has forgotten this producer, and a new identity is safe."""
         has_progressed = self._identity_renewed_at != self.acknowledged_count
@@ -293,9 +351,11 @@ class Pipeline:
         )
 
     async def _reopen(self, known_id: int, *, has_shards: bool = False) -> None:
-        """Give all blocks the next epoch of `known_id`, or a new id if that is 0."""
+        """Give all blocks the next epoch of `known_id`, or a new id if that is 0 or has no home."""
         routing = self._routing
         deadline = Deadline(self._delivery_timeout_s)
+        if await has_lost_home(routing, known_id):
+            known_id = 0
         if known_id and (has_shards or routing.shards.by_number):
             # The refusing shard may not know that this producer is fenced.  It must not take the id
             # back from its successor.
@@ -305,6 +365,7 @@ class Pipeline:
         )
         self.producer_id = identity.producer_id
         self.epoch = identity.epoch
+        self._topic_id = identity.topic_id
         self.record_size_max = identity.record_size_max or RECORD_SIZE_MAX
         self._move_blocks(shards)
 
@@ -349,8 +410,9 @@ class Pipeline:
         size_max = min(error.size_max + FORM_SIZE_MAX, sender.window.first_block.largest_size - 1)
         # The node may still read blocks with the old sequences, so these need a new epoch.
         next_epoch = self.epoch + 1
-        await self._reopen(self.producer_id)
-        if self.epoch != next_epoch:
+        known_id = self.producer_id
+        await self._reopen(known_id)
+        if self.producer_id == known_id and self.epoch != next_epoch:
             raise ProducerFenced(self.producer_id, self.epoch)
         for each in self.senders.values():
             for block in each.window.take_all():

@@ -114,6 +114,7 @@ class Producer:
         tracer: Tracer = NO_TRACER,
         partition: int | None = None,
         shards: Sequence[int] = (CONTROLLER,),
+        topic_id: int = 0,
         pack: Callable[[Block], Block] | None = None,
         rate_max: int = 0,
         record_size_max: int = 0,
@@ -125,6 +126,7 @@ class Producer:
         Args:
             partition: The partition of all records; None to choose it for each record.
             shards: The shard of each partition of the topic.
+            topic_id: The id of the topic; 0 if it is unknown.
             pack: Compresses a block; None for no compression.
             rate_max: The client's quota in bytes per second; 0 if it has none.
             record_size_max: The topic's limit; 0 if the node has not named it.
@@ -147,6 +149,7 @@ class Producer:
             epoch,
             partition=partition,
             shards=shards,
+            topic_id=topic_id,
             record_size_max=record_size_max,
             new_window=partial(
                 Window, topic, 0, 0, self._limits, tracer, pack or (lambda block: block), rate_max
@@ -721,7 +724,7 @@ class Producer:
             elif waiting_count < SLOW_COUNT_MAX and self._loop.time() >= self._yield_at:
                 await self._yield()
                 check()
-            # The topic may have been created again on another shard during the wait.
+            # The partition may have changed its shard during the wait.
             sender = pipeline.sender_of[partition]
             window = sender.window
             waiting_count = window.record_count - window.acknowledged_count

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client.monkey_patches import check_timers
@@ -20,6 +20,7 @@ from distlog.client.producing.opening import admit
 from distlog.client.producing.window import Window
 from distlog.client.records import refusal_of
 from distlog.client.transport.attempts import AMBIGUOUS, Deadline, is_retried
+from distlog.client.transport.placement import check_owner
 from distlog.client.transport.routing import Routing
 from distlog.client.transport.streams import ProduceStream
 from distlog.client.transport.timeouts import IdleTimeout, LineTimeout
@@ -30,6 +31,8 @@ from distlog.errors import (
     OutcomeUnknown,
     OutOfSequence,
     PartitionCountChanged,
+    ShardUnavailable,
+    WrongShard,
 )
 from distlog.records.producer_ids import home_of
 
@@ -52,12 +55,14 @@ class Sender:
         linger_s: float,
         idle: asyncio.Event,
         on_acknowledged: Callable[[log_pb2.ProduceBatchResponse], None],
+        follow_move: Callable[[Sender], Awaitable[bool]],
     ) -> None:
         """Prepare a sender, which needs `use_identity` before `deliver`.
 
         Args:
             idle: Cleared when the window gets its first record.
             on_acknowledged: Called for each written block.  Its error ends the stream.
+            follow_move: Called after WrongShard.  Returns False if no move explains that error.
         """
         self.window = window
         self._routing = routing
@@ -66,6 +71,7 @@ class Sender:
         self._response_timeout_s = response_timeout_s
         self._idle = idle
         self._on_acknowledged = on_acknowledged
+        self._follow_move = follow_move
         self._loop = asyncio.get_running_loop()
         # The producer's id and epoch, and whether the shard knows them.
         self._identity = (0, 0)
@@ -108,6 +114,17 @@ class Sender:
         self._out_of_sequence_count = 0
         self._offsets_min.clear()
         self.progress_at = self._loop.time()
+        self.changed.set()
+
+    def hand_over(self, partition: int, target: Sender) -> None:
+        """Let another shard's sender continue a partition, from its next stream on."""
+        if not len(target.window):
+            target._is_failing = False
+        self.window.hand_over(partition, target.window)
+        self._offsets_min.pop(partition, None)
+        # The target may never have known the producer, or may have forgotten it.
+        target._is_admitted = False
+        target.progress_at = self._loop.time()
         self.changed.set()
 
     @property
@@ -189,13 +206,23 @@ class Sender:
             if self.window.acknowledged_count > acknowledged:
                 pauses.reset()
                 self._out_of_sequence_count = 0
-            if not self._is_worth_another_stream(error):
-                return error
+            try:
+                await self._check_owner(self._routing, error)
+            except WrongShard as redirect:
+                if not await self._follow_move(self):
+                    return redirect
+            else:
+                if not self._is_worth_another_stream(error):
+                    return error
             pause_s = pauses.next_pause_s(error)
             is_overdue = loop.time() + pause_s > self.progress_at + self._delivery_timeout_s
             if is_overdue and len(self.window):
                 return self._routing.naming_shard(error)
             await asyncio.sleep(pause_s)
+
+    async def _check_owner(self, routing: Routing, error: DistlogError) -> None:
+        partitions = [(self._topic, each) for each in self.window.partitions]
+        await check_owner(partitions, Deadline(self._response_timeout_s), routing, error)
 
     def _is_worth_another_stream(self, error: DistlogError) -> bool:
         if isinstance(error, OutOfSequence):
@@ -208,10 +235,12 @@ class Sender:
 
         No block is in flight afterwards.
         """
+        if self._routing.shards.is_removed(self._routing.shard):
+            return ShardUnavailable("it was removed", 0.0, self._routing.shard)
         try:
             if not self._is_admitted:
                 deadline = Deadline(self._response_timeout_s)
-                await admit(self._routing, *self._identity, deadline)
+                await admit(self._routing, *self._identity, deadline, self._check_owner)
                 self._is_admitted = True
             node = await self._routing.leader()
         except DistlogError as error:

@@ -12,6 +12,7 @@ again.  So the log gets each block at most once and in order, however often a st
 acknowledged records of a partition are always a prefix of the produced records.
 
 Blocks get new sequences only with a new identity, and only if the log cannot hold any of them.
+When a partition moves, its blocks and its next sequence go to the window of its new shard.
 
 A refused block keeps its place, and the node refuses the blocks behind it in the same partition
 too.  Blocks in other partitions are not affected: the client reads their answers, but sends no
@@ -600,11 +601,31 @@ class Window:
         """The oldest cut block, if there is one."""
         return self._blocks[0] if self._blocks else None
 
+    @property
+    def partitions(self) -> list[int]:
+        """The partitions with unacknowledged records."""
+        return sorted({*self._open, *(block.partition for block in self._blocks)})
+
     def adopt(self, block: PendingBlock) -> None:
-        """Add a block that `take_all` of any window has returned.  `begin_anew` must follow."""
+        """Add a block of any window.  After `take_all`, `begin_anew` must follow."""
         self._blocks.append(block)
         self._cost += block.cost
         self.record_count += block.record_count
+
+    def hand_over(self, partition: int, target: Window) -> None:
+        """Give a partition's blocks, unchanged, to another window with the same identity."""
+        assert not self.in_flight_count, "its stream is gone before a partition leaves"
+        if partition in self._open:
+            self._cut(partition)
+        moved = [block for block in self._blocks if block.partition == partition]
+        self._blocks = deque(block for block in self._blocks if block.partition != partition)
+        for block in moved:
+            self._cost -= block.cost
+            self.record_count -= block.record_count
+            target.adopt(block)
+        self.next_sequence -= len(moved)
+        target.next_sequence += len(moved)
+        target._sequences[partition] = self._sequences.pop(partition, 0)
 
     def begin_anew(self, producer_id: int, epoch: int) -> None:
         """Assign the unacknowledged blocks to a new producer identity, with sequences from 0."""

@@ -38,6 +38,7 @@ from distlog.errors import (
     Unreachable,
     UnrecognizedError,
     UpgradeNeeded,
+    WrongShard,
 )
 
 # A retry may succeed, perhaps at another node.
@@ -202,16 +203,23 @@ class RetryPauses:
         self._random = random
         self._on_retry = on_retry
         self._failure_count = 0
+        self._was_redirected = False
 
     def reset(self) -> None:
         """Start again with the first pause, after a success."""
         self._failure_count = 0
+        self._was_redirected = False
 
     def next_pause_s(self, error: DistlogError) -> float:
         """Return the pause after a failed attempt; `error` is its failure."""
         if not self._failure_count and isinstance(error, LoginExpired):
             # Every stream ends when its token expires.  That is no failure: reopen it at once.
             self._failure_count = 1
+            return 0.0
+        if isinstance(error, WrongShard) and not self._was_redirected:
+            # Go to the other shard at once.  Only once: a lookup may still name the former shard.
+            self._was_redirected = True
+            self._failure_count = 0
             return 0.0
         if self._on_retry is not None and isinstance(error, READ_ELSEWHERE):
             self._on_retry(error)

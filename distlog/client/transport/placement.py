@@ -1,7 +1,9 @@
 """Finds the shard of a partition, and sends calls there.
 
-The client remembers the placement of each topic.  A placement becomes wrong only if its topic is
-deleted and created again.  A node then refuses the call with WrongShard, and the client asks again.
+The client remembers the placement of each topic.  A placement becomes wrong if a partition moves,
+or if its topic is deleted and created again.  A node then refuses the call with WrongShard, and the
+client asks again.  It also asks while a data shard is unavailable, because the former owner of a
+partition may be gone for good.
 
 In a cluster without shards, no read or write asks for a placement.
 """
@@ -11,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import NamedTuple, TypeVar
 
 from distlog.api.log.v1 import log_pb2
@@ -23,7 +26,10 @@ from distlog.client.transport.routing import Routing
 from distlog.client.transport.shards import Placement
 from distlog.client.values import DEFAULT_TOPIC, PartitionRange, TopicRange
 from distlog.errors import (
+    DistlogError,
+    NoLeader,
     NotAuthorized,
+    OutcomeUnknown,
     PartitionNotFound,
     ShardUnavailable,
     Unreachable,
@@ -33,6 +39,12 @@ from distlog.errors import (
 Result = TypeVar("Result")
 # A client that has used more topics forgets their placements, and asks again.
 PLACEMENT_COUNT_MAX = 10_000
+# The errors of a shard that may have lost a partition, and cannot say so.
+OUTAGES = (NoLeader, Unreachable, OutcomeUnknown)
+# The calls that fail in an outage share a lookup of this age.
+OUTAGE_AGE_MAX_S = 0.1
+# The timeout of that lookup, which delays the next attempt.
+OUTAGE_LOOKUP_S = 1.0
 
 
 async def placement_of(
@@ -111,6 +123,26 @@ def forget_placement(routing: Routing, topic: str, error: Exception) -> None:
         routing.shards.expect([error.shard])
 
 
+async def check_owner(
+    partitions: Sequence[tuple[str, int]], deadline: Deadline, routing: Routing, error: DistlogError
+) -> None:
+    """After a failed attempt at a shard, raise WrongShard if one of the partitions has left it."""
+    if isinstance(error, WrongShard):
+        raise error
+    # Shard 0 is never removed, so it redirects its callers itself.
+    if routing.shard == CONTROLLER or not isinstance(error, OUTAGES) or not deadline.allows():
+        return
+    controller = routing.of_shard(CONTROLLER)
+    lookup = Deadline(min(OUTAGE_LOOKUP_S, deadline.remaining_s()))
+    for topic, partition in partitions:
+        try:
+            found = await placement_of(controller, topic, lookup, age_max_s=OUTAGE_AGE_MAX_S)
+        except DistlogError:
+            return
+        if partition < len(found.shards) and found.shards[partition] != routing.shard:
+            raise WrongShard(topic or DEFAULT_TOPIC, partition, found.shards[partition])
+
+
 async def routing_for(
     routing: Routing, topic: str, partition: int, deadline: Deadline, *, age_max_s: float = math.inf
 ) -> Routing:
@@ -165,12 +197,13 @@ async def read_partition(
             return await retries.read(routing, call, deadline, prefer)
         except WrongShard as error:
             forget_placement(routing, topic, error)
+    check = partial(check_owner, [(topic, partition)], deadline)
     return await at_partition(
         routing,
         topic,
         partition,
         deadline,
-        lambda shard: retries.read(shard, call, deadline, prefer),
+        lambda shard: retries.read(shard, call, deadline, prefer, check_owner=check),
     )
 
 
@@ -215,8 +248,36 @@ async def describe_partition(
         for each in found.partitions:
             if each.partition == partition:
                 return found._replace(partitions=(each,))
-        if partition < len(placement.shards):
-            raise WrongShard(topic, partition, placement.shards[partition])
-        raise PartitionNotFound(topic, partition)
+        if partition >= len(placement.shards):
+            raise PartitionNotFound(topic, partition)
+        owner = placement.shards[partition]
+        if owner == routing.shards.at.get(node.address):
+            raise not_served(topic, partition, owner)
+        raise WrongShard(topic, partition, owner)
 
     return await read_partition(routing, topic, partition, describe, deadline, prefer)
+
+
+async def require_served(
+    routing: Routing, topic: str, partitions: Sequence[int], deadline: Deadline
+) -> None:
+    """Wait until a shard serves these partitions.  Raises WrongShard if one of them has left it."""
+    topic = topic or DEFAULT_TOPIC
+    request = log_pb2.DescribeTopicRequest(topic=topic, only_placement=True)
+
+    async def describe(node: RemoteNode, timeout_s: float) -> None:
+        placement = (await node.cluster.DescribeTopic(request, timeout=timeout_s)).placement
+        missing = set(partitions) - {each.partition for each in placement.own}
+        for partition, owner in enumerate(placement.shards):
+            if partition not in missing:
+                continue
+            if owner == routing.shard:
+                raise not_served(topic, partition, owner)
+            raise WrongShard(topic, partition, owner)
+
+    await retries.read(routing, describe, deadline)
+
+
+def not_served(topic: str, partition: int, shard: int) -> ShardUnavailable:
+    """Return the error for a partition that its own shard has not described."""
+    return ShardUnavailable(f"partition {partition} of {topic} is moving, or offline", 0.0, shard)

@@ -27,6 +27,8 @@ from distlog.errors import (
 )
 
 Response = TypeVar("Response")
+# Gets the shard and the error of a failed attempt.  Raises WrongShard if the call must leave.
+OwnerCheck = Callable[[Routing, DistlogError], Awaitable[None]]
 
 
 async def meet(routing: Routing, deadline: Deadline) -> None:
@@ -54,6 +56,7 @@ async def write(
     attempt_s: float = 0.0,
     is_idle: bool = False,
     failed: Callable[[DistlogError], object] | None = None,
+    check_owner: OwnerCheck | None = None,
 ) -> Response:
     """Return the leader's answer to `call(node, timeout_s)`, which must be safe to retry.
 
@@ -64,6 +67,7 @@ async def write(
         attempt_s: The timeout of one attempt; 0 for the routing's.
         is_idle: See `verified_node`.
         failed: Called with the error of each attempt that reached a node.
+        check_owner: Its WrongShard ends the call, even if an attempt may have taken effect.
     """
     pauses: RetryPauses | None = None
     unknown: DistlogError | None = None
@@ -102,6 +106,8 @@ async def write(
                 failed(error)
         last = error
         routing.note_failure(error)
+        if check_owner is not None:
+            await check_owner(routing, error)
         pauses = pauses or routing.retry_pauses()
         pause_s = pauses.next_pause_s(error)
         if not is_retried(error) or not deadline.allows(pause_s):
@@ -137,6 +143,7 @@ async def read(
     prefer: str = "",
     *,
     at_any_shard: bool = False,
+    check_owner: OwnerCheck | None = None,
 ) -> Response:
     """Return the first response of any node to `call(node, timeout_s)`, starting with `prefer`.
 
@@ -145,6 +152,7 @@ async def read(
 
     Args:
         at_any_shard: Nodes of other shards may serve the call too, so try the shards in turn.
+        check_owner: Its WrongShard ends the call.
     """
     pauses = routing.retry_pauses()
     refusal: DistlogError | None = None
@@ -169,6 +177,8 @@ async def read(
             error = read_error(failure, routing.node(address).title)
         except DistlogError as failure:
             error = failure
+        if check_owner is not None:
+            await check_owner(chosen, error)
         if not isinstance(error, Unreachable):
             refusal = chosen.naming_shard(error)
         pause_s = pauses.next_pause_s(error)

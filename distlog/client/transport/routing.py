@@ -642,8 +642,17 @@ class Routing:
         if is_unaccepted(response) and self.of_shard(CONTROLLER).cluster_id:
             # That group lists itself, and would displace the real shard with its number.
             self.shards.at[address] = response.shard
-        else:
-            self.shards.learn(address, response)
+            return
+        earlier = set(self.shards.by_number)
+        self.shards.learn(address, response)
+        for removed in earlier - self.shards.by_number.keys():
+            self.of_shard(removed)._forget_nodes()
+
+    def _forget_nodes(self) -> None:
+        """Forget a removed shard, so that a new shard with its number is not taken for replaced."""
+        self.cluster_id = ""
+        self._announced = ()
+        self._leader_address = ""
 
     async def is_replaced(self) -> bool:
         """Tell whether another cluster answers at all given addresses, and this one nowhere."""

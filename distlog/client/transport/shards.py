@@ -16,7 +16,7 @@ from distlog.client.responses import normalized_address
 
 
 class Placement(NamedTuple):
-    """The shards of a topic's partitions.  Partitions never move."""
+    """The shards of a topic's partitions.  A move changes them, but keeps the topic's id."""
 
     topic_id: int
     # The shard of each partition.
@@ -25,6 +25,10 @@ class Placement(NamedTuple):
     asked_at: float = 0.0
     # The limit for a record at that time; 0 if the node has not named it.
     record_size_max: int = 0
+
+    def continues(self, topic_id: int, partition_count: int) -> bool:
+        """Tell whether this may be the topic that had this id (0: unknown) and these partitions."""
+        return topic_id in (0, self.topic_id) and partition_count <= len(self.shards)
 
 
 class KnownShard(NamedTuple):
@@ -76,6 +80,15 @@ class KnownShards:
     def addresses(self, shard: int) -> tuple[str, ...]:
         """Return the addresses of a shard's nodes."""
         return self.by_number[shard].addresses if shard in self.by_number else ()
+
+    def is_removed(self, shard: int) -> bool:
+        """Return whether the cluster no longer lists a shard that the client has used."""
+        return shard != CONTROLLER and shard not in self.by_number
+
+    def topic_id(self, topic: str) -> int:
+        """Return the id in a topic's remembered placement; 0 if there is none."""
+        placement = self.placements.get(topic)
+        return 0 if placement is None else placement.topic_id
 
     def seems_down(self, shard: int) -> bool:
         """Return whether the last node that answered knew no leader of a shard."""
