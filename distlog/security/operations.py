@@ -103,6 +103,7 @@ class Operation(Enum):
         {On.CLUSTER: DESCRIBE},
     )
     CHANGE_MEMBERS = ("change the leader or the members", {On.CLUSTER: ADMINISTER})
+    MOVE_PARTITIONS = ("move partitions, or drain a shard", {On.CLUSTER: ADMINISTER})
     CONFIGURE_CLUSTER = (
         "change quotas, the lifetime of offsets, or the defaults of schemas",
         {On.CLUSTER: ADMINISTER},

@@ -27,6 +27,7 @@ from distlog.server.grpc.access_calls import PolicyCalls, UserCalls
 from distlog.server.grpc.backup_call import BackupCall
 from distlog.server.grpc.calls import OpenStreams
 from distlog.server.grpc.identity_call import IdentityCall
+from distlog.server.grpc.move_calls import MoveCalls
 from distlog.server.grpc.node_facts import NodeFacts
 from distlog.server.grpc.quota_calls import QuotaCalls
 from distlog.server.grpc.requests import check_topic, partition_of
@@ -88,6 +89,13 @@ class ClusterService:
         self.list_shards = shards.list
         self.remove_shard = shards.remove
         self.replace_shard = shards.replace
+        moves = MoveCalls(log, limits)
+        self.plan_move = moves.plan
+        self.start_move = moves.start
+        self.describe_move = moves.describe
+        self.cancel_move = moves.cancel
+        self.resume_move = moves.resume
+        self.set_draining = moves.set_draining
         self._facts = facts
 
     async def status(self, request: log_pb2.StatusRequest, context: Any) -> log_pb2.StatusResponse:

@@ -37,6 +37,12 @@ def grpc_messages(name: str, draw: Draw) -> list[bytes]:
     return [make(**each).SerializeToString() for each in requests]
 
 
+def wanted_move(draw: Draw) -> Fields:
+    shards = (0, 1, 16, 2**32 - 1)
+    chosen = draw.choice({"topics": [draw.topic()]}, {"drained_shard": draw.choice(*shards)})
+    return {"move": {**chosen, "target": draw.choice(*shards)}}
+
+
 def nothing(draw: Draw) -> Fields:
     return {}
 
@@ -300,6 +306,15 @@ GRPC: dict[str, Callable[[Draw], Fields | list[Fields]]] = {
     "log.v1.Cluster.GetQuotaUsage": nothing,
     "log.v1.Cluster.WhoAmI": nothing,
     "log.v1.Cluster.ListShards": nothing,
+    "log.v1.Cluster.DescribeMove": nothing,
+    "log.v1.Cluster.PlanMove": wanted_move,
+    "log.v1.Cluster.StartMove": wanted_move,
+    "log.v1.Cluster.CancelMove": lambda draw: {"move_id": draw.choice(0, 1, 2**64 - 1)},
+    "log.v1.Cluster.ResumeMove": lambda draw: {"move_id": draw.choice(0, 1, 2**64 - 1)},
+    "log.v1.Cluster.SetDraining": lambda draw: {
+        "shard": draw.choice(0, 1, 16, 2**32 - 1),
+        "is_draining": draw.choice(False, True),
+    },
     "log.v1.Cluster.RemoveShard": lambda draw: {"number": draw.choice(0, 1, 16, 2**32 - 1)},
     "log.v1.Cluster.ReplaceShard": lambda draw: {
         "number": draw.choice(0, 1, 16, 2**32 - 1),

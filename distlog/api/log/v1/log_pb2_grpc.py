@@ -686,6 +686,36 @@ class ClusterStub:
                 request_serializer=log_dot_v1_dot_log__pb2.ReplaceShardRequest.SerializeToString,
                 response_deserializer=log_dot_v1_dot_log__pb2.ReplaceShardResponse.FromString,
                 _registered_method=True)
+        self.PlanMove = channel.unary_unary(
+                '/log.v1.Cluster/PlanMove',
+                request_serializer=log_dot_v1_dot_log__pb2.PlanMoveRequest.SerializeToString,
+                response_deserializer=log_dot_v1_dot_log__pb2.PlanMoveResponse.FromString,
+                _registered_method=True)
+        self.StartMove = channel.unary_unary(
+                '/log.v1.Cluster/StartMove',
+                request_serializer=log_dot_v1_dot_log__pb2.StartMoveRequest.SerializeToString,
+                response_deserializer=log_dot_v1_dot_log__pb2.StartMoveResponse.FromString,
+                _registered_method=True)
+        self.DescribeMove = channel.unary_unary(
+                '/log.v1.Cluster/DescribeMove',
+                request_serializer=log_dot_v1_dot_log__pb2.DescribeMoveRequest.SerializeToString,
+                response_deserializer=log_dot_v1_dot_log__pb2.DescribeMoveResponse.FromString,
+                _registered_method=True)
+        self.CancelMove = channel.unary_unary(
+                '/log.v1.Cluster/CancelMove',
+                request_serializer=log_dot_v1_dot_log__pb2.CancelMoveRequest.SerializeToString,
+                response_deserializer=log_dot_v1_dot_log__pb2.CancelMoveResponse.FromString,
+                _registered_method=True)
+        self.ResumeMove = channel.unary_unary(
+                '/log.v1.Cluster/ResumeMove',
+                request_serializer=log_dot_v1_dot_log__pb2.ResumeMoveRequest.SerializeToString,
+                response_deserializer=log_dot_v1_dot_log__pb2.ResumeMoveResponse.FromString,
+                _registered_method=True)
+        self.SetDraining = channel.unary_unary(
+                '/log.v1.Cluster/SetDraining',
+                request_serializer=log_dot_v1_dot_log__pb2.SetDrainingRequest.SerializeToString,
+                response_deserializer=log_dot_v1_dot_log__pb2.SetDrainingResponse.FromString,
+                _registered_method=True)
 
 
 class ClusterServicer:
@@ -944,6 +974,52 @@ class ClusterServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def PlanMove(self, request, context):
+        """Returns the plan of a move of partitions to another shard, and changes nothing. It fails with
+        INVALID_REQUEST if they cannot move. Send all calls about moves to the controller's leader.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def StartMove(self, request, context):
+        """Begins a move, which the cluster then finishes by itself. A repeated call returns the running
+        move. The call fails with INVALID_REQUEST if the plan has objections, or if another move runs.
+        It needs cluster level 7.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DescribeMove(self, request, context):
+        """Returns the running move with its progress, or else the last move.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CancelMove(self, request, context):
+        """Cancels a move. The partitions stay on the source, and the target deletes its copy. The call
+        fails with INVALID_REQUEST if the move is committed.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ResumeMove(self, request, context):
+        """Lets a waiting move try again, or changes the settings of a running move.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetDraining(self, request, context):
+        """Keeps new partitions off a shard, or allows them again. The call itself moves nothing.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ClusterServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -1101,6 +1177,36 @@ def add_ClusterServicer_to_server(servicer, server):
                     servicer.ReplaceShard,
                     request_deserializer=log_dot_v1_dot_log__pb2.ReplaceShardRequest.FromString,
                     response_serializer=log_dot_v1_dot_log__pb2.ReplaceShardResponse.SerializeToString,
+            ),
+            'PlanMove': grpc.unary_unary_rpc_method_handler(
+                    servicer.PlanMove,
+                    request_deserializer=log_dot_v1_dot_log__pb2.PlanMoveRequest.FromString,
+                    response_serializer=log_dot_v1_dot_log__pb2.PlanMoveResponse.SerializeToString,
+            ),
+            'StartMove': grpc.unary_unary_rpc_method_handler(
+                    servicer.StartMove,
+                    request_deserializer=log_dot_v1_dot_log__pb2.StartMoveRequest.FromString,
+                    response_serializer=log_dot_v1_dot_log__pb2.StartMoveResponse.SerializeToString,
+            ),
+            'DescribeMove': grpc.unary_unary_rpc_method_handler(
+                    servicer.DescribeMove,
+                    request_deserializer=log_dot_v1_dot_log__pb2.DescribeMoveRequest.FromString,
+                    response_serializer=log_dot_v1_dot_log__pb2.DescribeMoveResponse.SerializeToString,
+            ),
+            'CancelMove': grpc.unary_unary_rpc_method_handler(
+                    servicer.CancelMove,
+                    request_deserializer=log_dot_v1_dot_log__pb2.CancelMoveRequest.FromString,
+                    response_serializer=log_dot_v1_dot_log__pb2.CancelMoveResponse.SerializeToString,
+            ),
+            'ResumeMove': grpc.unary_unary_rpc_method_handler(
+                    servicer.ResumeMove,
+                    request_deserializer=log_dot_v1_dot_log__pb2.ResumeMoveRequest.FromString,
+                    response_serializer=log_dot_v1_dot_log__pb2.ResumeMoveResponse.SerializeToString,
+            ),
+            'SetDraining': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetDraining,
+                    request_deserializer=log_dot_v1_dot_log__pb2.SetDrainingRequest.FromString,
+                    response_serializer=log_dot_v1_dot_log__pb2.SetDrainingResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -1942,6 +2048,168 @@ class Cluster:
             '/log.v1.Cluster/ReplaceShard',
             log_dot_v1_dot_log__pb2.ReplaceShardRequest.SerializeToString,
             log_dot_v1_dot_log__pb2.ReplaceShardResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PlanMove(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/log.v1.Cluster/PlanMove',
+            log_dot_v1_dot_log__pb2.PlanMoveRequest.SerializeToString,
+            log_dot_v1_dot_log__pb2.PlanMoveResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def StartMove(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/log.v1.Cluster/StartMove',
+            log_dot_v1_dot_log__pb2.StartMoveRequest.SerializeToString,
+            log_dot_v1_dot_log__pb2.StartMoveResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DescribeMove(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/log.v1.Cluster/DescribeMove',
+            log_dot_v1_dot_log__pb2.DescribeMoveRequest.SerializeToString,
+            log_dot_v1_dot_log__pb2.DescribeMoveResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CancelMove(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/log.v1.Cluster/CancelMove',
+            log_dot_v1_dot_log__pb2.CancelMoveRequest.SerializeToString,
+            log_dot_v1_dot_log__pb2.CancelMoveResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ResumeMove(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/log.v1.Cluster/ResumeMove',
+            log_dot_v1_dot_log__pb2.ResumeMoveRequest.SerializeToString,
+            log_dot_v1_dot_log__pb2.ResumeMoveResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetDraining(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/log.v1.Cluster/SetDraining',
+            log_dot_v1_dot_log__pb2.SetDrainingRequest.SerializeToString,
+            log_dot_v1_dot_log__pb2.SetDrainingResponse.FromString,
             options,
             channel_credentials,
             insecure,

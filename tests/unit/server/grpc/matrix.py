@@ -110,6 +110,12 @@ AbortTransaction                - - - - - - +
 ListShards                      - - - - + - +
 RemoveShard                     - - - - - - +
 ReplaceShard                    - - - - - - +
+DescribeMove                    - - - - + - +
+PlanMove                        - - - - - - +
+StartMove                       - - - - - - +
+CancelMove                      - - - - - - +
+ResumeMove                      - - - - - - +
+SetDraining                     - - - - - - +
 Backup                          - - - - - - +
 AttendGroup group:jobs          - - - - - - +
 Work group:mail                 - - - - - - +
@@ -179,6 +185,7 @@ ROWS = rows()
 BLOCK = Block.from_records([b"y"]).encode()
 SCHEMA = log_pb2.Schema(text='"int"')
 # The request of each unary call, the same for all subjects.  Streaming calls are below.
+MOVE = log_pb2.WantedMove(topics=["bills"], target=1)
 REQUESTS: dict[str, Callable[[str], Any]] = {
     "Produce": lambda topic: log_pb2.ProduceRequest(topic=topic, record=b"y"),
     "Transact": lambda topic: log_pb2.TransactRequest(
@@ -217,6 +224,12 @@ REQUESTS: dict[str, Callable[[str], Any]] = {
     "ListShards": lambda topic: log_pb2.ListShardsRequest(),
     "RemoveShard": lambda topic: log_pb2.RemoveShardRequest(number=1),
     "ReplaceShard": lambda topic: log_pb2.ReplaceShardRequest(number=1),
+    "DescribeMove": lambda topic: log_pb2.DescribeMoveRequest(),
+    "PlanMove": lambda topic: log_pb2.PlanMoveRequest(move=MOVE),
+    "StartMove": lambda topic: log_pb2.StartMoveRequest(move=MOVE),
+    "CancelMove": lambda topic: log_pb2.CancelMoveRequest(),
+    "ResumeMove": lambda topic: log_pb2.ResumeMoveRequest(),
+    "SetDraining": lambda topic: log_pb2.SetDrainingRequest(),
     "ListTransactions": lambda topic: log_pb2.ListTransactionsRequest(),
     "DescribeTransaction": lambda name: log_pb2.DescribeTransactionRequest(
         transactional_id=name.removeprefix("transaction:")

@@ -36,7 +36,7 @@ ACTIONS = {
         "OffsetForTime DescribeTopic WatchTopic "
         "Status ListTopics ListGroups DescribeGroup FetchOffsets "
         "GetOffsetLifetime ListQuotas GetQuotaUsage DescribeTransaction DescribeQueue FindSchema "
-        "CheckSchema GetSchema ListShards"
+        "CheckSchema GetSchema ListShards DescribeMove"
     ),
     "create": "CreateTopic",
     "administer": (
@@ -44,7 +44,7 @@ ACTIONS = {
         "RemoveMember SetTarget Leave GetPolicy ChangePolicy SetUser RemoveUser ListUsers "
         "DeleteGroup DeleteOffsets ResetOffsets SetOffsetLifetime SetQuota AbortTransaction "
         "Backup ConfigureQueue ResetQueue DeleteQueue RedriveQueue DeleteSchemas ConfigureSchemas "
-        "RemoveShard ReplaceShard"
+        "RemoveShard ReplaceShard PlanMove StartMove CancelMove ResumeMove SetDraining"
     ),
 }
 
@@ -70,6 +70,7 @@ async def test_every_call_follows_table(subject: str) -> None:
                 # An allowed call may fail only because the topic, the lock or the shard is missing,
                 # or the topic exists.
                 odd_methods = ("CreateTopic", "SettleJobs", "ReplaceShard")
+                odd_methods += ("PlanMove", "StartMove", "CancelMove", "ResumeMove")
                 is_odd = row.topic == "nowhere" or row.method in odd_methods
                 assert is_odd or not isinstance(answer, DistlogError), where
                 assert answer is not None, where
