@@ -70,6 +70,7 @@ class ShardStatus(NamedTuple):
     usage: Usage
     orders_behind: int = 0
     differing_flags: tuple[str, ...] = ()
+    is_draining: bool = False
 
 
 class OldGroups(NamedTuple):
@@ -156,6 +157,7 @@ class ShardRecovery:
             partition_count=counts[0],
             size=sum(each.size for each in state.partitions()),
             usage=self._own_usage(),
+            is_draining=CONTROLLER in state.moves.draining,
         )
         further = [
             ShardStatus(
@@ -168,6 +170,7 @@ class ShardRecovery:
                 usage=report.usage,
                 orders_behind=report.metadata_lag,
                 differing_flags=self._differing_flags(number),
+                is_draining=number in state.moves.draining,
             )
             for number, report in self._contacts.reports().items()
         ]

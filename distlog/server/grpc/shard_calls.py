@@ -80,4 +80,5 @@ def _summary(shard: ShardStatus) -> log_pb2.ShardSummary:
         free_size=shard.usage.free_size,
         byte_rate=shard.usage.byte_rate,
         record_rate=shard.usage.record_rate,
+        is_draining=shard.is_draining,
     )

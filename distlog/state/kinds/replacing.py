@@ -186,8 +186,8 @@ def check_remove(state: State, command: RemoveShard) -> DistlogError | None:
     if len(names) > NAMED_TOPIC_COUNT_MAX:
         listed += f" and {len(names) - NAMED_TOPIC_COUNT_MAX} more"
     problem = (
-        f"shard {command.number} has partitions of {listed}: partitions never move, so copy these "
-        "topics, and delete them first"
+        f"shard {command.number} has partitions of {listed}: first run "
+        f"`distlog shard drain {command.number}`, or delete these topics"
     )
     return InvalidRequest("shard", problem)
 
