@@ -13,6 +13,7 @@
     schemas                judges new schemas
     decoder                decodes records by their schemas
     shards                 the other shards, and the cluster metadata
+    moves                  moves partitions between shards
     backups, write_pause   read the state of one instant, which all shards share
 """
 
@@ -36,6 +37,7 @@ from distlog.cluster.maintenance.compaction import CompactionInterfaces, Compact
 from distlog.cluster.maintenance.finished import FinishedTrimmer
 from distlog.cluster.maintenance.retention import Trimmer
 from distlog.cluster.maintenance.write_pause import WritePause
+from distlog.cluster.moves.moves import Moves
 from distlog.cluster.peers import Peers
 from distlog.cluster.queues.capacity import Capacity
 from distlog.cluster.queues.coordinator import QueueCoordinator
@@ -181,6 +183,9 @@ class ReplicatedLog:
             attachment, reads, self.shards, self.queues, self.queue_admin
         )
         self.redrive = Redrive(attachment, writes, self.queues, self.clock, self.shards)
+        self.moves = Moves(
+            attachment, writes, self.shards, self.clock, read_worker, self.queues.running_jobs
+        )
         self.schemas = SchemaRegistry(
             attachment, make_jobs("schemas to judge"), self.shards.confirm_applied
         )
@@ -314,6 +319,7 @@ class ReplicatedLog:
         self._finished_trimmer.stop()
         self.compactor.stop()
         self.archiver.stop()
+        self.moves.stop()
         self.shards.stop()
 
     # --- Calls from the replica ----------------------------------------------------------------
@@ -357,6 +363,7 @@ class ReplicatedLog:
             else:
                 self.transactions.spill()
             self.queues.tick()
+            self.moves.tick()
 
     def leadership_changed(self) -> None:
         """Handle a change of the leader, the term or this node's readiness.

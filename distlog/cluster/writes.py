@@ -240,11 +240,11 @@ class Writes:
         result: AtomicResult = await self.execute(command)
         return result
 
-    def is_repeat(self, partition: TopicPartition, block: Block, producer: ProducerStamp) -> bool:
-        """Return whether a partition of this shard has this append of a producer already."""
+    def may_repeat(self, partition: TopicPartition, block: Block, producer: ProducerStamp) -> bool:
+        """Return whether a partition has this append already, or may have taken it elsewhere."""
         found = self._attachment.state.partition_by_name(partition)
         if not isinstance(found, Partition):
-            return False
+            return found is not None and (found.parked is not None or found.ownership.epoch > 0)
         return self.proposals.repeats(Append(found.partition_id, block, producer))
 
     async def open_producer(
@@ -326,6 +326,18 @@ class Writes:
         """Like `propose`, but check that this node leads."""
         self._attachment.require_leadership()
         return self.propose(command)
+
+    async def propose_together(self, commands: Sequence[Command]) -> None:
+        """Propose commands in order, wait for all of them, and raise the first error."""
+        proposed = []
+        try:
+            for command in commands:
+                proposed.append(self.propose_as_leader(command))
+        finally:
+            results = await asyncio.gather(*proposed, return_exceptions=True)
+        for result in results:
+            if isinstance(result, DistlogError):
+                raise result
 
     def _check_journal(self, replica: Replica) -> None:
         if replica.checkpoints.is_awaited:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import enum
 import itertools
 from array import array
 from collections.abc import Iterator
@@ -331,6 +332,8 @@ def command_json(command: Command) -> dict[str, Any]:
         }
     if as_json := kind_of(command).as_json:
         return fields | as_json(command)
+    if isinstance(command, msgspec.Struct):
+        return fields | _named_fields(command)
     assert dataclasses.is_dataclass(command)
     for each in dataclasses.fields(command):
         value = getattr(command, each.name)
@@ -398,6 +401,9 @@ def _command_text(command: Command) -> str:
         return f"atomic ({'; '.join(map(_command_text, command.parts))})"
     if as_text := kind_of(command).as_text:
         return f"{words_of(command)} ({as_text(command)})"
+    if isinstance(command, msgspec.Struct):
+        named = [f"{name} {value}" for name, value in _named_fields(command).items()]
+        return f"{words_of(command)} ({', '.join(named)})"
     assert dataclasses.is_dataclass(command)
     values = [(each, getattr(command, each.name)) for each in dataclasses.fields(command)]
     parts = [
@@ -406,6 +412,17 @@ def _command_text(command: Command) -> str:
         if value != each.default and not dataclasses.is_dataclass(value)
     ]
     return f"{words_of(command)} ({', '.join(parts)})"
+
+
+def _named_fields(value: msgspec.Struct) -> dict[str, Any]:
+    """Return the fields of a struct, with those of an inner struct in its place."""
+    fields: dict[str, Any] = {}
+    for name, each in msgspec.structs.asdict(value).items():
+        if isinstance(each, msgspec.Struct):
+            fields |= _named_fields(each)
+        else:
+            fields[name] = each.name.lower() if isinstance(each, enum.Enum) else each
+    return fields
 
 
 # --- Configurations -------------------------------------------------------------------------------

@@ -12,7 +12,7 @@ Then `record_count` is the number of offsets in that batch, and an encoded block
 The producer frames its records once, and the server checks the block once (`Block.decode`).  After
 that, the frames are only copied, never decoded.  The lengths are separate from the frames so that
 numpy can check them and compute the index rows.  No code here runs Python per record, except
-`Block.from_records` and `records`, which only the client uses.
+`Block.from_records` and `records`, which only the client uses, and `packed_lengths_of` for a move.
 """
 
 from __future__ import annotations
@@ -149,6 +149,27 @@ class Block:
         count = kafka_offset_count(frames)
         length = frames[:LENGTH_SIZE]
         return cls(ATTRIBUTE_KAFKA, crc32c_of_bytes(frames), count, length, frames, (count,))
+
+    @classmethod
+    def from_stored(
+        cls, attributes: int, data_crc32c: int, packed_lengths: bytes, frames: bytes
+    ) -> Block:
+        """Check a batch of another log, which may join Kafka batches.  Raises InvalidRequest."""
+        frame_count, rest = divmod(len(packed_lengths), LENGTH_SIZE)
+        is_framed = frame_count and not rest and frames_match(frames, packed_lengths)
+        if not is_framed or crc32c_of_bytes(frames) != data_crc32c:
+            raise InvalidRequest("batch", "its lengths or its checksum do not fit its bytes")
+        if attributes in (0, ATTRIBUTE_STRUCTURED):
+            return cls(attributes, data_crc32c, frame_count, packed_lengths, frames)
+        counts = []
+        position = 0
+        for (length,) in LENGTH.iter_unpack(packed_lengths):
+            has_header = length >= KAFKA_HEADER_SIZE
+            counts.append(kafka_offset_count(frames, position) if has_header else 0)
+            position += PREFIX_SIZE + length
+        if attributes != ATTRIBUTE_KAFKA or min(counts) < 1 or sum(counts) > RECORD_COUNT_MAX:
+            raise InvalidRequest("batch", "it holds neither records nor Kafka record batches")
+        return cls(attributes, data_crc32c, sum(counts), packed_lengths, frames, tuple(counts))
 
     @classmethod
     def join(cls, blocks: Sequence[Block]) -> Block:
@@ -309,6 +330,19 @@ def split_frames(frames: bytes | memoryview) -> Iterator[bytes]:
         position += PREFIX_SIZE
         yield bytes(frames[position : position + length])
         position += length
+
+
+def packed_lengths_of(frames: bytes) -> bytes:
+    """Return the encoded lengths of stored frames.  `frames_match` tells whether they are whole."""
+    lengths = []
+    position = 0
+    last = len(frames) - PREFIX_SIZE
+    unpack = LENGTH.unpack_from
+    while position <= last:
+        (length,) = unpack(frames, position)
+        lengths.append(length)
+        position += PREFIX_SIZE + length
+    return struct.Struct(f"<{len(lengths)}I").pack(*lengths)
 
 
 class FramesMalformed(ValueError):

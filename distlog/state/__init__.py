@@ -24,6 +24,7 @@
       quotas                the rate limits of clients
       access                encodes policy rules and users, and holds the user table
     metadata                what the controller publishes to the data shards
+    moves                   the phases of a move, and their effects on its two shards
     finished                finds the records that all readers of a topic have finished
     configuration           the members of the cluster
 

@@ -32,10 +32,12 @@ from distlog.state.kinds import (
     appends,
     archiving,
     cleaning,
+    copying,
     fencing,
     finished,
     groups,
     levels,
+    moves,
     queues,
     quotas,
     replacing,
@@ -54,6 +56,7 @@ from distlog.state.kinds.cleaning import (
     BeginCleaning,
     FinishCleaning,
 )
+from distlog.state.kinds.copying import BeginCopy, CopyBatches, FinishCopy
 from distlog.state.kinds.fencing import Fence, PublishNoOp
 from distlog.state.kinds.finished import TrimFinished, TrimFinishedUpTo
 from distlog.state.kinds.groups import (
@@ -64,8 +67,9 @@ from distlog.state.kinds.groups import (
     SetOffsetLifetime,
     StoreGroup,
 )
-from distlog.state.kinds.kind import Kind, accept, always, fixed
+from distlog.state.kinds.kind import Kind, accept, always, fixed, packed
 from distlog.state.kinds.levels import RaiseLevel
+from distlog.state.kinds.moves import ChangeMove, DrainShard
 from distlog.state.kinds.queues import (
     ConfigureQueue,
     DeleteQueue,
@@ -261,6 +265,23 @@ KINDS: tuple[Kind[Any], ...] = (
     Kind(69, NoteTerms, 0, terms.NOTE,
          always(terms.EPOCH_OFFSETS), accept, terms.apply_note, is_central=True, frees_space=True,
          carries_metadata=True),
+    Kind(70, ChangeMove, 0, packed(ChangeMove),
+         always(moves.MOVING), moves.check_change, moves.apply_change, is_central=True,
+         frees_space=True, carries_metadata=True),
+    Kind(71, DrainShard, 0, packed(DrainShard),
+         always(moves.MOVING), moves.check_drain, moves.apply_drain, is_central=True,
+         frees_space=True),
+    Kind(72, BeginCopy, 0, packed(BeginCopy),
+         always(moves.MOVING), copying.check, copying.apply_begin,
+         creates_files=True, takes_ids=True),
+    Kind(73, CopyBatches, 0, packed(CopyBatches),
+         always(moves.MOVING), copying.check, copying.apply_batches,
+         creates_files=True, entry_size_max=cleaning.CLEANED_ENTRY_SIZE_MAX,
+         as_text=copying.text, as_json=copying.fields),
+    Kind(74, FinishCopy, 0, packed(FinishCopy),
+         always(moves.MOVING), copying.check, copying.apply_finish,
+         entry_size_max=cleaning.CLEANED_ENTRY_SIZE_MAX, carries_metadata=True,
+         as_text=copying.text, as_json=copying.fields),
 )
 # fmt: on
 _BY_NUMBER = {each.number: each for each in KINDS}

@@ -20,7 +20,7 @@ one immutable row of bytes, which the checkpoint stores unchanged (docs/change/f
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 from itertools import islice
@@ -259,15 +259,40 @@ class KafkaProducerTable:
 
         `names` maps the ids of the deleted partitions to their names.
         """
-        # The second half of a key is the log id.
-        half = KEY.size // 2
-        by_suffix = {KEY.pack(0, log_id)[half:]: name for log_id, name in names.items()}
-        for key in [each for each in self._rows if each[half:] in by_suffix]:
-            row = self._rows.pop(key)
-            orphan_id = _orphan_id(by_suffix[key[half:]])
+        for log_id, row in self._take(names):
+            orphan_id = _orphan_id(names[log_id])
             producer_id, _, epoch, _, _, next_sequence = ROW_START.unpack_from(row)
             start = ROW_START.pack(producer_id, now_ms, epoch, ROW_MARK, orphan_id, next_sequence)
             self._rows[KEY.pack(producer_id, orphan_id)] = start + row[ROW_START.size :]
+
+    def _take(self, log_ids: Iterable[int]) -> list[tuple[int, bytes]]:
+        """Remove all windows of these logs, and return each with its log id."""
+        # The second half of a key is the log id.
+        half = KEY.size // 2
+        by_suffix = {KEY.pack(0, log_id)[half:]: log_id for log_id in log_ids}
+        keys = [each for each in self._rows if each[half:] in by_suffix]
+        return [(by_suffix[key[half:]], self._rows.pop(key)) for key in keys]
+
+    def take_windows(self, names: Mapping[int, TopicPartition]) -> dict[int, list[bytes]]:
+        """Remove the windows and the orphans of partitions, and return them by partition id."""
+        orphans = {_orphan_id(name): partition_id for partition_id, name in names.items()}
+        taken: dict[int, list[bytes]] = {}
+        for log_id, row in self._take([*names, *orphans]):
+            taken.setdefault(orphans.get(log_id, log_id), []).append(row)
+        return taken
+
+    def has_room_for(self, rows: Sequence[bytes], now_ms: int) -> bool:
+        """Tell whether `add_windows` would evict no window that a retry may need."""
+        since_ms = now_ms - self._limits.retry_ms_max
+        recent = [row for row in (*self._rows.values(), *rows) if _last_used_ms(row) >= since_ms]
+        return len(recent) <= self._limits.window_count_max
+
+    def add_windows(self, rows: Sequence[bytes]) -> None:
+        """Add rows of `take_windows`, and evict the least recently used ones beyond the limit."""
+        if rows:
+            merged = self._rows | self.restore(rows)._rows
+            by_use = sorted(merged.items(), key=lambda item: _last_used_ms(item[1]))
+            self._rows = dict(by_use[-self._limits.window_count_max :])
 
     def _make_room(self, now_ms: int) -> None:
         """Drop some expired windows, and the least recently used one if the table is still full."""

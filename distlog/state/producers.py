@@ -15,7 +15,7 @@ Kafka producers follow different rules and have their own table: kafka_producers
 from __future__ import annotations
 
 import struct
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Sequence, Set
 from dataclasses import dataclass
 from itertools import islice
 
@@ -27,6 +27,7 @@ from distlog.errors import (
     ProducerUnknown,
 )
 from distlog.state.entry import ProducerStamp
+from distlog.state.kafka_producers import LIMITS as KAFKA_LIMITS
 from distlog.state.kafka_producers import ROW_MARK as KAFKA_ROW_MARK
 from distlog.state.kafka_producers import ROW_SIZE as KAFKA_ROW_SIZE
 
@@ -223,20 +224,10 @@ class ProducerTable:
         Drops the windows of deleted topics.
         """
         producer_id, last_used_ms, epoch, _ = HEAD.unpack_from(row)
-        windows_start = HEAD.size + U64.size * partition_count
-        partition_ids = []
-        windows = []
-        for place, kept in enumerate(_partition_ids(row, partition_count)):
-            if kept in self._partitions:
-                position = windows_start + WINDOW.size * place
-                partition_ids.append(kept)
-                windows.append(row[position : position + WINDOW.size])
-        partition_ids.append(partition_id)
-        windows.append(bytes(WINDOW.size))
-        count = len(partition_ids)
-        self._window_count += count - partition_count
-        head = HEAD.pack(producer_id, last_used_ms, epoch, count)
-        changed = b"".join((head, struct.pack(f"<{count}Q", *partition_ids), *windows))
+        windows = {key: each for key, each in _windows(row).items() if key in self._partitions}
+        windows[partition_id] = bytes(WINDOW.size)
+        self._window_count += len(windows) - partition_count
+        changed = _row(producer_id, last_used_ms, epoch, windows)
         return changed, len(changed) - WINDOW.size
 
     def open(self, producer_id: int, new_id: int) -> tuple[int, int]:
@@ -302,6 +293,80 @@ class ProducerTable:
     def _drop(self, producer_id: int) -> None:
         _, _, _, partition_count = HEAD.unpack_from(self._rows.pop(producer_id))
         self._window_count -= partition_count
+
+    # --- Moves -----------------------------------------------------------------------------------
+
+    def take_windows(self, partition_ids: Set[int]) -> dict[int, list[bytes]]:
+        """Remove the windows of partitions.  Return each as a row of its own, by partition id."""
+        taken: dict[int, list[bytes]] = {}
+        for row in self._rows.values():
+            producer_id, last_used_ms, epoch, partition_count = HEAD.unpack_from(row)
+            if partition_ids.isdisjoint(_partition_ids(row, partition_count)):
+                continue
+            windows = _windows(row)
+            for partition_id in [each for each in windows if each in partition_ids]:
+                window = {partition_id: windows.pop(partition_id)}
+                single = _row(producer_id, last_used_ms, epoch, window)
+                taken.setdefault(partition_id, []).append(single)
+                self._window_count -= 1
+            self._rows[producer_id] = _row(producer_id, last_used_ms, epoch, windows)
+        return taken
+
+    def has_room_for(self, rows: Sequence[bytes]) -> bool:
+        """Tell whether `add_windows` would drop no producer that may still retry."""
+        since_ms = self.now_ms - KAFKA_LIMITS.retry_ms_max
+        producer_ids = set()
+        window_count = 0
+        for row in (*self._rows.values(), *rows):
+            producer_id, last_used_ms, _, partition_count = HEAD.unpack_from(row)
+            if last_used_ms >= since_ms:
+                producer_ids.add(producer_id)
+                window_count += partition_count
+        fits_windows = window_count <= self._limits.window_count_max
+        return fits_windows and len(producer_ids) <= self._limits.producer_count_max
+
+    def add_windows(self, rows: Sequence[bytes]) -> None:
+        """Add rows of `take_windows`.  Of a producer's two epochs, the higher one wins."""
+        by_producer: dict[int, list[bytes]] = {}
+        for row in rows:
+            by_producer.setdefault(U64.unpack_from(row)[0], []).append(row)
+        for producer_id, parts in by_producer.items():
+            if known := self._rows.get(producer_id):
+                parts.insert(0, known)
+                self._drop(producer_id)
+            epoch = max(HEAD.unpack_from(each)[2] for each in parts)
+            windows: dict[int, bytes] = {}
+            for each in parts:
+                if HEAD.unpack_from(each)[2] == epoch:
+                    windows |= _windows(each)
+            last_used_ms = max(map(_last_used_ms, parts))
+            self._rows[producer_id] = _row(producer_id, last_used_ms, epoch, windows)
+            self._window_count += len(windows)
+        if rows:
+            self._rows = dict(sorted(self._rows.items(), key=lambda item: _last_used_ms(item[1])))
+            self._drop_oldest()
+
+
+def is_window_row(row: bytes) -> bool:
+    """Tell whether bytes have the form of a row of `take_windows`."""
+    return len(row) == HEAD.size + U64.size + WINDOW.size == row_size(row, 0)
+
+
+def _last_used_ms(row: bytes) -> int:
+    return int(LAST_USED.unpack_from(row, LAST_USED_POSITION)[0])
+
+
+def _windows(row: bytes) -> dict[int, bytes]:
+    """Return the windows of a row, by partition id."""
+    _, _, _, partition_count = HEAD.unpack_from(row)
+    positions = range(HEAD.size + U64.size * partition_count, len(row), WINDOW.size)
+    windows = (row[each : each + WINDOW.size] for each in positions)
+    return dict(zip(_partition_ids(row, partition_count), windows, strict=True))
+
+
+def _row(producer_id: int, last_used_ms: int, epoch: int, windows: dict[int, bytes]) -> bytes:
+    head = HEAD.pack(producer_id, last_used_ms, epoch, len(windows))
+    return b"".join((head, struct.pack(f"<{len(windows)}Q", *windows), *windows.values()))
 
 
 def row_size(head: bytes | memoryview, position: int) -> int:

@@ -26,6 +26,7 @@ from distlog.state.producers import ProducerTable
 from distlog.state.queues.table import QueueTable
 from distlog.state.quotas import QuotaTable
 from distlog.state.schemas import SchemaTable
+from distlog.state.shards.moves import MoveTable
 from distlog.state.shards.table import ShardTable
 from distlog.state.topics import ForeignPartition, Partition, Topic, Topics
 from distlog.state.transactions.table import TransactionTable
@@ -71,6 +72,7 @@ class State:
         self.schemas = SchemaTable()
         self.shards = ShardTable()
         self.ownership = topics.ownership
+        self.moves = MoveTable()
         self.transactions = TransactionTable(self.groups, topics.by_id)
         # The access policy.  Each change replaces the whole object and notifies `policy_changed`.
         self.policy: Policy = NO_POLICY
@@ -260,6 +262,8 @@ GROUP_TIMINGS = 23
 SHARD_TABLE = 24
 METADATA_LOGS = 25
 OWNERSHIP = 27
+PARKED = 29
+MOVE_TABLE = 30
 SCHEMA_SECTIONS = range(20, 23)
 TRANSACTION_SECTIONS = range(11, 16)
 TRANSACTIONS, OPEN_RANGES, ABORTED_RANGES = TRANSACTION_SECTIONS[:3]
@@ -350,5 +354,17 @@ SECTIONS = (
         "owners of partitions",
         capture=lambda state: [state.ownership.capture()],
         restorer=lambda state: state.topic_table.restore_ownership,
+    ),
+    Section(
+        [PARKED],
+        "parked partitions",
+        capture=lambda state: [state.topic_table.parked_rows()],
+        restorer=lambda state: state.topic_table.restore_parked,
+    ),
+    Section(
+        [MOVE_TABLE],
+        "moves",
+        capture=lambda state: [state.moves.capture()],
+        restorer=lambda state: state.moves.restore,
     ),
 )

@@ -11,8 +11,8 @@ of partitions.  So does every partition of a data shard, which cannot refuse a n
 A partition may also own *hidden logs*, which clients cannot name.  Each has an id and a directory
 like a partition's own log, so checkpoints, copying and scrubbing treat all logs alike.
 
-The ownership table names a partition's owner.  Whether this shard has a log of the partition is a
-fact of its own, which only `attach` and `detach` change.
+The ownership table names a partition's owner.  Whether this shard has logs of the partition is a
+fact of its own.  A move *parks* the logs that the shard keeps, but must not serve (state/moves/).
 """
 
 from __future__ import annotations
@@ -22,6 +22,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
+
+import msgspec
 
 from distlog.base.disk import Disk
 from distlog.errors import ShardUnavailable, WrongShard
@@ -36,8 +38,10 @@ from distlog.state.settings import (
     decode_settings_rows,
     encode_settings_row,
 )
+from distlog.state.shards.moves import Handover, ParkedRow, Parking
 from distlog.state.shards.ownership import OwnershipTable
 from distlog.state.shards.records import Ownership, PutOwnership
+from distlog.state.shards.table import decode_stored
 from distlog.state.tombstones import NO_TOMBSTONES, Tombstones, decode_tombstones, encode_tombstones
 from distlog.storage.log import Log, remove_log
 from distlog.storage.log_mark import MarkFile
@@ -51,6 +55,7 @@ LOG_NAME = re.compile(r"[0-9]{20}")
 # Each log may wait 20 ms for the file system's journal, and a node has 30 s to stop.
 GIVING_BACK_MAX = 256
 OFFLINE_RETRY_DELAY_S = 0.2
+CUTOVER_RETRY_DELAY_S = 0.05
 
 
 @dataclass(slots=True, eq=False)
@@ -78,6 +83,12 @@ class Topic:
     @property
     def partition_count(self) -> int:
         return len(self.partitions)
+
+    @property
+    def stored_partitions(self) -> list[Partition]:
+        """The partitions of which this shard has logs, served or parked."""
+        foreign = (each for each in self.partitions if isinstance(each, ForeignPartition))
+        return self.own_partitions + [each.parked.partition for each in foreign if each.parked]
 
     def partition_at(self, number: int) -> Partition | ForeignPartition | None:
         """Return the partition with this number; None if there is none."""
@@ -158,13 +169,26 @@ class Partition:
 
 
 @dataclass(slots=True, eq=False)
+class Parked:
+    """A partition whose logs this shard keeps, but does not serve."""
+
+    partition: Partition
+    cause: Parking
+    # 0 for a stale copy.
+    move_id: int
+    # None until an incoming copy is complete.
+    handover: Handover | None = None
+
+
+@dataclass(slots=True, eq=False)
 class ForeignPartition:
-    """A partition of which this shard has no log, so that nobody can take it for empty."""
+    """A partition that this shard does not serve.  It has no log, so nobody takes it for empty."""
 
     partition_id: int
     topic: Topic = field(repr=False)
     name: TopicPartition
     ownership: Ownership
+    parked: Parked | None = None
 
     @property
     def shard(self) -> int:
@@ -176,6 +200,10 @@ class ForeignPartition:
 
     def refusal(self, own_shard: int) -> WrongShard | ShardUnavailable:
         """Return the error for a request that needs the log."""
+        if self.parked is not None and self.parked.cause is Parking.SEALED:
+            # Clients of 0.5.0 stop after two redirects, so they get none before the target serves.
+            problem = f"{log_name(*self.name)} is moving to another shard"
+            return ShardUnavailable(problem, CUTOVER_RETRY_DELAY_S, shard=own_shard)
         if self.shard == own_shard:
             problem = f"it has no log of {log_name(*self.name)}"
             return ShardUnavailable(problem, OFFLINE_RETRY_DELAY_S, shard=own_shard)
@@ -194,15 +222,6 @@ class HiddenLog:
     partition: Partition = field(repr=False)
     role: Role
     log: Log
-
-
-class NewLog(NamedTuple):
-    """An empty log for a partition of which this shard has none."""
-
-    partition_id: int
-    # From `State.new_ids`.
-    log_id: int
-    start_offset: int = 0
 
 
 class _Deleted(NamedTuple):
@@ -229,6 +248,10 @@ class Topics:
         self.partitions: dict[int, Partition] = {}
         self.foreign: dict[int, ForeignPartition] = {}
         self.partitions_by_name: dict[TopicPartition, Partition | ForeignPartition] = {}
+        # By partition id: those of `foreign` that have logs here.
+        self.parked: dict[int, Parked] = {}
+        # The raft index at which parked logs were last deleted.  Not replicated.
+        self.released_at = 0
         # Change it by `put_ownership`, which updates the partitions, too.
         self.ownership = OwnershipTable()
         # Counts the calls that change the owners or the logs of partitions.  Not replicated.
@@ -418,7 +441,7 @@ class Topics:
     def configure(self, topic: Topic, configuration: TopicConfiguration) -> None:
         """Apply these settings to every partition of a topic."""
         limits, retention, settings = configuration
-        for partition in topic.own_partitions:
+        for partition in topic.stored_partitions:
             if limits != topic.limits:
                 partition.log.limit(limits)
                 for hidden in partition.hidden.values():
@@ -431,16 +454,19 @@ class Topics:
     def delete(self, topic: Topic, raft_index: int) -> None:
         """Delete a topic with all its partitions; the files stay until `checkpointed`."""
         del self.by_id[topic.topic_id], self.by_name[topic.name]
+        for stored in topic.stored_partitions:
+            self._delete_logs(stored, raft_index)
         for partition in topic.partitions:
             del self.partitions_by_name[partition.name]
             self.ownership.rows.pop(partition.partition_id, None)
             if isinstance(partition, ForeignPartition):
                 del self.foreign[partition.partition_id]
+                self.parked.pop(partition.partition_id, None)
             else:
-                self._delete_logs(partition, raft_index)
+                del self.partitions[partition.partition_id]
 
     def _delete_logs(self, partition: Partition, raft_index: int) -> None:
-        del self.partitions[partition.partition_id], self.partitions_by_log[partition.log_id]
+        del self.partitions_by_log[partition.log_id]
         self._changed_ids.add(partition.partition_id)
         self._delete_log(partition.log_id, partition, raft_index)
         for hidden in list(partition.hidden.values()):
@@ -476,12 +502,12 @@ class Topics:
         ownership = self.ownership.of(partition_id)
         partition = Partition(partition_id, topic, name, ownership, log_id, log)
         self._add_log(partition)
+        self.partitions[partition_id] = partition
         topic.own_partitions.append(partition)
         self._add_to_topic(partition)
         return partition
 
     def _add_log(self, partition: Partition) -> None:
-        self.partitions[partition.partition_id] = partition
         self.partitions_by_log[partition.log_id] = partition
         self.logs[partition.log_id] = partition.log
 
@@ -546,7 +572,9 @@ class Topics:
     def _copy_ownership(self, partition_ids: Iterable[int]) -> None:
         topics = set()
         for partition_id in partition_ids:
-            if partition := self.partitions.get(partition_id) or self.foreign.get(partition_id):
+            if parked := self.parked.get(partition_id):
+                parked.partition.ownership = self.ownership.of(partition_id)
+            if partition := self.find(partition_id):
                 partition.ownership = self.ownership.of(partition_id)
                 topics.add(partition.topic)
         for topic in topics:
@@ -554,38 +582,76 @@ class Topics:
         if topics:
             self.relocation_count += 1
 
-    def attach(self, new_logs: Iterable[NewLog], raft_index: int) -> None:
-        """Turn foreign partitions into partitions with empty logs.  The owners stay.
+    def find(self, partition_id: int) -> Partition | ForeignPartition | None:
+        return self.partitions.get(partition_id) or self.foreign.get(partition_id)
+
+    def create_parked(
+        self, partition_id: int, log_id: int, start_offset: int, move_id: int, raft_index: int
+    ) -> Parked:
+        """Give a foreign partition an empty incoming log, in place of any parked logs.
 
         Like `create`, this syncs nothing.
         """
-        attached = []
-        for partition_id, log_id, start_offset in new_logs:
-            old = self.foreign.pop(partition_id)
-            log = self._create_log(log_id, old.topic.limits, raft_index, start_offset)
-            partition = Partition(partition_id, old.topic, old.name, old.ownership, log_id, log)
-            self._add_log(partition)
-            attached.append(partition)
-        self._replace(attached)
+        foreign = self.foreign[partition_id]
+        if foreign.parked is not None:
+            self.delete_parked([foreign.parked], raft_index)
+        topic = foreign.topic
+        log = self._create_log(log_id, topic.limits, raft_index, start_offset)
+        partition = Partition(partition_id, topic, foreign.name, foreign.ownership, log_id, log)
+        self._add_log(partition)
+        foreign.parked = Parked(partition, Parking.INCOMING, move_id)
+        self.parked[partition_id] = foreign.parked
+        return foreign.parked
 
-    def detach(self, partitions: Iterable[Partition], raft_index: int) -> None:
-        """Turn partitions into foreign ones, and delete their logs as `delete` does.
+    def park(self, parked: Sequence[Parked]) -> None:
+        """Turn served partitions into foreign ones, and keep their logs."""
+        for each in parked:
+            old = self.partitions.pop(each.partition.partition_id)
+            self.parked[old.partition_id] = each
+            self.foreign[old.partition_id] = ForeignPartition(
+                old.partition_id, old.topic, old.name, old.ownership, each
+            )
+        self._replace([self.foreign[each.partition.partition_id] for each in parked])
 
-        The owners stay.  The caller must drop the rows of other tables that describe the records.
-        """
-        detached = []
-        for old in list(partitions):
-            self._delete_logs(old, raft_index)
-            partition = ForeignPartition(old.partition_id, old.topic, old.name, old.ownership)
-            self.foreign[old.partition_id] = partition
-            detached.append(partition)
-        self._replace(detached)
+    def unpark(self, parked: Sequence[Parked]) -> None:
+        """Serve parked partitions."""
+        partitions = [each.partition for each in parked]
+        for partition in partitions:
+            del self.parked[partition.partition_id], self.foreign[partition.partition_id]
+            self.partitions[partition.partition_id] = partition
+        self._replace(partitions)
+
+    def delete_parked(self, parked: Sequence[Parked], raft_index: int) -> None:
+        """Delete parked logs; the files stay until `checkpointed`."""
+        for each in parked:
+            del self.parked[each.partition.partition_id]
+            self.foreign[each.partition.partition_id].parked = None
+            self._delete_logs(each.partition, raft_index)
+            self.released_at = raft_index
+
+    def parked_rows(self) -> list[bytes]:
+        return [
+            msgspec.msgpack.encode(ParkedRow(partition_id, each.cause, each.move_id, each.handover))
+            for partition_id, each in self.parked.items()
+        ]
+
+    def restore_parked(self, rows: Sequence[bytes]) -> None:
+        """Park the partitions in the result of `parked_rows`.  Raises ValueError."""
+        parked = {}
+        for row in (decode_stored(each, ParkedRow) for each in rows):
+            partition = self.partitions.get(row.partition_id)
+            if partition is None:
+                raise ValueError(f"partition {row.partition_id} has no log")
+            parked[row.partition_id] = Parked(partition, row.cause, row.move_id, row.handover)
+        if parked:
+            self.park(list(parked.values()))
 
     def _replace(self, partitions: Sequence[Partition | ForeignPartition]) -> None:
         """Put partitions in the places of their namesakes."""
         for partition in partitions:
             self.partitions_by_name[partition.name] = partition
             partition.topic.partitions[partition.name.partition] = partition
+            self._changed_ids.add(partition.partition_id)
         for topic in {each.topic for each in partitions}:
             topic.own_partitions = [
                 each for each in topic.partitions if isinstance(each, Partition)
@@ -685,9 +751,13 @@ class Topics:
         if self._created_at:
             syncs.append(lambda: partial(self._disk.sync_directory, self._path))
         images: list[PartitionImage | ForeignImage] = []
-        for partition in self.partitions_by_name.values():
-            if isinstance(partition, ForeignPartition):
-                images.append(partition.image)
+        for each in self.partitions_by_name.values():
+            if isinstance(each, Partition):
+                partition = each
+            elif each.parked is not None:
+                partition = each.parked.partition
+            else:
+                images.append(each.image)
                 continue
             image = partition.image
             if image is None:

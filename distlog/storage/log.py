@@ -407,6 +407,21 @@ class Log:
         """Bytes of store of the segments that are kept."""
         return sum([segment.store_size for segment in self._kept_segments()])
 
+    def size_from(self, offset: int) -> int:
+        """Estimate the bytes of store from an offset on, without a read."""
+        size = 0
+        for segment in self._overlapping(offset, self.next_offset):
+            offset_count = segment.next_offset - segment.base_offset
+            later_count = min(offset_count, segment.next_offset - offset)
+            size += segment.store_size * later_count // offset_count
+        return size
+
+    @property
+    def files_size(self) -> int:
+        """Bytes of store, index and batch table of the segments that are kept."""
+        kept = [each for each in self._kept_segments() if isinstance(each, Segment)]
+        return sum([sum(each.counts.sizes) for each in kept])
+
     def _kept_segments(self) -> list[AnySegment]:
         first = bisect_right(
             self._segments, self.start_offset, key=lambda segment: segment.base_offset

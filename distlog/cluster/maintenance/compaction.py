@@ -277,10 +277,10 @@ class Compactor:
         """
         settings = partition.topic.settings.compaction
         start = partition.log.start_offset
-        if settings is None or not _exists(state, partition):
+        if settings is None or not _may_clean(state, partition):
             return None
         backlog = await self._measure(partition, settings, state.stable_offset(partition))
-        if not _exists(state, partition) or partition.log.start_offset != start:
+        if not _may_clean(state, partition) or partition.log.start_offset != start:
             # The partition was trimmed or deleted meanwhile.  The next survey measures it again.
             return None
         return backlog if self._is_due(partition, settings, backlog) else None
@@ -368,7 +368,7 @@ class Compactor:
             self._release_cleaner()
             if isinstance(error, CorruptBatch):
                 state.note_damaged(error.path)
-            if _exists(state, partition) and partition.topic.settings.compaction is not None:
+            if _may_clean(state, partition) and partition.topic.settings.compaction is not None:
                 self.pass_counts["failed"] += 1
                 logger.warning(
                     "compaction failed and will be retried: fix the reported problem if it lasts "
@@ -383,7 +383,7 @@ class Compactor:
         began_at = self._clock.monotonic()
         self._require_space(partition.clean.size if partition.clean is not None else 0)
         aborted = await self._aborted(partition, partition.log.start_offset, end_offset)
-        if not _exists(state, partition):
+        if not _may_clean(state, partition):
             return
         job = plan_pass(partition, end_offset, self._tombstone_horizon(partition), aborted)
         with ExitStack() as held:
@@ -557,5 +557,7 @@ def _sources(log: Log) -> list[SegmentSource]:
     return sources
 
 
-def _exists(state: StateMachine, partition: Partition) -> bool:
-    return state.partition_by_id(partition.partition_id) is partition
+def _may_clean(state: StateMachine, partition: Partition) -> bool:
+    """Tell whether this shard still has a partition, and no move copies its clean log."""
+    is_moving = partition.partition_id in state.moves.moving_ids
+    return state.partition_by_id(partition.partition_id) is partition and not is_moving

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from functools import partial
 
 from distlog.base.runtime import Worker
@@ -179,6 +180,16 @@ class TopicReads:
         """Return a partition's leader epoch offset; 0 for a missing partition."""
         found = self._attachment.state.partition_by_name(partition)
         return 0 if found is None else found.ownership.leader_epoch_offset
+
+    def term_of(self, partition: TopicPartition, leader_epoch: int) -> int:
+        """Return the term of this shard that a client's leader epoch stands for.
+
+        Raises TopicNotFound and WrongShard.
+        """
+        ownership = self._attachment.partition(partition).ownership
+        term = leader_epoch - ownership.leader_epoch_offset
+        # Tools send the epoch 0, or none, for offsets of any age.
+        return max(term, ownership.first_term) if leader_epoch > 0 else term
 
     def epoch_offsets(self, topic: str) -> tuple[int, ...]:
         """Return the leader epoch offset of each partition of a topic.  Raises TopicNotFound."""
@@ -419,14 +430,16 @@ class TopicReads:
             for partition_id, offset in offsets.items():
                 partition = self._attachment.state.partition_by_id(partition_id)
                 if partition is None:
-                    raise TopicNotFound(topic=f"id {partition_id}")
+                    raise self._attachment.state.not_found(partition_id)
                 if self._end(partition, uncommitted) > offset:
                     return
             if self._attachment.is_closing:
                 raise ShuttingDown(retry_delay_s=STOP_RETRY_DELAY_S)
             if self._isolation.is_cut_off and consistency is not Consistency.LOCAL:
                 raise no_leader(CUT_OFF)
-            await self.tails.wait_for_any(offsets)
+            # The next round tells a deleted partition from one that moves.
+            with suppress(TopicNotFound):
+                await self.tails.wait_for_any(offsets)
 
     def wake_changed(self) -> None:
         """Wake the readers of the logs that have changed since the last call."""

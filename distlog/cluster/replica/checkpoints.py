@@ -211,6 +211,7 @@ class Checkpoints:
             or self._is_journal_near_limit()
             or (self._state_machine.has_access_control and not self._has_access_control)
             or self.index < self._requested_index <= self._raft.last_applied
+            or (elapsed >= RELIEF_INTERVAL_S and self._keeps_moved_logs())
             or (elapsed >= RELIEF_INTERVAL_S and self._lacks_resources())
             or (elapsed >= ALLOWANCE_INTERVAL_S and self._uses_allowance_fast())
         )
@@ -224,6 +225,10 @@ class Checkpoints:
             return False
         first = min(max(self.index, journal.first_index), journal.last_index)
         return journal.size_from(first) >= self._journal_behind_max
+
+    def _keeps_moved_logs(self) -> bool:
+        """Tell whether a checkpoint would free the space that a move has given up."""
+        return self.index < self._state_machine.topic_table.released_at
 
     def _lacks_resources(self) -> bool:
         """Tell whether the node is short of disk space or file descriptors.

@@ -130,7 +130,7 @@ class MetadataFetcher:
             await self._judge_difference(poll, reply)
         else:
             self._own.poll_matched()
-            await self._propose(_commands(poll, reply))
+            await self._writes.propose_together(_commands(poll, reply))
 
     def _poll(self) -> Poll:
         replica = self._attachment.replica
@@ -178,18 +178,6 @@ class MetadataFetcher:
         own_id = self._attachment.replica.configuration.cluster_id
         if state.shards.fenced_id != own_id and max(reply.level, state.level) >= FENCING_LEVEL:
             await self._writes.propose_as_leader(Fence(own_id))
-
-    async def _propose(self, commands: list[ApplyMetadata]) -> None:
-        """Propose the commands together, and raise the first error."""
-        proposed = []
-        try:
-            for command in commands:
-                proposed.append(self._writes.propose_as_leader(command))
-        finally:
-            results = await asyncio.gather(*proposed, return_exceptions=True)
-        for result in results:
-            if isinstance(result, DistlogError):
-                raise result
 
     def _warn(self, error: DistlogError) -> None:
         # The links log by themselves why they cannot reach shard 0.

@@ -14,6 +14,7 @@ from distlog.cluster.shards.waiting_groups import WaitingGroups
 from distlog.errors import InvalidRequest, NotLeader, OutcomeUnknown, ShardUnavailable
 from distlog.state.commands import (
     ApplyMetadata,
+    ChangeMove,
     Command,
     CreateTopic,
     Fence,
@@ -122,5 +123,5 @@ class ShardGate:
 
 def _changes_metadata(command: Command) -> bool:
     if kind_of(command).metadata_key is None:
-        return isinstance(command, (StartQueue, StartOnShards, RemoveShard))
+        return isinstance(command, (StartQueue, StartOnShards, ChangeMove, RemoveShard))
     return not isinstance(command, ProducerCommand | JoinTransaction)

@@ -15,7 +15,7 @@ from distlog.state.commands import AddPartitions, CreateTopic
 from distlog.state.configs import PLACEMENT, TAKES_DEAD_LETTERS
 from distlog.state.kinds.topics import PARTITION_COUNT_MAX, check_shards
 from distlog.state.metadata.dead_letter_gaps import refuse_new_shards
-from distlog.state.shards.placement_text import parse_placement
+from distlog.state.shards.placement_text import ALL, parse_placement
 from distlog.state.tables import State
 from distlog.state.topics import Topic
 
@@ -82,8 +82,7 @@ class Placement:
         topic = self._state().topic_by_id(command.topic_id)
         if topic is None or command.shards or command.partition_count <= topic.partition_count:
             return command
-        text = text or topic.settings.configs.get(PLACEMENT) or ""
-        named = self._available(self._named(text) if text else topic.shards)
+        named = self._available(self._named(text) if text else self._usual_shards(topic))
         shards = self._with_space(named)
         if topic.settings.configs.get(TAKES_DEAD_LETTERS) == "true":
             # A dead letter stays on the shard of its job, so no other shard can stand in.
@@ -103,9 +102,25 @@ class Placement:
     def _named(self, text: str) -> Sequence[int]:
         return parse_placement(text) or sorted({0, *self._state().shards.by_number})
 
+    def _usual_shards(self, topic: Topic) -> Sequence[int]:
+        """Return the shards that a topic's config names, unless a move has outdated that config.
+
+        A move leaves the config as it is, or tools such as Terraform would see a difference.
+        """
+        text = topic.settings.configs.get(PLACEMENT)
+        named = self._named(text) if text else topic.shards
+        has_moved = any(each.ownership.epoch for each in topic.partitions)
+        exist = {0, *self._state().shards.by_number}.issuperset(named)
+        is_outdated = has_moved and not (exist and set(named).issuperset(topic.shards))
+        return topic.shards if is_outdated else named
+
     def _by_default(self) -> Sequence[int]:
         """Return the default shards that can take partitions now.  Raises if there is none."""
         named = self._named(self._default or "0")
+        draining = self._state().moves.draining
+        if draining.issuperset(named):
+            named = self._named(ALL)
+        named = [each for each in named if each not in draining] or named
         usable = [
             shard
             for shard in named
@@ -114,6 +129,15 @@ class Placement:
         return usable or self._available(named)
 
     def _available(self, shards: Sequence[int]) -> Sequence[int]:
+        """Return the shards that are not draining.  Raises if one of these cannot be used."""
+        draining = self._state().moves.draining
+        if draining.issuperset(shards):
+            problem = (
+                f"shard {shards[0]} is draining, and takes no new partitions: choose another "
+                f"shard, or run `distlog shard drain {shards[0]} --undo`"
+            )
+            raise InvalidRequest("shards", problem)
+        shards = [each for each in shards if each not in draining]
         if refused := check_shards(self._state(), tuple(shards)):
             raise refused
         for shard in filter(self._is_silent, shards):

@@ -64,6 +64,7 @@ class Shards:
         self.is_silent = gate.contacts.is_silent
         self.reports = gate.contacts.reports
         self.awaited = gate.contacts.awaited
+        self.spread = gate.contacts.spread
         self.require_controller = gate.require_controller
         self.confirm_applied = gate.confirm_applied
         self._publisher = MetadataPublisher(attachment, writes, links, clock, gate, shared_settings)
@@ -78,7 +79,7 @@ class Shards:
         )
         self.owners = Owners(attachment, reads, links)
         self.placement = Placement(
-            lambda: attachment.state, self.is_silent, self._usage_of, settings.default_shards
+            lambda: attachment.state, self.is_silent, self.usage_of, settings.default_shards
         )
         links.serve(POLL, self._answer_poll, is_open=True)
         links.serve(LAST_RECORD, self._answer_last_record)
@@ -153,7 +154,7 @@ class Shards:
         if self.own.state is not ShardState.ACTIVE:
             raise ShardUnavailable(self.own.message, RETRY_DELAY_S, shard=self.number)
 
-    def _usage_of(self, shard: int) -> Usage:
+    def usage_of(self, shard: int) -> Usage:
         return self.meter.usage() if shard == self.number else self._contacts.usage(shard)
 
     async def catch_up(self) -> None:

@@ -44,6 +44,7 @@ from distlog.state.levels import (
     SHARDING,
     Need,
 )
+from distlog.state.moves.refusals import check_quiesced_write
 from distlog.state.results import AppendResult, AtomicResult, ProducerOpened
 from distlog.state.tables import Run, State
 
@@ -220,6 +221,9 @@ def _check_producer(
         return ProducerUnknown(stamp.producer_id)
     name = state.topic_table.partitions[command.partition_id].name
     if refused := state.transactions.check_append(stamp, command.partition_id, name):
+        return refused
+    is_quiesced = stamp.is_transactional and command.partition_id in state.moves.quiesced_ids
+    if is_quiesced and (refused := check_quiesced_write(state, stamp.producer_id)):
         return refused
     found = state.kafka_producers.check(
         stamp,

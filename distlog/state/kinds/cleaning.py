@@ -116,6 +116,8 @@ def check(state: State, command: CleaningCommand) -> DistlogError | None:
         return state.not_found(command.partition_id)
     if not isinstance(command, AbandonCleaning) and partition.topic.settings.compaction is None:
         return _refusal("the topic is not compacted")
+    if not isinstance(command, AbandonCleaning) and command.partition_id in state.moves.moving_ids:
+        return _refusal("the partition is moving to another shard")
     if isinstance(command, BeginCleaning):
         is_whole = command.start_offset <= partition.start_offset
         return None if is_whole else _refusal("the pass leaves out the first records")

@@ -11,6 +11,7 @@ from distlog.errors import DistlogError
 from distlog.state.entry import Command
 from distlog.state.levels import Need
 from distlog.state.results import AppendResult, AtomicResult, Result
+from distlog.state.shards.table import decode_stored, encode_stored
 from distlog.state.tables import State
 
 C = TypeVar("C", bound=Command)
@@ -95,6 +96,14 @@ def fixed(command_type: type[C], layout: str) -> Codec[C]:
     return Codec(
         lambda command: (0, body.pack(*[getattr(command, name) for name in names])),
         lambda _flags, data: command_type(*body.unpack(data)),
+    )
+
+
+def packed(command_type: type[C]) -> Codec[C]:
+    """Return the codec of a command that is `Stored`, as MessagePack."""
+    return Codec(
+        lambda command: (0, encode_stored(command, command_type)),
+        lambda _flags, data: decode_stored(data, command_type),
     )
 
 

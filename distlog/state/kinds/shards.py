@@ -13,11 +13,13 @@ from distlog.state.levels import SHARDING, Need
 from distlog.state.metadata.changes import apply_change, apply_image, conflict_of, image_for
 from distlog.state.metadata.schema_metadata import has_missed_schemas, send_registry
 from distlog.state.metadata.transaction_copies import close_copy, open_copy
+from distlog.state.moves.following import follow
 from distlog.state.results import Done
 from distlog.state.shards.records import (
     CloseCopy,
     ClusterIdentity,
     Image,
+    Move,
     NoOp,
     OpenCopy,
     Part,
@@ -191,6 +193,8 @@ def apply_metadata(state: State, command: ApplyMetadata) -> Done | InvalidReques
             close_copy(state, record)
         case _:
             apply_change(state, record)
+    if isinstance(record, Move | Image):
+        follow(state)
     table.progressed.notify()
     return Done()
 

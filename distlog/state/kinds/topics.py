@@ -44,6 +44,8 @@ from distlog.state.levels import (
 )
 from distlog.state.metadata.changes import announce_deletion, announce_topic
 from distlog.state.metadata.leader_epochs import begin_epochs, end_epochs
+from distlog.state.moves.refusals import check_not_moving, is_moving
+from distlog.state.moves.transitions import cancel
 from distlog.state.results import Done, PartitionsAdded, TopicConfigured, TopicCreated, TopicTrimmed
 from distlog.state.settings import (
     NO_SETTINGS,
@@ -259,6 +261,8 @@ def check_add(state: State, command: AddPartitions) -> DistlogError | None:
             "partition_count",
             f"must be more than {topic.partition_count}, which the topic has already",
         )
+    if refused := check_not_moving(state, topic, "gain partitions"):
+        return refused
     added_count = command.partition_count - topic.partition_count
     return _check_room(state, added_count) or check_shards(state, command.shards)
 
@@ -429,7 +433,10 @@ def check_settings(state: State, command: SetTopicSettings) -> DistlogError | No
         return state.not_found(command.topic_id)
     if refused := change.check(topic.settings.configs):
         return refused
-    if change.applied_to(topic.configuration).settings.compaction is None:
+    settings = change.applied_to(topic.configuration).settings
+    if settings.tiering is not None and (refused := check_not_moving(state, topic, "be tiered")):
+        return refused
+    if settings.compaction is None:
         return None
     if topic.topic_id in state.shards.tiered_ids:
         problem = "cannot be compact, because the topic was tiered on a data shard: copy it"
@@ -504,6 +511,8 @@ def check_delete(state: State, command: DeleteTopic) -> DistlogError | None:
 
 def apply_delete(state: State, command: DeleteTopic) -> Done:
     topic = state.topic_table.by_id[command.topic_id]
+    if is_moving(state, topic):
+        cancel(state, f"the topic {topic.name!r} was deleted")
     end_epochs(state, topic)
     state.delete_topic(topic)
     announce_deletion(state, topic)

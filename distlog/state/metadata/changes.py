@@ -24,6 +24,7 @@ from distlog.state.shards.records import (
     DropShard,
     DropTopic,
     Image,
+    Move,
     PutCursors,
     PutOwnership,
     PutQueue,
@@ -100,6 +101,8 @@ def _changes(state: State) -> Iterator[Change]:
     for topic in state.topics():
         yield _topic_record(state, topic)
     yield from queue_metadata.image_of_queues(state)
+    if state.moves.last is not None:
+        yield state.moves.last
 
 
 def _topic_record(state: State, topic: Topic) -> PutTopic:
@@ -135,7 +138,7 @@ def conflict_of(state: State, record: object) -> str:
         if not isinstance(change, PutTopic):
             continue
         for topic in state.topic_by_name(change.name), state.topic_by_id(change.topic_id):
-            if topic is not None and topic.own_partitions and not _continues(change, topic):
+            if topic is not None and topic.stored_partitions and not _continues(change, topic):
                 return f"shard 0 has another topic {topic.name!r} than this shard"
     return ""
 
@@ -168,7 +171,7 @@ def apply_image(state: State, image: Image) -> None:
     for topic in list(state.topics()):
         record = listed.get(topic.topic_id)
         is_current = record is not None and _continues(record, topic)
-        if is_first or not (is_current or topic.own_partitions):
+        if is_first or not (is_current or topic.stored_partitions):
             state.delete_topic(topic)
     state.ownership.keep_only(
         each.partition_id for topic in state.topics() for each in topic.partitions
@@ -180,6 +183,8 @@ def apply_image(state: State, image: Image) -> None:
     for user in state.users.all():
         state.users.remove(user.name, ())
     queue_metadata.prepare_for_image(state, image)
+    if not any(isinstance(each, Move) for each in image.changes):
+        state.moves.put(None)
     for change in image.changes:
         _apply(state, change)
     state.policy_changed.notify()
@@ -200,6 +205,8 @@ def _apply(state: State, change: Change) -> None:
             _put_topic(state, change)
         case PutOwnership():
             state.topic_table.put_ownership(change)
+        case Move():
+            _put_move(state, change)
         case DropTopic(topic_id):
             if topic := state.topic_by_id(topic_id):
                 state.delete_topic(topic)
@@ -218,6 +225,14 @@ def _apply(state: State, change: Change) -> None:
             schema_metadata.apply_record(state, change)
         case _:
             assert_never(change)
+
+
+def _put_move(state: State, move: Move) -> None:
+    state.moves.put(move)
+    if move.ownership is not None:
+        existing_ids = filter(state.topic_table.find, move.partition_ids)
+        rows = tuple((each, move.ownership) for each in existing_ids)
+        state.topic_table.put_ownership(PutOwnership(rows, 0))
 
 
 def _put_topic(state: State, record: PutTopic) -> None:

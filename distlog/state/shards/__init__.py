@@ -8,11 +8,12 @@ schemas and the shards.  Each *data shard* has a copy, and stores only its own p
     controller   `TruncateMetadata` drops the records that the shard has applied
 
 records.py declares the metadata records, and table.py stores the shards and their logs.
-ownership.py names the owner of each partition.
+ownership.py names the owner of each partition, and moves.py stores the newest move.
 state/metadata/ builds and applies the records, and cluster/shards/ carries them.
 
 Invariants:
 - A cluster without shards has an empty table, which no checkpoint stores.
-- Only the metadata record `DropTopic` deletes records.  A topic's absence from an image does not.
-- No metadata record creates or deletes the log of a partition that has changed its owner.
+- Only `DropTopic` and the end of a `Move` delete records.  A topic's absence from an image does
+  not.
+- No metadata record creates the log of a partition that has changed its owner.
 """

@@ -7,6 +7,7 @@ The tags and the order of the fields are part of the replicated format (docs/cha
 from __future__ import annotations
 
 from collections.abc import Iterable
+from enum import IntEnum
 from typing import Annotated
 
 import msgspec
@@ -186,6 +187,8 @@ class Ownership(Stored, frozen=True):
     epoch: Count = 0
     # Kafka's clients see the owner's term plus this number as the leader epoch.
     leader_epoch_offset: Count = 0
+    # The owner's term when it got the partition.  Leader epochs of earlier owners count as that.
+    first_term: Count = 0
 
 
 class PutOwnership(Stored, frozen=True, tag=60):
@@ -197,7 +200,47 @@ class PutOwnership(Stored, frozen=True, tag=60):
     highest_epoch: Count
 
 
-TopicChange = PutTopic | DropTopic | PutOwnership
+class MovePhase(IntEnum):
+    """state/moves/ explains the phases."""
+
+    COPYING = 1
+    QUIESCING = 2
+    SEALED = 3
+    COMMITTED = 4
+    DONE = 5
+    WAITING = 6
+    CANCELLED = 7
+
+
+class Move(Stored, frozen=True, tag=70):
+    """Replace the newest move of the cluster.  With an ownership, also change the owners."""
+
+    # Random.
+    move_id: Annotated[int, msgspec.Meta(gt=0)]
+    # Counts the changes of all moves so far.
+    step: Count
+    source: ShardNumber
+    target: ShardNumber
+    partition_ids: Annotated[tuple[Count, ...], msgspec.Meta(min_length=1)]
+    phase: MovePhase = MovePhase.COPYING
+    # Bytes per second; 0 for no limit.
+    rate_max: Count = 0
+    # Whether the seal does not wait for running jobs.
+    reruns_jobs: bool = False
+    # The failed cutovers since the operator has started or resumed the move.
+    failure_count: Count = 0
+    # Why the last cutover has failed, or why the move was cancelled.
+    problem: str = ""
+    # From the commit on: the digest of the seal, and the new row of each partition.
+    digest: Count = 0
+    ownership: Ownership | None = None
+
+    @property
+    def is_running(self) -> bool:
+        return self.phase not in (MovePhase.DONE, MovePhase.CANCELLED)
+
+
+TopicChange = PutTopic | DropTopic | PutOwnership | Move
 ShardChange = PutShard | DropShard | ClusterIdentity
 QueueChange = PutQueue | PutQueueTopic | PutCursors | DropQueue
 # The metadata records that change the cluster metadata.

@@ -39,6 +39,7 @@ QUOTAS = "quotas"
 SHARDS = "shards"
 IDENTITY = "lineage"
 NO_OPS = "no-op"
+MOVES = "moves"
 
 Row = TypeVar("Row")
 

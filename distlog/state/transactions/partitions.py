@@ -48,7 +48,7 @@ class PartitionTransactions:
             self.appended(*OPEN_ROW.unpack(row))
         for row in aborted_rows:
             (partition_id,) = PARTITION_ID.unpack_from(row)
-            self._replace(partition_id, split_rows(row[PARTITION_ID.size :]))
+            self.put_aborted(partition_id, split_rows(row[PARTITION_ID.size :]))
 
     def capture(self) -> tuple[list[bytes], list[bytes]]:
         """Return a row for each open range, and a row for each partition with aborted ranges."""
@@ -127,16 +127,26 @@ class PartitionTransactions:
         ranges = self._aborted.get(partition_id)
         if ranges is not None and ranges.lowest_end <= start_offset:
             rows = [row for row in ranges.rows() if ROW.unpack(row)[2] > start_offset]
-            self._replace(partition_id, rows)
+            self.put_aborted(partition_id, rows)
 
     def deleted(self, partition_id: int) -> None:
         """Drop all rows of a partition.  Its open transactions go on without it."""
-        self._replace(partition_id, ())
+        self.put_aborted(partition_id, ())
         for producer_id in self._firsts.pop(partition_id, ()):
             del self._written[producer_id][partition_id]
             self.open_count -= 1
 
-    def _replace(self, partition_id: int, rows: Iterable[bytes]) -> None:
+    def take_aborted(self, partition_id: int) -> list[bytes]:
+        """Drop all rows of a partition, and return its aborted ones.  Open ranges count as such."""
+        ranges = self._aborted.get(partition_id)
+        rows = ranges.rows() if ranges else []
+        for producer_id in self.open_in(partition_id):
+            rows.append(ROW.pack(producer_id, *self._written[producer_id][partition_id]))
+        self.deleted(partition_id)
+        return rows
+
+    def put_aborted(self, partition_id: int, rows: Iterable[bytes]) -> None:
+        """Replace the aborted rows of a partition."""
         ranges = AbortedRanges(rows)
         self.aborted_count += len(ranges) - len(self._aborted.pop(partition_id, ()))
         if ranges:
@@ -180,4 +190,4 @@ class PartitionTransactions:
         _, firsts, ends = zip(*ROW.iter_unpack(command.rows), strict=True)
         gone = set(split_rows(command.rows))
         rows = [row for row in self._aborted[command.partition_id].rows() if row not in gone]
-        self._replace(command.partition_id, [*rows, ROW.pack(~offset, min(firsts), max(ends))])
+        self.put_aborted(command.partition_id, [*rows, ROW.pack(~offset, min(firsts), max(ends))])

@@ -6,9 +6,7 @@ import json
 import pytest
 
 from distlog.cli.main import main
-from distlog.state.shards.records import Ownership, PutOwnership
-from distlog.state.shards.table import topic_key
-from distlog.state.topics import NewLog
+from tests.simulation.moves.moving import move
 from tests.simulation.object_store.tiered import SETTINGS
 from tests.simulation.shards.backups import Transactions, back_up, copy_out, restored
 from tests.simulation.shards.python_clients import any_client
@@ -30,24 +28,11 @@ three_shards = run_by(sharded, 3, node_count=1)
 
 
 async def hand_over(shards, target):
-    """Give the empty topic `t` of shard 1 another owner, in groups of one node.
-
-    No entry has these changes, so each shard writes a checkpoint.  Return the new partition.
-    """
-    await asyncio.sleep(2)
-    controller = state_of(shards[0])
-    source = state_of(shards[1])
-    owner = state_of(shards[target])
-    (old,) = source.partitions()
-    source.topic_table.detach([old], source.last_applied_index)
-    new_log = NewLog(old.partition_id, *owner.new_ids(1))
-    owner.topic_table.attach([new_log], owner.last_applied_index)
-    record = PutOwnership(((old.partition_id, Ownership(target, 1)),), 0)
-    controller.topic_table.put_ownership(record)
-    controller.shards.announce(record, topic_key("t"))
+    """Move the topic `t`, write checkpoints, and return the new partition."""
+    await move(shards, "t", to=target)
     await asyncio.sleep(2)
     await write_checkpoints(shards)
-    return owner.partition_by_id(old.partition_id)
+    return state_of(shards[target]).topic_by_name("t").partitions[0]
 
 
 async def write_checkpoints(shards):
@@ -76,8 +61,10 @@ def test_later_owner_archives_and_sweeps(has_store):
 
     async def story(shards):
         configs = {"remote.storage.enable": "true", "local.retention.bytes": 0}
-        await write(shards, "t", segment_size_max=65536, configs=configs)
+        await write(shards, "t", segment_size_max=65536)
         partition = await hand_over(shards, 2)
+        async with any_client(shards) as client:
+            await client.configure_topic("t", configs=configs)
         await write(shards, "t", *values)
         await shards.wait_until(lambda: partition.log.start_offset == 6, "the history is archived")
         await asyncio.sleep(3 * SETTINGS.sweep_interval_s)

@@ -23,9 +23,10 @@ from distlog.state.commands import (
 from distlog.state.machine import DEFAULT_LIMITS
 from distlog.state.metadata.changes import image_for
 from distlog.state.metadata.leader_epochs import LATE_ELECTION_COUNT, known_term
+from distlog.state.shards.moves import Parking
 from distlog.state.shards.records import Ownership, PutOwnership, ShardInfo, encode_metadata
 from distlog.state.tables import OWNERSHIP
-from distlog.state.topics import NewLog
+from distlog.state.topics import Parked
 from tests.support.states import Replica, logs_on_disk, topic_id
 
 
@@ -69,12 +70,16 @@ def attach(replica, partition_id, start_offset=0):
     replica.apply(RaiseLevel(7))
     state = replica.machine
     (log_id,) = state.new_ids(1)
-    state.topic_table.attach([NewLog(partition_id, log_id, start_offset)], state.last_applied_index)
+    table = state.topic_table
+    parked = table.create_parked(partition_id, log_id, start_offset, 1, state.last_applied_index)
+    table.unpark([parked])
     return log_id
 
 
 def detach(replica):
-    replica.machine.topic_table.detach([replica.partition("t")], replica.machine.last_applied_index)
+    parked = [Parked(replica.partition("t"), Parking.SEALED, 1)]
+    replica.machine.topic_table.park(parked)
+    replica.machine.topic_table.delete_parked(parked, replica.machine.last_applied_index)
 
 
 def append(replica, partition_id, value):
@@ -171,8 +176,10 @@ def test_image_neither_creates_nor_deletes_a_moved_log():
     controller.machine.topic_table.put_ownership(moved(partition_id, 2))
     tell(source, image_for(controller.machine, 1))
     source = restarted(source)
-    assert source.partition("t").shard == 2
-    assert source.records("t") == [b"a"]
+    assert isinstance(append(source, partition_id, b"b"), WrongShard)
+    stale = source.machine.topic_table.parked[partition_id]
+    assert stale.cause is Parking.STALE
+    assert stale.partition.log.read_record(0) == b"a"
     target = restarted(copy_of(controller, 2))
     assert isinstance(append(target, partition_id, b"b"), ShardUnavailable)
     # Not even the first owner starts a partition empty that has been elsewhere.

@@ -56,7 +56,7 @@ async def offset_for_leader_epoch(
                     log = TopicPartition(topic.topic, each.partition)
                     extent = context.log.reads.extent(log)
                     current_epoch = leader_epoch(current_term, extent.epoch_offset)
-                    term = each.leader_epoch - extent.epoch_offset
+                    term = context.log.reads.term_of(log, each.leader_epoch)
                     if each.leader_epoch >= 0:
                         epoch = min(each.leader_epoch, current_epoch)
                         end = extent.high_watermark

@@ -1,0 +1,167 @@
+"""On the target's leader: pulls chunks from the source, and proposes their commands."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from distlog.base.display import size_text
+from distlog.base.runtime import Clock
+from distlog.cluster.maintenance.job import Job
+from distlog.cluster.moves.chunks import CHUNK_SIZE_MAX, NEXT_PIECE, PULL, Chunk, Cursor, Pull
+from distlog.cluster.moves.steps import RETRY_DELAY_S, until
+from distlog.cluster.replica.attachment import Attachment
+from distlog.cluster.shards.shards import Shards
+from distlog.cluster.writes import Writes
+from distlog.errors import DistlogError, InvalidRequest
+from distlog.records.block import crc32c
+from distlog.state.kinds.cleaning import CLEANED_ENTRY_SIZE_MAX
+from distlog.state.kinds.copying import clean_copy_of
+from distlog.state.moves.following import parked_by
+from distlog.state.shards.records import Count, Move, MovePhase
+from distlog.state.shards.table import decode_stored
+from distlog.storage.log import Log
+
+PULL_TIMEOUT_S = 30.0
+CHUNK_SIZE_MIN = 16 << 10
+# Chunks shrink if they take longer than this, so that a slow link still carries other calls.
+CHUNK_TARGET_S = 0.25
+# The pause of a copy that has caught up, before a cutover and otherwise.
+FOLLOW_DELAY_S = 0.05
+IDLE_DELAY_S = 0.25
+# The pause after a failure doubles up to this.
+RETRY_DELAY_MAX_S = 1.0
+
+
+class CopyProgress(NamedTuple):
+    """The result of the last pull.  The sizes are those of `Chunk`."""
+
+    size: Count = 0
+    remaining_size: Count = 0
+    is_caught_up: bool = False
+    problem: str = ""
+
+
+class Copier:
+    """Copies while this node leads the target of a move, and does not serve its partitions yet."""
+
+    def __init__(
+        self, attachment: Attachment, writes: Writes, shards: Shards, clock: Clock
+    ) -> None:
+        self._attachment = attachment
+        self._writes = writes
+        self._shards = shards
+        self._clock = clock
+        self._job = Job(clock, interval_s=0.0)
+        self._chunk_size = CHUNK_SIZE_MIN
+        # Has at most one move, by its id.
+        self._progress: dict[int, CopyProgress] = {}
+
+    def tick(self) -> None:
+        """Call it while this node leads."""
+        self._job.tick(lambda: self._run() if self._awaited() else None)
+
+    def stop(self) -> None:
+        self._job.stop()
+        self._progress.clear()
+
+    def progress_of(self, move: Move) -> CopyProgress:
+        return self._progress.get(move.move_id, CopyProgress())
+
+    def _awaited(self) -> Move | None:
+        table = self._attachment.state.moves
+        move = table.running
+        is_target = move is not None and move.target == self._shards.number
+        return move if is_target and not table.is_activated else None
+
+    async def _run(self) -> None:
+        retry_delay_s = RETRY_DELAY_S
+        while move := self._awaited():
+            try:
+                pause_s = await self._copy_chunk(move)
+                retry_delay_s = RETRY_DELAY_S
+            except DistlogError as error:
+                problem = error.problem if isinstance(error, InvalidRequest) else str(error)
+                failed = self.progress_of(move)._replace(is_caught_up=False, problem=problem)
+                self._progress = {move.move_id: failed}
+                self._chunk_size = max(CHUNK_SIZE_MIN, self._chunk_size // 2)
+                pause_s = retry_delay_s
+                retry_delay_s = min(2 * retry_delay_s, RETRY_DELAY_MAX_S)
+            await self._pause(move, pause_s)
+
+    async def _pause(self, move: Move, pause_s: float) -> None:
+        if pause_s > 0:
+            await until(lambda: self._awaited() is not move, pause_s)
+
+    async def _copy_chunk(self, move: Move) -> float:
+        """Copy one chunk, and return the seconds to wait before the next."""
+        # Clients wait for a cutover, so the limit does not apply to it.
+        is_urgent = move.phase not in (MovePhase.COPYING, MovePhase.WAITING)
+        rate_max = 0 if is_urgent else move.rate_max
+        began_at = self._clock.monotonic()
+        size_max = CHUNK_SIZE_MAX if is_urgent else self._chunk_size
+        if rate_max:
+            size_max = min(size_max, max(CHUNK_SIZE_MIN, int(rate_max * CHUNK_TARGET_S)))
+        data = await self._pull(move, size_max)
+        is_quick = self._clock.monotonic() - began_at < CHUNK_TARGET_S
+        wanted = 2 * self._chunk_size if is_quick else self._chunk_size // 2
+        self._chunk_size = min(max(wanted, CHUNK_SIZE_MIN), CHUNK_SIZE_MAX)
+        chunk = _decode(data)
+        self._require_space(chunk)
+        await self._writes.propose_together(chunk.commands)
+        progress = CopyProgress(chunk.size, chunk.remaining_size, chunk.is_last)
+        self._progress = {move.move_id: progress}
+        pause_s = began_at + len(data) / rate_max - self._clock.monotonic() if rate_max else 0.0
+        if chunk.is_last:
+            return max(pause_s, FOLLOW_DELAY_S if is_urgent else IDLE_DELAY_S)
+        return pause_s
+
+    async def _pull(self, move: Move, size_max: int) -> bytes:
+        state = self._attachment.state
+        cursors = {}
+        clean_cursors = {}
+        for each in parked_by(state, move):
+            partition = each.partition
+            cursors[partition.partition_id] = _cursor_of(partition.log)
+            if clean := clean_copy_of(partition):
+                clean_cursors[partition.partition_id] = _cursor_of(clean.log)
+        pull = Pull(move.move_id, move.step, cursors, clean_cursors, state.moves.digest, size_max)
+        call = self._shards.links.call
+        first = await call(move.source, PULL, pull, PULL_TIMEOUT_S)
+        data, size, checksum = first
+        if size > CLEANED_ENTRY_SIZE_MAX:
+            problem = (
+                f"the producers and queues of its partitions have {size_text(size)} of state, and "
+                f"the limit is {size_text(CLEANED_ENTRY_SIZE_MAX)}: move fewer partitions at a time"
+            )
+            raise InvalidRequest("move", problem)
+        while len(data) < size:
+            piece = await call(move.source, NEXT_PIECE, (checksum, len(data)), PULL_TIMEOUT_S)
+            data += piece
+        if crc32c(data) != checksum:
+            raise InvalidRequest("move", f"a chunk from shard {move.source} was changed on its way")
+        return data
+
+    def _require_space(self, chunk: Chunk) -> None:
+        """Stop before the copy fills the disks, which would stop this shard's other topics."""
+        free_size = self._shards.meter.usage().free_size
+        if free_size is not None and free_size < chunk.remaining_size:
+            problem = no_room(self._shards.number, free_size, chunk.remaining_size)
+            raise InvalidRequest("move", problem)
+
+
+def no_room(shard: int, free_size: int, needed_size: int) -> str:
+    return (
+        f"shard {shard} has {size_text(free_size)} free, and the copy needs "
+        f"{size_text(needed_size)}: free space there, or move fewer topics to it"
+    )
+
+
+def _cursor_of(log: Log) -> Cursor:
+    return Cursor(log.start_offset, log.next_offset, log.last_timestamp_ms)
+
+
+def _decode(data: bytes) -> Chunk:
+    try:
+        return decode_stored(data, Chunk)
+    except ValueError as error:
+        raise InvalidRequest("move", f"the source has sent a malformed chunk ({error})") from None

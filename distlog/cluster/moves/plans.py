@@ -1,0 +1,227 @@
+"""On the controller's leader: turns an operator's request into the next move, or refuses it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+from distlog.base.display import names_text
+from distlog.base.shard_roles import CONTROLLER
+from distlog.cluster.moves.copier import no_room
+from distlog.cluster.moves.reports import SURVEY, Survey
+from distlog.cluster.moves.steps import RETRY_DELAY_S
+from distlog.cluster.moves.values import MovedTopic, MovePlan, MoveRequest
+from distlog.cluster.replica.attachment import Attachment, not_found
+from distlog.cluster.shards.shards import Shards
+from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable, UpgradeNeeded
+from distlog.records.partitions import TopicPartition
+from distlog.state.commands import DrainShard
+from distlog.state.kinds.moves import MOVING, check_drain
+from distlog.state.moves.refusals import refusal_text
+from distlog.state.moves.transitions import check_idle, check_target
+from distlog.state.shards.records import Move
+from distlog.state.tables import State
+from distlog.state.topics import ForeignPartition, Partition
+
+SURVEY_TIMEOUT_S = 4.0
+
+SHARED_TRANSACTIONS = (
+    "A Python transaction writes to one shard, so move all topics of such a transaction together."
+)
+OLDER_PRODUCERS = (
+    "A Python producer of 0.5.0 stops with OutcomeUnknown if it loses a response during the switch."
+)
+LEAVES_FIRST_SHARD = (
+    "Outside shard 0, Python clients before 0.5.0 cannot use {topics}, and Python's transactions "
+    "that commit offsets cannot write there. Moving back cures both."
+)
+SPLITS = (
+    "The move splits {topics} across shards. A Python transaction or an HTTP batch can then write "
+    "only to the partitions of one shard."
+)
+RERUNS_JOBS = "Jobs that run during the switch will run again."
+
+AnyPartition = Partition | ForeignPartition
+
+
+class Planner:
+    """Plans moves.  It changes nothing."""
+
+    def __init__(self, attachment: Attachment, shards: Shards) -> None:
+        self._attachment = attachment
+        self._shards = shards
+
+    async def plan(self, request: MoveRequest) -> tuple[MovePlan, tuple[int, ...]]:
+        """Return the plan, and the ids of its partitions.
+
+        Raises InvalidRequest, TopicNotFound, UpgradeNeeded and NoLeader.
+        """
+        state = self._attachment.state
+        self._require_moves()
+        requested = self._requested(request)
+        running = state.moves.running
+        if running is not None and _is_part_of(running, request, requested):
+            return _plan_of_running(state, running, requested), running.partition_ids
+        target = self._target_of(request)
+        if refused := check_idle(state) or check_target(state, target):
+            raise refused
+        sources = sorted({each.shard for each in requested} - {target})
+        if not sources:
+            source = target if request.drained_shard is None else request.drained_shard
+            return MovePlan(source=source, target=target), ()
+        on_source = [each for each in requested if each.shard == sources[0]]
+        moving, sizes, unmovable = await self._survey(request, on_source, target)
+        for later in sources[1:]:
+            await self._survey(request, [each for each in requested if each.shard == later], target)
+        losses = list(_losses(request, moving))
+        plan = MovePlan(
+            source=sources[0],
+            target=target,
+            topics=by_topic(moving, sizes),
+            warnings=tuple(warning for warning, _ in losses),
+            objections=tuple(objection for _, objection in losses if objection),
+            unmovable=tuple(sorted(unmovable.items())),
+            later_sources=tuple(sources[1:]),
+        )
+        return plan, tuple(each.partition_id for each in moving)
+
+    def _require_moves(self) -> None:
+        if not self._shards.is_sharded:
+            problem = "the cluster has one shard: start further nodes with --shard 1"
+            raise InvalidRequest("target", problem)
+        self._shards.require_current()
+        level = self._attachment.replica.level
+        if level.reached < MOVING.level and (nodes := level.lacking(MOVING.level)):
+            raise UpgradeNeeded(MOVING.feature, nodes)
+
+    def _requested(self, request: MoveRequest) -> list[AnyPartition]:
+        """Return the partitions that a request names, on any shard."""
+        state = self._attachment.state
+        shard = request.drained_shard
+        if bool(request.topics) == (shard is not None):
+            raise InvalidRequest("topics", "name either topics, or a shard to drain")
+        if shard is not None:
+            if refused := check_drain(state, DrainShard(shard, is_draining=True)):
+                raise refused
+            partitions = state.topic_table.partitions_by_name.values()
+            return [each for each in partitions if each.shard == shard]
+        found = []
+        for topic in dict.fromkeys(map(self._attachment.topic, request.topics)):
+            for number in sorted(set(request.partitions)) or range(topic.partition_count):
+                partition = topic.partition_at(number)
+                if partition is None:
+                    raise not_found(TopicPartition(topic.name, number))
+                found.append(partition)
+        return found
+
+    def _target_of(self, request: MoveRequest) -> int:
+        if request.target == request.drained_shard:
+            raise InvalidRequest("target", "name another shard, to which the partitions go")
+        if request.target is not None:
+            return request.target
+        state = self._attachment.state
+        others = state.shards.by_number.keys() - state.moves.draining - {request.drained_shard}
+        return max(sorted(others), key=lambda each: self._shards.usage_of(each).free_size or 0)
+
+    async def _survey(
+        self, request: MoveRequest, partitions: list[AnyPartition], target: int
+    ) -> tuple[list[AnyPartition], dict[int, int], dict[str, str]]:
+        """Return the partitions of one source that can move, their sizes, and the refusals.
+
+        Only a drain leaves topics out.  That may hold back further topics, so it asks again.
+        """
+        unmovable: dict[str, str] = {}
+        while partitions:
+            of_source = await self._ask(partitions[0].shard, partitions, target)
+            of_target = await self._ask(target, partitions, target)
+            refusals = of_target.refusals | of_source.refusals
+            if not refusals:
+                _require_room(target, of_source, of_target)
+                sizes = {key: size for key, (size, _) in of_source.sizes.items()}
+                return partitions, sizes, unmovable
+            rest = [each for each in partitions if each.topic.name not in refusals]
+            if request.drained_shard is None or len(rest) == len(partitions):
+                raise InvalidRequest("move", refusal_text(*min(refusals.items())))
+            unmovable |= refusals
+            partitions = rest
+        return [], {}, unmovable
+
+    async def _ask(self, shard: int, partitions: Iterable[AnyPartition], target: int) -> Survey:
+        request = [each.partition_id for each in partitions], target
+        try:
+            return await self._shards.links.call(shard, SURVEY, request, SURVEY_TIMEOUT_S)
+        except OutcomeUnknown as error:
+            raise ShardUnavailable(error.cause, RETRY_DELAY_S, shard=shard) from None
+
+
+def _require_room(target: int, of_source: Survey, of_target: Survey) -> None:
+    needed_size = sum(files_size for _, files_size in of_source.sizes.values())
+    free_size = 0 if of_target.usage.is_full else of_target.usage.free_size
+    if free_size is not None and free_size <= needed_size:
+        raise InvalidRequest("target", no_room(target, free_size, needed_size))
+
+
+def _is_part_of(move: Move, request: MoveRequest, requested: Sequence[AnyPartition]) -> bool:
+    """Tell whether a request asks for all that a running move does."""
+    if request.target not in (None, move.target):
+        return False
+    if request.drained_shard is not None:
+        return request.drained_shard == move.source
+    return {each.partition_id for each in requested}.issuperset(move.partition_ids)
+
+
+def _plan_of_running(state: State, move: Move, requested: Sequence[AnyPartition]) -> MovePlan:
+    others = {each.shard for each in requested if each.partition_id not in state.moves.moving_ids}
+    return MovePlan(
+        source=move.source,
+        target=move.target,
+        topics=topics_in(state, move),
+        later_sources=tuple(sorted(others - {move.target})),
+        move_id=move.move_id,
+    )
+
+
+def topics_in(state: State, move: Move) -> tuple[MovedTopic, ...]:
+    return by_topic(filter(None, map(state.topic_table.find, move.partition_ids)), {})
+
+
+def by_topic(
+    partitions: Iterable[AnyPartition], sizes: Mapping[int, int]
+) -> tuple[MovedTopic, ...]:
+    groups: dict[str, list[AnyPartition]] = {}
+    for each in partitions:
+        groups.setdefault(each.topic.name, []).append(each)
+    return tuple(
+        MovedTopic(
+            name,
+            partitions=tuple(each.name.partition for each in group),
+            size=sum(sizes.get(each.partition_id, 0) for each in group),
+        )
+        for name, group in sorted(groups.items())
+    )
+
+
+def _losses(request: MoveRequest, moving: Sequence[AnyPartition]) -> Iterator[tuple[str, str]]:
+    """Yield each warning, with the consent that the request lacks for it, or ""."""
+    if not moving:
+        return
+    moving_ids = {each.partition_id for each in moving}
+    topics = sorted({each.topic for each in moving}, key=lambda topic: topic.name)
+    if moving[0].shard == CONTROLLER:
+        names = names_text([each.name for each in topics])
+        objection = f"{names} would leave shard 0: pass --allow-leaving-first-shard to accept that"
+        is_allowed = request.allows_leaving_first_shard
+        yield LEAVES_FIRST_SHARD.format(topics=names), "" if is_allowed else objection
+    split = [
+        topic.name
+        for topic in topics
+        if len(topic.shards) == 1
+        and not moving_ids.issuperset(each.partition_id for each in topic.partitions)
+    ]
+    if split:
+        names = names_text(split)
+        objection = f"the move would split {names}: pass --allow-split to accept that"
+        yield SPLITS.format(topics=names), "" if request.allows_split else objection
+    if request.reruns_jobs:
+        yield RERUNS_JOBS, ""
+    yield SHARED_TRANSACTIONS, ""
+    yield OLDER_PRODUCERS, ""

@@ -1,0 +1,122 @@
+"""The state machine of a move, on the controller.  The package's docstring draws it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from distlog.errors import DistlogError, InvalidRequest, ShardUnavailable
+from distlog.state.metadata.changes import apply_change
+from distlog.state.metadata.queue_metadata import FROM_BEGINNING, topics_of
+from distlog.state.moves.following import follow
+from distlog.state.moves.refusals import TIERED, is_moving, refusal_text
+from distlog.state.shards.records import Move, MovePhase
+from distlog.state.shards.table import MOVES
+from distlog.state.tables import State
+
+COPYING, QUIESCING, SEALED, COMMITTED, DONE, WAITING, CANCELLED = MovePhase
+
+# The phases that may follow each phase.  A phase follows itself when the settings change.
+NEXT_PHASES = {
+    COPYING: (COPYING, QUIESCING, CANCELLED),
+    QUIESCING: (QUIESCING, SEALED, COPYING, WAITING, CANCELLED),
+    SEALED: (COMMITTED, COPYING, WAITING, CANCELLED),
+    COMMITTED: (DONE,),
+    WAITING: (COPYING, CANCELLED),
+    DONE: (),
+    CANCELLED: (),
+}
+RETRY_DELAY_S = 0.1
+
+
+def next_step(state: State) -> int:
+    return 1 if state.moves.last is None else state.moves.last.step + 1
+
+
+def advanced(move: Move, phase: MovePhase, **changes: Any) -> Move:
+    """Return the next step of a move."""
+    return replace(move, step=move.step + 1, phase=phase, **changes)
+
+
+def check_transition(state: State, move: Move) -> DistlogError | None:
+    """Return an error unless `move` begins a move, or is the next step of the running one."""
+    last = state.moves.last
+    if move.step != next_step(state):
+        problem = "the move has just changed"
+        return ShardUnavailable(problem, RETRY_DELAY_S, shard=state.shards.number)
+    if (move.ownership is not None) != (move.phase in (COMMITTED, DONE)):
+        return InvalidRequest("move", "only the commit changes the owner")
+    if last is None or last.move_id != move.move_id:
+        return check_idle(state) or _check_begin(state, move) or _check_logs(state, move)
+    if move.phase not in NEXT_PHASES[last.phase]:
+        problem = f"it is {last.phase.name.lower()} already: see `distlog shard moves`"
+        return InvalidRequest("move", problem)
+    return _check_logs(state, move) if move.phase in (SEALED, COMMITTED) else None
+
+
+def check_idle(state: State) -> InvalidRequest | None:
+    if state.moves.running is None:
+        return None
+    problem = "one move runs at a time: wait for `distlog shard moves`, or add --cancel to that"
+    return InvalidRequest("move", problem)
+
+
+def check_target(state: State, target: int) -> InvalidRequest | None:
+    if target not in state.shards.by_number:
+        problem = (
+            f"there is no shard {target}: start its nodes with --shard {target}, or choose from "
+            "`distlog shard list`"
+        )
+        return InvalidRequest("target", problem)
+    if target in state.moves.draining:
+        problem = f"shard {target} is draining: first run `distlog shard drain {target} --undo`"
+        return InvalidRequest("target", problem)
+    return None
+
+
+def _check_begin(state: State, move: Move) -> DistlogError | None:
+    are_distinct = len(set(move.partition_ids)) == len(move.partition_ids)
+    if move.phase is not COPYING or move.source == move.target or not are_distinct:
+        return InvalidRequest("move", "it must begin by copying each partition to another shard")
+    for partition_id in move.partition_ids:
+        partition = state.topic_table.find(partition_id)
+        if partition is None or partition.shard != move.source:
+            return InvalidRequest("move", "its topics have changed: run the command again")
+        if partition.topic.settings.tiering is not None:
+            return InvalidRequest("move", refusal_text(partition.topic.name, TIERED))
+    return check_target(state, move.target)
+
+
+def _check_logs(state: State, move: Move) -> ShardUnavailable | None:
+    """Refuse a step that a shard would apply without the earlier changes of topics and queues."""
+    for shard in (move.source, move.target):
+        log = state.shards.metadata_logs.get(shard)
+        if log is not None and log.is_full:
+            problem = "too many metadata records wait for it"
+            return ShardUnavailable(problem, RETRY_DELAY_S, shard=shard)
+    return None
+
+
+def publish(state: State, move: Move) -> None:
+    """Make a step of a move take effect here, and tell the data shards."""
+    if move.phase is SEALED:
+        _store_topics_of_queues(state)
+    apply_change(state, move)
+    state.shards.announce(move, MOVES, awaited_by=(move.source, move.target), is_forced=True)
+    follow(state)
+
+
+def _store_topics_of_queues(state: State) -> None:
+    """List the topics that the controller knows only by its positions, which the seal takes."""
+    for queue in state.queues.by_name.values():
+        for topic in topics_of(state, queue):
+            if is_moving(state, topic):
+                queue.starts.setdefault(topic.topic_id, FROM_BEGINNING)
+
+
+def cancel(state: State, cause: str) -> None:
+    """Cancel the running move, unless it is committed."""
+    move = state.moves.running
+    if move is not None and CANCELLED in NEXT_PHASES[move.phase]:
+        publish(state, advanced(move, CANCELLED, problem=cause))
