@@ -194,7 +194,7 @@ KINDS: tuple[Kind[Any], ...] = (
     Kind(36, StartQueue, queues.FLAG_RESET, queues.START,
          always(queues.QUEUES), queues.check_start, queues.apply_start, carries_metadata=True),
     Kind(37, DeleteQueue, 0, queues.DELETE,
-         always(queues.QUEUES), queues.check_exists, queues.apply_delete,
+         always(queues.QUEUES), queues.check_delete, queues.apply_delete,
          metadata_key=queues.delete_key),
     Kind(38, SettleRecords, 0, queues.SETTLE,
          always(queues.QUEUES), queues.check_settle, queues.apply_settle, finishes_work=True),

@@ -151,7 +151,7 @@ class QueueSession:
         self._result_failure: DistlogError | None = None
         # Jobs that wait for the program.
         self._ready: deque[Job] = deque()
-        # By shard.  Streams are added, and never removed.
+        # By shard.  Streams are never removed, but those of former shards do not reconnect.
         self._streams = {CONTROLLER: QueueStream(CONTROLLER, routing)}
         # The shards with partitions of the worker's topics, and whether they are several.
         self._job_shards: Sequence[int] = (CONTROLLER,)
@@ -543,8 +543,14 @@ class QueueSession:
 
     def _follow_shards(self, shards: Sequence[int]) -> None:
         """Open a stream to each of the shards that has none."""
+        if tuple(shards) == self._job_shards:
+            return
         self._job_shards = tuple(shards)
         self._is_spread = len(shards) > 1
+        # A former shard is never asked for jobs, so it would keep its turn for ever.
+        self._turns = Turns()
+        self._roused.set()
+        self._wake_senders()
         for shard in shards:
             if shard not in self._streams:
                 stream = QueueStream(shard, self._routing.of_shard(shard))
@@ -590,15 +596,40 @@ class QueueSession:
                 await self._create_dead_letters(error.topic)
                 continue
             stream.routing.note_failure(error)
+            if self._is_former(stream):
+                await self._stay_away(stream)
+                if self._is_leaving:
+                    return
+                connected_s = self._now_s
+                pauses.reset()
+                continue
             if self._gives_up(stream, error, self._now_s - connected_s):
                 raise error
             await asyncio.sleep(pauses.next_pause_s(error))
 
+    def _is_former(self, stream: QueueStream) -> bool:
+        """Tell whether a stream goes to a data shard whose partitions have moved, or are gone."""
+        return stream.shard != CONTROLLER and stream.shard not in self._job_shards
+
+    async def _stay_away(self, stream: QueueStream) -> None:
+        """Make no call to a former shard, which may have been removed, until it has jobs again.
+
+        The shard's locks have ended, so no outcome can count there.
+        """
+        if any(job.confirmation is None for job in stream.held.values()):
+            self.has_lost_lock = True
+        stream.held.clear()
+        self._on_change()
+        while self._is_former(stream):
+            stream.work.clear()
+            while stream.outcomes:
+                self._lose(*stream.outcomes.popleft())
+            if self._is_leaving:
+                return
+            await stream.work.wait()
+
     def _gives_up(self, stream: QueueStream, error: DistlogError, outage_s: float) -> bool:
         """Tell whether the error of one stream ends the worker."""
-        if stream.shard != CONTROLLER and stream.shard not in self._job_shards:
-            # The topic was deleted, so the shard may have been removed.
-            return False
         if not (is_retried(error) or isinstance(error, GroupMemberUnknown)):
             return True
         if not self._streams[CONTROLLER].has_joined:
@@ -903,6 +934,9 @@ class QueueSession:
                 self._confirmed(stream, response.confirmation)
                 if stream.has_sent_leave and not stream.sent:
                     return
+            if response.shards:
+                self._follow_shards(response.shards)
+            takes_turns = self._is_spread and stream.shard in self._job_shards
             for each in response.jobs:
                 place = each.topic, each.partition, each.partition_id
                 jobs = [Job(self, *place, message, stream.shard) for message in each.jobs]
@@ -910,13 +944,13 @@ class QueueSession:
                 self._job_size = each.ByteSize() // max(1, len(jobs))
                 if not self._is_leaving:
                     stream.held.update({job.id: job for job in jobs})
-                    if self._is_spread:
+                    if takes_turns:
                         jobs = self._keep(stream, jobs)
                     self._ready += [job for job in jobs if not job.was_lost]
                     stream.unannounced += [job for job in jobs if job.was_lost]
             if stream.unannounced:
                 stream.work.set()
-            if self._is_spread and response.HasField("has_jobs"):
+            if takes_turns and response.HasField("has_jobs"):
                 note = self._turns.enter if response.has_jobs else self._turns.leave
                 note(stream.shard)
                 self._wake_senders()
@@ -973,8 +1007,9 @@ class QueueSession:
         self._lock_s = message.lock_ms / 1000
         stream.has_joined = True
         stream.is_connected = True
-        if message.shards:
-            self._follow_shards(message.shards)
+        if stream.shard == CONTROLLER:
+            # A cluster names no shards after its last data shard was removed.
+            self._follow_shards(message.shards or (CONTROLLER,))
         if message.warning:
             logger.warning(
                 "options of a worker do not apply, because its queue also reads other topics "
@@ -1074,6 +1109,7 @@ class QueueSession:
             and not (each.held or each.sent)
             and self._renewal_s(each) > self._now_s
             for each in self._streams.values()
+            if each.is_connected or not self._is_former(each)
         )
 
     async def _rest(self) -> None:

@@ -29,6 +29,8 @@ the row that the record would have after a crash.
 
 With shards, each leader runs the engine for its own partitions.  Only shard 0 creates queues and
 adds topics to them (state/metadata/queue_metadata.py), and every worker is a member there, too.
+A move (state/moves/) carries positions, but no locks.  So the source hands out no jobs of quiesced
+partitions, and the seal waits until `running_jobs` finds none.
 
 Invariants
 - The replicated state alone says whether a record is unfinished, and when the record is due.  The

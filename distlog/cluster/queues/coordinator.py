@@ -173,6 +173,10 @@ class QueueCoordinator:
         # `_now_s` leaves that time out, so that a stall shortens neither locks nor sessions.
         self._stalled_s = 0.0
         self._lock_count = 0
+        # Identifies the state of the moves that the dispatchers reflect.
+        self._move_stamp: Hashable = None
+        # Set for an instant whenever that state changes.
+        self.moved = asyncio.Event()
         self._sweeps = Job(clock, SWEEP_INTERVAL_S)
         self._looks = Job(clock, LOOK_INTERVAL_S)
         self._folds = Job(clock, LOOK_INTERVAL_S)
@@ -378,7 +382,7 @@ class QueueCoordinator:
         position = queue.stored.positions.get(partition_id)
         found = queue.dispatchers.get(partition_id)
         if found is not None and found.position is not position:
-            # The queue was reset, or the topic was deleted.
+            # The queue was reset, the topic was deleted, or the partition has moved.
             del queue.dispatchers[partition_id]
             for lock in list(found.locks.values()):
                 found.unlock(lock)
@@ -550,7 +554,7 @@ class QueueCoordinator:
             partition = dispatcher.partition
             if self._dispatcher(dispatcher.queue, queue, partition.partition_id) is not dispatcher:
                 break
-            if self._held_back_ms(queue, dispatcher.position):
+            if self._is_quiesced(partition) or self._held_back_ms(queue, dispatcher.position):
                 break
             take.settings = queue.settings
             take.now_ms = self._clock.wall_ms()
@@ -610,7 +614,8 @@ class QueueCoordinator:
             dispatcher.pause(wanted, self._clock.wall_ms() + DOWNLOAD_PAUSE_MS, keeps_turn=True)
         except DistlogError as error:
             self._lead()
-            if wanted.offset >= partition.start_offset:
+            is_current = dispatcher.is_current(self._attachment.state.queues)
+            if is_current and wanted.offset >= partition.start_offset:
                 dispatcher.pause(wanted, self._clock.wall_ms() + UNREADABLE_PAUSE_MS)
                 if self._throttle.allows(self._clock.monotonic()):
                     logger.warning(
@@ -628,6 +633,8 @@ class QueueCoordinator:
         if queue.stored.positions.get(partition.partition_id) is not dispatcher.position:
             return None
         if self._attachment.attached is None or not dispatcher.is_open(queue.settings):
+            return None
+        if self._is_quiesced(partition):
             return None
         if held_ms := self._held_back_ms(queue, dispatcher.position):
             return now_ms + held_ms
@@ -910,6 +917,24 @@ class QueueCoordinator:
                 return f"the queue {name!r} has {count} running {'job' if count == 1 else 'jobs'}"
         return ""
 
+    def _is_quiesced(self, partition: Partition) -> bool:
+        return partition.partition_id in self._attachment.state.moves.quiesced_ids
+
+    def _follow_moves(self) -> None:
+        """Let all takes look again if partitions have come, gone, or may deliver again."""
+        state = self._attachment.state
+        stamp = state.topic_table.relocation_count, state.moves.last
+        if stamp == self._move_stamp:
+            return
+        self._move_stamp = stamp
+        for name in [each for each in self.running if each in state.queues.by_name]:
+            queue = self.queue(name)
+            for partition_id in list(queue.dispatchers):
+                self._dispatcher(name, queue, partition_id)
+            queue.wakeups.start_over()
+        self.moved.set()
+        self.moved.clear()
+
     # --- Leading ---------------------------------------------------------------------------------
 
     @property
@@ -972,6 +997,7 @@ class QueueCoordinator:
         """End expired locks and sessions.  Call this often while this node leads."""
         self._lead()
         self._stalled_s += self._stalls.tick(self._clock.monotonic())
+        self._follow_moves()
         now_s = self._now_s
         self._lock_count = 0
         for member in list(self._members):

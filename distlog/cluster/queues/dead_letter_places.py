@@ -19,6 +19,7 @@ from distlog.errors import InvalidRequest
 from distlog.state.commands import AddPartitions
 from distlog.state.configs import TAKES_DEAD_LETTERS
 from distlog.state.metadata.dead_letter_gaps import Gap, gap_of, may_grow
+from distlog.state.moves.queue_cutover import check_stayed
 from distlog.state.queues.settings import DEAD_LETTER_TOPIC
 from distlog.state.topics import Partition, Topic
 
@@ -44,6 +45,10 @@ class DeadLetterPlaces:
 
         Raises TopicNotFound, InvalidRequest, ShardUnavailable, and the errors of a write.
         """
+        state = self._attachment.state
+        # Otherwise the topic could grow on the shard that it has just left.
+        if refused := check_stayed(state, [source.partition_id]):
+            raise refused
         topic = self._attachment.topic(name)
         check_dead_letter_topic(topic)
         if topic is source.topic:
@@ -53,7 +58,12 @@ class DeadLetterPlaces:
             await self._shards.catch_up()
         if not topic.own_partitions:
             raise InvalidRequest("dead letters", f"{name} has no partition on shard {source.shard}")
-        return topic.own_partitions[source.name.partition % len(topic.own_partitions)]
+        # A letter that a running move would separate from its job would stop that move.
+        moving_ids = state.moves.moving_ids
+        is_moving = source.partition_id in moving_ids
+        own = topic.own_partitions
+        places = [each for each in own if (each.partition_id in moving_ids) == is_moving] or own
+        return places[source.name.partition % len(places)]
 
     async def _add_partition(self, origin: Origin, name: str) -> None:
         async with self._adding:

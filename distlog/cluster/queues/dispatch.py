@@ -22,7 +22,7 @@ from distlog.records.kafka import KafkaRecord
 from distlog.records.partitions import TopicPartition
 from distlog.state.queues.rows import Row, Status, are_delayed, are_folded
 from distlog.state.queues.settings import QueueSettings
-from distlog.state.queues.table import Position
+from distlog.state.queues.table import Position, QueueTable
 from distlog.state.topics import Partition
 
 # The last header of a dead letter that was sent back.
@@ -218,6 +218,10 @@ class Dispatcher:
         self.is_reading = False
         # The delayed records from here on were found beyond the limit of the queue (folding.py).
         self.surplus_from: int | None = None
+
+    def is_current(self, queues: QueueTable) -> bool:
+        """Return False once a reset, a deletion or a move has taken the position away."""
+        return queues.position(self.queue, self.partition.partition_id) is self.position
 
     def schedule(self, due_ms: int, first: int, end: int) -> None:
         """Look at the range [first, end) again at `due_ms`."""

@@ -13,7 +13,7 @@ the caller's rights for it.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby
 
@@ -22,7 +22,7 @@ from distlog.cluster.queues.coordinator import QueueCoordinator
 from distlog.cluster.queues.dispatch import ONLY_FOR
 from distlog.cluster.queues.record_cache import Chunk
 from distlog.cluster.queues.settling import DEAD_LETTER_HEADER, own_headers
-from distlog.cluster.queues.visits import VISIT_TIMEOUT_S, visit_all
+from distlog.cluster.queues.visits import VISIT_TIMEOUT_S, steady_owners, visit_all
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.cluster.shards.links import Method, Origin
@@ -33,6 +33,7 @@ from distlog.records.kafka import KafkaRecord
 from distlog.records.kafka.encoding import encode_batch, encode_fields, encode_placed
 from distlog.state.commands import RedriveDeadLetters
 from distlog.state.metadata.queue_metadata import shards_of, topics_of
+from distlog.state.moves.queue_cutover import check_complete, check_stayed
 from distlog.state.queues.settings import COPIES_RECORDS
 from distlog.state.topics import Partition
 
@@ -120,7 +121,8 @@ class Redrive:
         foreign = self._attachment.state.topic_table.foreign
         later = {each: end for each, end in ends.items() if each in foreign}
         if len(later) < len(ends):
-            step = await self._step_here(name, ends, rights, skips)
+            own = {each: end for each, end in ends.items() if each not in later}
+            step = await self._step_here(name, own, rights, skips)
         else:
             source = foreign[min(later)]
             rights.consume(source.name.topic)
@@ -135,12 +137,15 @@ class Redrive:
         ends = self._own_ends(name)
         topics = topics_of(self._attachment.state, self._coordinator.queue(name).stored)
         requests = dict.fromkeys(data_shards_in(shards_of(topics)), name)
-        for each in await visit_all(self._shards.links, FIND_ENDS, requests):
-            ends |= each
+        with steady_owners(self._attachment.state):
+            for each in await visit_all(self._shards.links, FIND_ENDS, requests):
+                ends |= each
         return ends
 
     def _own_ends(self, name: str) -> dict[int, int]:
         ranges = self._coordinator.queue(name).stored.dead_letters
+        if refused := check_complete(self._attachment.state, name):
+            raise refused
         return {each: remaining.stop for each, remaining in ranges.items()}
 
     async def _step_at(self, shard: int, request: StepRequest, rights: Rights) -> RedriveStep:
@@ -172,6 +177,7 @@ class Redrive:
         self, name: str, ends: Mapping[int, int], rights: Rights, skips: bool
     ) -> RedriveStep:
         ranges = self._coordinator.queue(name).stored.dead_letters
+        self._require_here(ends)
         unreached_ends = {
             each: ends[each]
             for each, remaining in ranges.items()
@@ -194,12 +200,18 @@ class Redrive:
         else:
             # All these dead letters were trimmed.
             chunk = Chunk(remaining.start, source.start_offset, (), 0)
+        # After a seal during the read, the letters would seem unable to go back.
+        self._require_here([partition_id])
         letters, end = self._choose(name, source, chunk, min(end, chunk.end), step, skips)
         for topic in dict.fromkeys(target.name.topic for target, _ in letters):
             rights.produce(topic)
         commands = self._commands(name, partition_id, range(remaining.start, end), letters)
         step.sent_count = sum(await asyncio.gather(*map(self._execute, commands)))
         return step
+
+    def _require_here(self, partition_ids: Iterable[int]) -> None:
+        if refused := check_stayed(self._attachment.state, partition_ids):
+            raise refused
 
     async def _execute(self, command: RedriveDeadLetters) -> int:
         return int(await self._writes.execute(lambda: command))

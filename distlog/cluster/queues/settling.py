@@ -237,6 +237,9 @@ class Settling:
             async with self._room:
                 is_written = await self._write_dead_letter(dispatcher, settings, row, reason)
         except DistlogError as error:
+            replica = self._attachment.attached
+            if replica is not None and not dispatcher.is_current(replica.state_machine.queues):
+                raise
             self._dead_letter_failed(queue, settings, error)
             if len(self._reasons) < REASON_COUNT_MAX:
                 self._reasons[queue, dispatcher.partition.partition_id, row.first] = reason

@@ -26,9 +26,10 @@ from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.cluster.shards.owners import Owners
 from distlog.cluster.writes import Writes
-from distlog.errors import DistlogError
+from distlog.errors import DistlogError, WrongShard
 from distlog.state.commands import StartOnShards, StartQueue
 from distlog.state.metadata.queue_metadata import FROM_BEGINNING
+from distlog.state.moves.queue_cutover import check_change, moving
 from distlog.state.queues.settings import EARLIEST, LATEST, QueueSettings
 from distlog.state.queues.table import StoredQueue
 from distlog.state.shards.records import TopicStart
@@ -61,14 +62,18 @@ class Starts:
         check: CheckNewTopic,
     ) -> None:
         """Add a topic to a queue if this is shard 0, and store this shard's missing cursors."""
-        if topic.topic_id in queue.starts:
-            await self._fill(name, queue, topic, check)
-        elif self._attachment.state.shards.is_data_shard:
-            return
-        elif any(each.partition_id in queue.positions for each in topic.own_partitions):
-            await self._fill(name, queue, topic, check)
-        else:
-            await self._add(name, settings, topic, check)
+        try:
+            if topic.topic_id in queue.starts:
+                await self._fill(name, queue, topic, check)
+            elif self._attachment.state.shards.is_data_shard:
+                return
+            elif any(each.partition_id in queue.positions for each in topic.own_partitions):
+                await self._fill(name, queue, topic, check)
+            else:
+                await self._add(name, settings, topic, check)
+        except WrongShard as error:
+            # A partition has moved during the search for its cursor.
+            raise moving(error.shard, f"a partition of {topic.name}") from None
 
     async def complete(self, name: str) -> None:
         """Store the cursors that the metadata records of a queue have left to this shard."""
@@ -95,6 +100,9 @@ class Starts:
     async def _add(
         self, name: str, settings: QueueSettings, topic: Topic, check: CheckNewTopic
     ) -> None:
+        # A sealed partition would get no cursor.
+        if refused := check_change(self._attachment.state, name, [topic]):
+            raise refused
         start = self._start_in(topic, settings)
         foreign = {
             each.partition_id: each.name for each in topic.partitions if each.shard != CONTROLLER

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+import contextlib
+from collections.abc import Iterator, Mapping
 from typing import TypeVar
 
 from distlog.cluster.shards.links import Links, Method
 from distlog.errors import OutcomeUnknown, ShardUnavailable
+from distlog.state.moves.queue_cutover import moving
+from distlog.state.tables import State
 
 # Shorter than the servers' own time limits, so that the client learns which shard has failed.
 VISIT_TIMEOUT_S = 4.0
@@ -55,3 +58,19 @@ async def visit_all(
     finally:
         for task in tasks:
             task.cancel()
+
+
+@contextlib.contextmanager
+def steady_owners(state: State) -> Iterator[None]:
+    """Raise ShardUnavailable after the body if a partition has moved meanwhile.
+
+    The answers of the shards could have that partition twice, or not at all.
+    """
+    count = _move_count(state)
+    yield
+    if _move_count(state) != count:
+        raise moving(state.shards.number, "a partition")
+
+
+def _move_count(state: State) -> int:
+    return sum(each.epoch for each in state.ownership.rows.values())

@@ -165,6 +165,14 @@ class Wakeups:
         for dispatcher in self._feed_of:
             self.update(dispatcher)
 
+    def start_over(self) -> None:
+        """Wake all takes, and make them look for the partitions of their topics again."""
+        for feed in self.feeds.values():
+            feed.stamp = None
+        self.update_all()
+        for member in self._waiters:
+            self.wake(member)
+
     def classify(self, dispatcher: Dispatcher) -> bool:
         """Note whether a dispatcher has work, and return that.
 

@@ -13,12 +13,13 @@ from dataclasses import replace
 from distlog.cluster.queues.coordinator import QueueCoordinator
 from distlog.cluster.queues.dispatch import Member
 from distlog.cluster.queues.queue_admin import QueueAdmin, QueueView
-from distlog.cluster.queues.visits import visit_all
+from distlog.cluster.queues.visits import steady_owners, visit_all
 from distlog.cluster.reads.topic_reads import TopicReads
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.links import Method, Origin
 from distlog.cluster.shards.shards import Shards
 from distlog.errors import DistlogError, GroupNotFound, QueueNotFound
+from distlog.state.moves.queue_cutover import check_complete
 
 # One call describes queues with about this many partitions, and each queue counts as ten more.
 DESCRIBED_COUNT_MAX = 2000
@@ -67,23 +68,34 @@ class WholeQueues:
     async def describe_all(self, names: Sequence[str]) -> AsyncIterator[QueueView]:
         """Describe queues in order.  Those that are deleted meanwhile are left out."""
         for batch in self._batches(names):
-            requests: dict[int, list[str]] = {}
-            for name in batch:
-                for shard in self._admin.data_shards(name):
-                    requests.setdefault(shard, []).append(name)
-            responses = await visit_all(self._shards.links, DESCRIBE, requests)
-            parts: dict[str, dict[int, QueueView]] = {}
-            for shard, views in zip(requests, responses, strict=True):
-                for view in views:
-                    parts.setdefault(view.name, {})[shard] = view
-            for name in batch:
-                try:
-                    whole = self._admin.describe(name)
-                except GroupNotFound:
-                    continue
-                for shard, part in parts.get(name, {}).items():
-                    whole = _joined(whole, part, shard)
-                yield whole
+            with steady_owners(self._attachment.state):
+                parts = await self._foreign_parts(batch)
+                for name in batch:
+                    try:
+                        whole = self._own_part(name)
+                    except GroupNotFound:
+                        continue
+                    for shard, part in parts.get(name, {}).items():
+                        whole = _joined(whole, part, shard)
+                    yield whole
+
+    async def _foreign_parts(self, names: Sequence[str]) -> dict[str, dict[int, QueueView]]:
+        """Return the parts that data shards have, by queue and shard."""
+        requests: dict[int, list[str]] = {}
+        for name in names:
+            for shard in self._admin.data_shards(name):
+                requests.setdefault(shard, []).append(name)
+        responses = await visit_all(self._shards.links, DESCRIBE, requests)
+        parts: dict[str, dict[int, QueueView]] = {}
+        for shard, views in zip(requests, responses, strict=True):
+            for view in views:
+                parts.setdefault(view.name, {})[shard] = view
+        return parts
+
+    def _own_part(self, name: str) -> QueueView:
+        if refused := check_complete(self._attachment.state, name):
+            raise refused
+        return self._admin.describe(name)
 
     def _batches(self, names: Sequence[str]) -> Iterator[list[str]]:
         batch = []
@@ -107,7 +119,7 @@ class WholeQueues:
                 await self._coordinator.starts.complete(name)
                 if len(names) == 1:
                     await self._find_delays(name)
-                views.append(self._admin.describe(name))
+                views.append(self._own_part(name))
             await asyncio.sleep(0)
         return views
 

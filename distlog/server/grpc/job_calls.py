@@ -15,6 +15,7 @@ from typing import Any
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER, data_shards_in
+from distlog.cluster.queues.changes import CheckNewTopic
 from distlog.cluster.queues.coordinator import Action
 from distlog.cluster.queues.visits import VISIT_TIMEOUT_S, visit, visit_all
 from distlog.cluster.replicated_log import ReplicatedLog
@@ -47,7 +48,8 @@ JOB_COUNT_MAX = 100
 WAIT_MAX_MS = 10_000
 # How long a take waits for the shard whose turn it is, before it asks all shards.
 TURN_TIMEOUT_S = 0.25
-# A shard goes on waiting after another shard has found a job, so it waits only this long at a time.
+# A shard goes on waiting after another shard has found a job, or has got its partitions.
+# So it waits only this long at a time.
 WAIT_SLICE_S = 1.0
 
 
@@ -95,10 +97,8 @@ class JobCalls:
         taking = Taking(request.group, topic, subject, request.count_max, wait_s)
         check = partial(check_new_topic, access)
         async with read_deadline(wait_s + self._limits.read_timeout_s):
-            shards = self._log.reads.shards(topic)
-            if data_shards_in(shards):
-                await queues.start(request.group, [topic], check)
-                response = await self._take_from_any(shards, taking)
+            if self._log.shards.is_sharded:
+                response = await self._take_from_owners(taking, check)
             else:
                 response = await self._locks.take(taking, check)
         response.lock_ms = settings.lock_ms
@@ -108,22 +108,38 @@ class JobCalls:
             await self._hold_room(taking, response, context)
         return response
 
-    async def _take_from_any(
-        self, shards: Sequence[int], taking: Taking
+    async def _take_from_owners(
+        self, taking: Taking, check: CheckNewTopic
     ) -> log_pb2.TakeJobsResponse:
-        deadline_s = self._log.clock.monotonic() + taking.wait_s
-        at_once = replace(taking, wait_s=0.0)
-        while (shard := await self._shard_with_job(shards, at_once, deadline_s)) is not None:
-            encoded = await self._log.links.call(shard, TAKE, at_once, VISIT_TIMEOUT_S)
-            response: log_pb2.TakeJobsResponse = log_pb2.TakeJobsResponse.FromString(encoded)
-            if response.receipts or self._log.clock.monotonic() >= deadline_s:
+        """Take jobs of a topic whose partitions may move during the wait."""
+        left_s = taking.wait_s
+        deadline_s = self._log.clock.monotonic() + left_s
+        while True:
+            shards = self._log.reads.shards(taking.topic)
+            if data_shards_in(shards):
+                await self._log.queues.start(taking.queue, [taking.topic], check)
+                response = await self._take_from_any(shards, taking, deadline_s)
+            else:
+                brief = replace(taking, wait_s=min(left_s, WAIT_SLICE_S))
+                response = await self._locks.take(brief, check)
+            left_s = deadline_s - self._log.clock.monotonic()
+            if response.receipts or left_s <= 0:
                 return response
-        return log_pb2.TakeJobsResponse()
+
+    async def _take_from_any(
+        self, shards: Sequence[int], taking: Taking, deadline_s: float
+    ) -> log_pb2.TakeJobsResponse:
+        at_once = replace(taking, wait_s=0.0)
+        response = log_pb2.TakeJobsResponse()
+        if (shard := await self._shard_with_job(shards, at_once, deadline_s)) is not None:
+            encoded = await self._log.links.call(shard, TAKE, at_once, VISIT_TIMEOUT_S)
+            response.ParseFromString(encoded)
+        return response
 
     async def _shard_with_job(
         self, shards: Sequence[int], taking: Taking, deadline_s: float
     ) -> int | None:
-        """Return a shard that has a job; None at the deadline.
+        """Return a shard that has a job; None at the deadline, or after a move.
 
         Raises ShardUnavailable if none of the shards answers.
         """
@@ -153,10 +169,11 @@ class JobCalls:
         return None
 
     async def _await_job(self, shard: int, taking: Taking, deadline_s: float) -> int | None:
-        """Return the shard once it has a job; None at the deadline."""
+        """Return the shard once it has a job; None at the deadline, or after a move."""
+        shards = self._log.reads.shards(taking.topic)
         while not await visit(self._log.links, shard, HAS_JOB, taking, awaits_election=True):
             left_s = deadline_s - self._log.clock.monotonic()
-            if left_s <= 0:
+            if left_s <= 0 or self._log.reads.shards(taking.topic) != shards:
                 return None
             taking = replace(taking, wait_s=min(left_s, WAIT_SLICE_S))
         return shard

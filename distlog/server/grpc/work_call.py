@@ -7,7 +7,7 @@ A member outlives its broken stream by `LINGER_S`.  The member's next stream nam
 worker has received, and the node returns its other locked jobs to the queue.
 
 A worker joins at shard 0, whose confirmations name the shards of its topics.  The worker keeps
-another stream to each data shard among them.
+another stream to each data shard among them.  After a move, shard 0 names the shards at once.
 """
 
 from __future__ import annotations
@@ -227,6 +227,7 @@ class WorkCall:
             if not first.leaves:
                 self._tasks.append(asyncio.create_task(self._read()))
                 self._tasks.append(asyncio.create_task(self._deliver(first.join.reports_empty)))
+                self._tasks.append(asyncio.create_task(self._follow_moves()))
             done, _ = await asyncio.wait(self._tasks, return_when=asyncio.FIRST_COMPLETED)
             if self._calls.get(member) is not self:
                 raise GroupMemberUnknown(member.queue, member.member_id)
@@ -238,6 +239,18 @@ class WorkCall:
                 del self._calls[member]
                 queues.linger(member, LINGER_S)
             await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    async def _follow_moves(self) -> None:
+        """Keep the shards of the topics up to date, because an idle worker rarely renews."""
+        while True:
+            await self._log.queues.moved.wait()
+            if not (self._shards or self._log.shards.is_sharded):
+                continue
+            old_shards = self._shards
+            self._find_shards(self._member.topics)
+            self._member.isolation.is_spread = len(self._shards) > 1
+            if self._shards != old_shards and self._log.shards.is_controller:
+                await self._write(log_pb2.WorkResponse(shards=self._shards))
 
     def _resume(self, held: Sequence[tuple[int, int]], first: log_pb2.WorkRequest) -> None:
         """Lock the jobs of the worker's earlier streams, and note those that it has lost."""

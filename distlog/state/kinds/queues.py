@@ -23,7 +23,9 @@ from distlog.state.kinds.appends import Append, apply_append, check_append
 from distlog.state.kinds.kind import Codec
 from distlog.state.levels import Need
 from distlog.state.metadata import queue_metadata
+from distlog.state.moves.queue_cutover import check_change, check_stayed, moving
 from distlog.state.queues.rows import ROW, Row, Status, decode_rows
+from distlog.state.queues.settings import DEAD_LETTER_TOPIC
 from distlog.state.queues.table import (
     POSITION_COUNT_MAX,
     QUEUE_COUNT_MAX,
@@ -82,7 +84,7 @@ CONFIGURE = Codec[ConfigureQueue](
 
 def check_configure(state: State, command: ConfigureQueue) -> DistlogError | None:
     if command.queue in state.queues.by_name:
-        return None
+        return _check_dead_letter_topic(state, command)
     if not is_group_name(command.queue):
         return InvalidRequest(
             "group", "the name must be 1 to 255 bytes of UTF-8 without control characters"
@@ -92,6 +94,15 @@ def check_configure(state: State, command: ConfigureQueue) -> DistlogError | Non
     if len(state.queues.by_name) >= QUEUE_COUNT_MAX:
         return Overloaded("the table of queues", QUEUE_COUNT_MAX)
     return None
+
+
+def _check_dead_letter_topic(state: State, command: ConfigureQueue) -> DistlogError | None:
+    queue = state.queues.by_name[command.queue]
+    name = dict(command.configs).get(DEAD_LETTER_TOPIC)
+    if not name or name == queue.configs.get(DEAD_LETTER_TOPIC):
+        return None
+    topics = [*queue_metadata.topics_of(state, queue), state.topic_by_name(name)]
+    return check_change(state, command.queue, topics)
 
 
 def apply_configure(state: State, command: ConfigureQueue) -> None:
@@ -159,7 +170,7 @@ def check_start(state: State, command: StartQueue) -> DistlogError | None:
     positions = queue.positions
     for partition_id, cursor in command.cursors:
         if (partition := state.partition_by_id(partition_id)) is None:
-            return state.not_found(partition_id)
+            return check_stayed(state, [partition_id]) or state.not_found(partition_id)
         if state.shards.is_data_shard and partition.topic.topic_id not in queue.starts:
             # Only shard 0 adds a topic to a queue.  It has removed this topic meanwhile.
             return GroupNotFound(command.queue)
@@ -168,6 +179,9 @@ def check_start(state: State, command: StartQueue) -> DistlogError | None:
     added = [partition_id for partition_id, _ in command.cursors if partition_id not in positions]
     if state.queues.position_count + len(added) > POSITION_COUNT_MAX:
         return Overloaded("the partitions of all queues", POSITION_COUNT_MAX)
+    topics = [state.topic_table.partitions[each].topic for each, _ in command.cursors]
+    if command.is_reset or any(each.topic_id not in queue.starts for each in topics):
+        return check_change(state, command.queue, topics)
     return None
 
 
@@ -176,6 +190,13 @@ def apply_start(state: State, command: StartQueue) -> None:
     queue_metadata.announce_topics(state, command.queue, topics)
     queue = state.queues.by_name[command.queue]
     queue_metadata.put_cursors(state, queue, command.cursors, is_reset=command.is_reset)
+
+
+def check_delete(state: State, command: DeleteQueue) -> DistlogError | None:
+    if refused := check_exists(state, command):
+        return refused
+    topics = queue_metadata.topics_of(state, state.queues.by_name[command.queue])
+    return check_change(state, command.queue, topics)
 
 
 def apply_delete(state: State, command: DeleteQueue) -> None:
@@ -243,7 +264,8 @@ def check_on_shards(state: State, command: StartOnShards) -> DistlogError | None
             added_count += topic.partition_count
     if added_count and _position_count(state) + added_count > POSITION_COUNT_MAX:
         return Overloaded("the partitions of all queues", POSITION_COUNT_MAX)
-    return None
+    topics = [state.topic_by_id(topic_id) for topic_id, _ in command.topics]
+    return check_change(state, command.queue, topics)
 
 
 def _position_count(state: State) -> int:
@@ -348,9 +370,13 @@ def _check_position(
     state: State, command: SettleRecords | WriteDeadLetter | FoldRecords, end: int
 ) -> DistlogError | None:
     if (partition := state.partition_by_id(command.partition_id)) is None:
-        return state.not_found(command.partition_id)
+        return check_stayed(state, [command.partition_id]) or state.not_found(command.partition_id)
     position = state.queues.position(command.queue, command.partition_id)
     if position is None or position.version != command.version:
+        move = state.moves.last
+        if position is not None and move is not None and command.partition_id in move.partition_ids:
+            # A failed cutover also gives the position a new version.  That must not end a worker.
+            return moving(partition.shard, f"a partition of {partition.topic.name}")
         return InvalidRequest("group", "the queue was reset or deleted meanwhile")
     if end > partition.log.next_offset:
         return InvalidRequest("offset", f"{end - 1} is beyond the end of the partition")
@@ -484,6 +510,8 @@ REDRIVE = Codec(_encode_redrive, _decode_redrive)
 def check_redrive(state: State, command: RedriveDeadLetters) -> DistlogError | None:
     if missing := check_exists(state, command):
         return missing
+    if moved := check_stayed(state, [command.partition_id, command.target_id]):
+        return moved
     if command.block is None:
         return None
     if state.queues.position(command.queue, command.target_id) is None:

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.queues.queue_admin import PartitionView
 from distlog.cluster.reads.status import PartitionDescription
-from distlog.errors import DistlogError, OffsetOutOfRange
+from distlog.errors import DistlogError, OffsetOutOfRange, ShardUnavailable
 from distlog.records.partitions import TopicPartition
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import write_deadline
@@ -177,6 +177,9 @@ def _check(
         extent = foreign.get(partition) or context.log.reads.extent(partition)
         if not 0 <= offset <= extent.high_watermark:
             raise OffsetOutOfRange(offset, extent.start_offset, extent.high_watermark)
+    except ShardUnavailable:
+        # The partition is moving.  Clients repeat only a request that fails as a whole.
+        raise
     except DistlogError as error:
         return code_of(error), str(error)
     return Code.NONE, None
