@@ -27,6 +27,8 @@ PARTICIPANTS_LEVEL = 5
 SEALING_LEVEL = 5
 # A cluster with data shards rises to this level as soon as all its nodes support it.
 FENCING_LEVEL = 7
+# From this level on, admitting a producer again in its epoch counts as a use of its id.
+KEEP_ALIVE_LEVEL = 7
 
 
 class Need(NamedTuple):

@@ -39,6 +39,8 @@ EPOCH_MAX = (1 << 32) - 1
 EPOCH_JUMP = 1 << 20
 # Opening a producer drops at most this many expired producers, so that no entry costs milliseconds.
 EXPIRED_AT_ONCE_COUNT = 16
+# A move carries the epochs of at most this many producers that have not written to its partitions.
+FENCE_COUNT_MAX = 10_000
 
 # A row: head {producer_id, last_used_ms, epoch, partition_count}, the partition ids, then a window
 # for each partition.
@@ -251,6 +253,12 @@ class ProducerTable:
         if len(self._rows) > self._limits.producer_count_max:
             self._drop_oldest()
 
+    def keep_alive(self, producer_id: int) -> None:
+        """Count a known producer as used now."""
+        row = bytearray(self._rows.pop(producer_id))
+        LAST_USED.pack_into(row, LAST_USED_POSITION, self.now_ms)
+        self._rows[producer_id] = bytes(row)
+
     def fence_all(self, salt: int) -> None:
         """Fence every producer, even in epochs that were given out after a restored backup.
 
@@ -312,6 +320,15 @@ class ProducerTable:
             self._rows[producer_id] = _row(producer_id, last_used_ms, epoch, windows)
         return taken
 
+    def fences(self) -> list[bytes]:
+        """Return a row without windows for each of the newest producers that fence older epochs.
+
+        The new owner of a partition would otherwise admit the fenced instance of such a producer.
+        """
+        heads = map(HEAD.unpack_from, reversed(self._rows.values()))
+        rows = (_row(each, used_ms, epoch, {}) for each, used_ms, epoch, _ in heads if epoch)
+        return list(islice(rows, FENCE_COUNT_MAX))
+
     def has_room_for(self, rows: Sequence[bytes]) -> bool:
         """Tell whether `add_windows` would drop no producer that may still retry."""
         since_ms = self.now_ms - KAFKA_LIMITS.retry_ms_max
@@ -326,7 +343,7 @@ class ProducerTable:
         return fits_windows and len(producer_ids) <= self._limits.producer_count_max
 
     def add_windows(self, rows: Sequence[bytes]) -> None:
-        """Add rows of `take_windows`.  Of a producer's two epochs, the higher one wins."""
+        """Add rows of `take_windows` and `fences`.  Of a producer's two epochs, the higher wins."""
         by_producer: dict[int, list[bytes]] = {}
         for row in rows:
             by_producer.setdefault(U64.unpack_from(row)[0], []).append(row)
@@ -348,8 +365,9 @@ class ProducerTable:
 
 
 def is_window_row(row: bytes) -> bool:
-    """Tell whether bytes have the form of a row of `take_windows`."""
-    return len(row) == HEAD.size + U64.size + WINDOW.size == row_size(row, 0)
+    """Tell whether bytes have the form of a row of `take_windows` or `fences`."""
+    sizes = HEAD.size, HEAD.size + U64.size + WINDOW.size
+    return len(row) in sizes and len(row) == row_size(row, 0)
 
 
 def _last_used_ms(row: bytes) -> int:

@@ -39,6 +39,7 @@ from distlog.state.kinds.kind import Codec
 from distlog.state.levels import (
     ATOMIC_WRITES,
     KAFKA_PRODUCERS,
+    KEEP_ALIVE_LEVEL,
     NOTHING_NEW,
     PARTICIPANTS,
     SHARDING,
@@ -482,6 +483,8 @@ def apply_open(state: State, command: OpenProducer) -> ProducerOpened:
         return ProducerOpened(command.producer_id, epoch=0)
     if command.epoch is not None:
         state.producers.admit(command.producer_id, command.epoch)
+        if state.level >= KEEP_ALIVE_LEVEL:
+            state.producers.keep_alive(command.producer_id)
         return ProducerOpened(command.producer_id, command.epoch)
     new_id = (state.last_applied_index << 16) | state.command_number
     return ProducerOpened(*state.producers.open(command.producer_id, new_id))

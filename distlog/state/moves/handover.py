@@ -31,6 +31,8 @@ def park(
         return []
     names = {each.partition_id: each.name for each in partitions}
     windows = state.producers.take_windows(names.keys())
+    # The partitions are served together, so one of them carries the fences for all.
+    windows.setdefault(partitions[0].partition_id, []).extend(state.producers.fences())
     kafka_windows = state.kafka_producers.take_windows(names)
     positions = defaultdict(list)
     dead_letters = defaultdict(list)

@@ -30,7 +30,7 @@ class Handover(Stored, frozen=True):
     uncleaned_offset: Count
     next_offset: Count
     tombstones: Tombstones
-    # Rows as in a checkpoint.  Each row of a native producer has only this partition's window.
+    # Rows as in a checkpoint.  A row of a native producer has this partition's window, or none.
     windows: tuple[bytes, ...]
     kafka_windows: tuple[bytes, ...]
     aborted: tuple[bytes, ...]
