@@ -96,6 +96,7 @@ from distlog.client.transport.attempts import (
 from distlog.client.transport.placement import (
     TopicPart,
     at_partition,
+    check_owner,
     describe_partition,
     placement_of,
 )
@@ -488,6 +489,7 @@ class AdminMethods:
                 shard,
                 lambda node, timeout_s: node.cluster.TrimTopic(request, timeout=timeout_s),
                 deadline,
+                check_owner=partial(check_owner, [(topic, partition)], deadline),
             )
 
         response = await at_partition(self._routing, topic, partition, deadline, trim)
