@@ -835,6 +835,20 @@ tests:
             exp_annotations:
               summary: "the metadata log of shard 1 is full"
               runbook: docs/operate/alerts.md#distlogshardlistfull
+  - name: MoveStuck
+    interval: 1m
+    input_series:
+      - {series: 'distlog_move_stuck{job="distlog", instance="n1"}', values: '0 1x10'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: DistlogMoveStuck
+      - eval_time: 4m
+        alertname: DistlogMoveStuck
+        exp_alerts:
+          - exp_labels: {severity: warning, job: distlog}
+            exp_annotations:
+              summary: "a move of partitions does not advance"
+              runbook: docs/operate/alerts.md#distlogmovestuck
   - name: shard 0 was recovered
     interval: 1m
     input_series:

@@ -340,3 +340,12 @@ groups:
         annotations:
           summary: "the metadata log of shard {{ $labels.shard }} is full"
           runbook: docs/operate/alerts.md#distlogshardlistfull
+      - alert: DistlogMoveStuck
+        expr: >-
+          max by (job, namespace, release) (distlog_move_stuck) == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "a move of partitions does not advance"
+          runbook: docs/operate/alerts.md#distlogmovestuck

@@ -28,7 +28,7 @@ class MovedTopic:
     Attributes:
         name: The topic's name.
         partitions: The numbers of the partitions.
-        size: Their bytes on the source.  Only a plan has this figure; otherwise it is 0.
+        size: Their bytes on the source.  It is 0 except in the plan of a new move.
     """
 
     name: str

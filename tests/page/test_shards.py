@@ -67,6 +67,26 @@ async def test_data_shard_links_to_the_console_of_all_shards(make_cluster):
         await shows(page, "0 B/s")
 
 
+async def test_console_shows_a_drain(make_cluster):
+    cluster = make_cluster(["n1"])
+    cluster.add_shard()
+    cluster.serve_console()
+    cluster.start()
+    await cluster.all_ready()
+    async with Client(cluster["n1"].address) as client, console(cluster["n1"].console_url) as page:
+        await client.create_topic("clicks", shards=1)
+        for _ in range(32):
+            await client.produce("clicks", bytes(500_000))
+        plan = await client.drain_shard(1, rate_max=100_000)
+        await page.goto("/shards")
+        await shows(page, "draining")
+        await shows(page, "Move from shard 1 to shard 0")
+        progress = page.get_by_role("progressbar", name="Copied")
+        await expect(progress).to_be_visible()
+        await client.cancel_move(plan.move_id)
+        await expect(progress).to_have_count(0)
+
+
 async def test_console_outlasts_a_shard(make_cluster):
     cluster = make_cluster(["n1"])
     second = cluster.add_shard()

@@ -1,7 +1,7 @@
 """Find what is wrong with a running cluster, and print the remedies.
 
 Checks the nodes, their addresses, clocks, disks, certificates and versions, the number of voters,
-and stuck groups and transactions, in all shards.
+stuck groups and transactions, and moves of partitions, in all shards.
 Exit code: 0 no findings, 3 only warnings, 4 errors, 1 no node answered or the login was refused.
 """
 
@@ -159,19 +159,23 @@ async def examine_nodes(routing: Routing, first: list[str]) -> list[Finding]:
 
 
 async def examine_metadata(routing: Routing, leader_address: str | None) -> list[Finding]:
-    """Ask the leader of shard 0 whether the shards apply its metadata."""
+    """Ask the leader of shard 0 whether the shards apply its metadata, and about moves."""
     from grpc.aio import AioRpcError
 
     from distlog.api.log.v1 import log_pb2
-    from distlog.server.common.findings import examine_shards
+    from distlog.server.common.findings import examine_move, examine_shards
 
+    found = []
     if leader_address:
-        # A released node lacks the call, and other findings report a leader that fails.
+        # A released node lacks the calls, and other findings report a leader that fails.
         with contextlib.suppress(AioRpcError):
             cluster = routing.node(leader_address).cluster
             response = await cluster.ListShards(log_pb2.ListShardsRequest(), timeout=TIMEOUT_S)
-            return examine_shards(response.shards)
-    return []
+            found += examine_shards(response.shards)
+            if len(response.shards) > 1:
+                move = await cluster.DescribeMove(log_pb2.DescribeMoveRequest(), timeout=TIMEOUT_S)
+                found += examine_move(move)
+    return found
 
 
 async def groups_and_queues(

@@ -202,7 +202,7 @@ class MoveCommand:
             if status.phase == "waiting":
                 return f"the move waits for you: {status.problem}. {WAITING_REMEDY}"
             if status.phase == "cancelled":
-                return f"the move was cancelled: {status.problem}"
+                return f"the move has ended early, because {status.problem}"
             self._say(f"moved {_partition_count_text(plan)} to shard {plan.target}")
             if not plan.later_sources:
                 break
@@ -308,18 +308,22 @@ def _copied_size(status: MoveStatus) -> int:
 
 def _plan_text(plan: MovePlan) -> str:
     lines = ["nothing to move"]
-    if plan.topics:
+    route = f"from shard {plan.source} to shard {plan.target}"
+    if plan.move_id:
+        lines = [f"the move of {_partition_count_text(plan)} {route} has already begun"]
+    elif plan.topics:
         total = size_text(sum(each.size for each in plan.topics))
         rows = [
             (each.name, _ranges_text(each.partitions), size_text(each.size)) for each in plan.topics
         ]
         lines = [
-            f"{'running' if plan.move_id else 'plan'}: move {_partition_count_text(plan)} "
-            f"({total}) from shard {plan.source} to shard {plan.target}",
+            f"plan: move {_partition_count_text(plan)} ({total}) {route}",
             table(("TOPIC", "PARTITIONS", "SIZE"), rows),
         ]
     lines += [f"warning: {printable(each)}" for each in plan.warnings]
-    lines += [f"{name} cannot move: {printable(why)}" for name, why in plan.unmovable.items()]
+    lines += [
+        f"{name} cannot move, because {printable(why)}" for name, why in plan.unmovable.items()
+    ]
     lines += [f"then: the partitions on shard {each}" for each in plan.later_sources]
     return "\n".join(lines)
 
@@ -341,6 +345,9 @@ async def undo_drain(client: Client, namespace: argparse.Namespace) -> ActionRes
     """Run `shard drain --undo`."""
     if namespace.dry_run:
         raise ConfigurationInvalid("--undo and --dry-run", "exclude each other")
+    if all(each.number != namespace.number for each in await client.list_shards()):
+        problem = f"there is no shard {namespace.number}: see `distlog shard list`"
+        raise InvalidRequest("shard", problem)
     await client.undrain_shard(namespace.number)
     text = f"shard {namespace.number} gets new partitions again"
     status = await client.describe_move()

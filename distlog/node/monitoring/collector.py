@@ -608,6 +608,16 @@ def _shards(samples: MetricSamples, log: ReplicatedLog, replica: Replica) -> Non
         samples.put("shard_orders_behind", report.metadata_lag, str(number))
         samples.put("shard_rights_behind", report.lacks_rights, str(number))
         samples.put("shard_list_full", report.is_log_full, str(number))
+    if shards.is_controller and log.is_leader:
+        _move(samples, log)
+
+
+def _move(samples: MetricSamples, log: ReplicatedLog) -> None:
+    status = log.moves.status()
+    running = status if status and status.move.is_running else None
+    samples.put("move_running", running is not None)
+    samples.put("move_stuck", running is not None and running.is_stuck)
+    samples.put("move_remaining_bytes", running.remaining_size if running else 0)
 
 
 def _clock(samples: MetricSamples, node: Node) -> None:

@@ -697,6 +697,12 @@ CHAPTERS = (
                 "the cluster metadata.",
                 "shard",
             ),
+            _gauge("move_running", "Whether a move of partitions has begun, and has not ended."),
+            _gauge(
+                "move_stuck",
+                "Whether a move waits for the operator, or has not advanced for a minute.",
+            ),
+            _gauge("move_remaining_bytes", "Bytes that the running move has yet to copy."),
         ),
     ),
     MetricGroup(

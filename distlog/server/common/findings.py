@@ -18,7 +18,7 @@ import msgspec
 from distlog.api.log.v1 import log_pb2
 from distlog.base.addresses import host_and_port, is_loopback
 from distlog.base.disk import SYNC_WAIT_MAX_S
-from distlog.base.display import count_text, duration_text
+from distlog.base.display import count_text, duration_text, names_text
 from distlog.base.flags import differing_flags
 from distlog.base.runtime import Network
 from distlog.errors.shortages import DELETE_RECORDS, shortage_of
@@ -227,6 +227,30 @@ def examine_shards(shards: Sequence[log_pb2.ShardSummary]) -> list[Finding]:
             problem = f"Shard {shard.number} differs from shard 0 in {flags}."
             found.append(Finding("shard", "warning", subject, problem, START_ALIKE))
     return found
+
+
+def examine_move(response: log_pb2.DescribeMoveResponse) -> list[Finding]:
+    """Return a finding if a move runs.  A stuck cutover is an error: its partitions are offline."""
+    move = running_move(response)
+    if move is None:
+        return []
+    names = names_text([each.name for each in move.topics])
+    title = f"The move of {names} from shard {move.source} to shard {move.target}"
+    if not move.is_stuck:
+        remedy = "Keep the shards running until it is done: see `distlog shard moves`."
+        return [Finding("move", "warning", "", f"{title} is {move.phase}.", remedy)]
+    problem = f"{title} is stuck: {move.problem or 'it does not advance'}."
+    if move.phase in ("sealed", "committed"):
+        remedy = "Its partitions may be unavailable. Bring back the source and the target."
+        return [Finding("move", "error", "", problem, remedy)]
+    then = "run `distlog shard moves --resume`" if move.phase == "waiting" else "the move goes on"
+    remedy = f"Remove the obstacle, and {then}. To give up: `distlog shard moves --cancel`."
+    return [Finding("move", "warning", "", problem, remedy)]
+
+
+def running_move(response: log_pb2.DescribeMoveResponse) -> log_pb2.MoveStatus | None:
+    is_running = response.HasField("move") and response.move.phase not in ("done", "cancelled")
+    return response.move if is_running else None
 
 
 def _leader(survey: Survey) -> Iterator[Finding]:

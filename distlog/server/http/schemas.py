@@ -236,7 +236,7 @@ class Shard(Struct):
     """The state is ok, silent, stuck or unaccepted. The figures are the last reported ones.
 
     A full shard refuses records. The free size is that of the fullest voter. The rates count the
-    appends in a second.
+    appends in a second. A draining shard gets no new partitions.
     """
 
     number: int
@@ -251,10 +251,30 @@ class Shard(Struct):
     free_size: int | None
     byte_rate: int | None
     record_rate: float | None
+    is_draining: bool
+
+
+class Move(Struct):
+    """A running move of partitions. Its size is 0 while unknown, and a rate of 0 means no limit.
+
+    The phase is copying, quiescing, sealed, committed or waiting.
+    """
+
+    topics: list[str]
+    partition_count: int
+    source: int
+    target: int
+    phase: str
+    size: int
+    remaining_size: int
+    rate_max: int
+    problem: str
+    is_stuck: bool
 
 
 class Shards(Struct):
     shards: list[Shard]
+    moves: list[Move]
     findings: list[Finding]
 
 

@@ -3,7 +3,9 @@
 import { get } from "./api.js";
 import { h } from "./dom.js";
 import { count, short, size } from "./format.js";
-import { badge, heading, live, muted, stats, table, withCode } from "./parts.js";
+import { badge, heading, live, meter, muted, section, stats, table, withCode } from "./parts.js";
+
+const NAMED_TOPIC_COUNT_MAX = 5;
 
 /** @param {number[]} numbers */
 export const shardNames = (numbers) => `shard${numbers.length === 1 ? "" : "s"} ${numbers.join(", ")}`;
@@ -36,7 +38,7 @@ export function shardsView({ root, signal }) {
 }
 
 /** @param {import("./api.js").Got<"/v1/shards">} result */
-function drawShards({ shards, findings }) {
+function drawShards({ shards, moves, findings }) {
   return [
     ...findings.map(findingNotice),
     stats({
@@ -46,7 +48,8 @@ function drawShards({ shards, findings }) {
     }),
     ...table(shards, {
       Shard: (each) => h("strong", {}, String(each.number)),
-      State: (each) => badge(each.state, each.state === "ok" ? "good" : "error"),
+      State: (each) =>
+        h("span", {}, badge(each.state, each.state === "ok" ? "good" : "error"), each.is_draining && [" ", badge("draining", "warning")]),
       Leader: (each) => each.leader_id || muted("none"),
       Members: (each) => each.node_ids.join(", "),
       "#Partitions": (each) => count(each.partition_count),
@@ -59,5 +62,25 @@ function drawShards({ shards, findings }) {
     muted(
       "Shard 0 decides on topics, users and transactions, and sends its decisions to the others as metadata records. Figures are as last reported. Free space is that of a shard's fullest voter.",
     ),
+    ...moves.map(drawMove),
   ];
+}
+
+/** @param {import("./api.js").Got<"/v1/shards">["moves"][number]} move */
+function drawMove(move) {
+  const copied = Math.max(0, move.size - move.remaining_size);
+  const others = move.topics.length - NAMED_TOPIC_COUNT_MAX;
+  const names = move.topics.slice(0, NAMED_TOPIC_COUNT_MAX).join(", ") + (others > 0 ? ` and ${count(others)} more` : "");
+  return section(
+    `Move from shard ${move.source} to shard ${move.target}`,
+    ...table([move], {
+      Topics: () => names,
+      "#Partitions": () => count(move.partition_count),
+      Phase: () => badge(move.phase, move.is_stuck ? "error" : "good"),
+      Copied: () =>
+        move.size ? h("span", {}, meter(copied / move.size, "Copied"), ` ${size(copied)} of ${size(move.size)}`) : muted("unknown"),
+      "#Rate limit": () => (move.rate_max ? `${size(move.rate_max)}/s` : muted("none")),
+    }),
+    !!move.problem && muted(withCode(`Delayed: ${move.problem}.`)),
+  );
 }

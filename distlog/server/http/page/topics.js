@@ -100,7 +100,7 @@ function create(defaults, shards) {
       field(
         "Shards",
         h("input", { name: "shards", placeholder: "the default" }),
-        `Write all, or some of ${shards.join(",")}. Partitions never move.`,
+        `Write all, or some of ${shards.join(",")}. The command line can move partitions later.`,
       ),
     ...settingsFields(defaults),
   ];

@@ -27,8 +27,10 @@ from distlog.server.common.findings import (
     NodeAnswer,
     Survey,
     examine,
+    examine_move,
     examine_shard,
     examine_shards,
+    running_move,
     unreachable_addresses,
 )
 from distlog.server.grpc.rpc_operations import OPERATIONS
@@ -152,10 +154,18 @@ class ClusterRoutes:
                 free_size=each.free_size if each.HasField("free_size") else None,
                 byte_rate=each.byte_rate if each.HasField("byte_rate") else None,
                 record_rate=each.record_rate if each.HasField("record_rate") else None,
+                is_draining=each.is_draining,
             )
             for each in found.shards
         ]
-        return schemas.Shards(shards, examine_shards(found.shards))
+        described = log_pb2.DescribeMoveResponse()
+        if len(shards) > 1:
+            # An older leader lacks the call, and a fenced one refuses it.
+            with contextlib.suppress(DistlogError):
+                described = await self._gateway.call(call.caller, log_pb2.DescribeMoveRequest())
+        move = running_move(described)
+        findings = examine_shards(found.shards) + examine_move(described)
+        return schemas.Shards(shards, [_move(move)] if move else [], findings)
 
     async def list_findings(self, call: Call) -> schemas.Findings:
         """List what is wrong with the cluster, each with its remedy, as `distlog doctor` does."""
@@ -287,6 +297,21 @@ class ClusterRoutes:
 
 def _nodes(survey: Survey) -> list[schemas.Node]:
     return [_node(member, survey.answers.get(member.node_id)) for member in survey.members]
+
+
+def _move(move: log_pb2.MoveStatus) -> schemas.Move:
+    return schemas.Move(
+        topics=[each.name for each in move.topics],
+        partition_count=sum(len(each.partitions) for each in move.topics),
+        source=move.source,
+        target=move.target,
+        phase=move.phase,
+        size=move.size,
+        remaining_size=move.remaining_size,
+        rate_max=move.rate_max,
+        problem=move.problem,
+        is_stuck=move.is_stuck,
+    )
 
 
 def _node(member: log_pb2.MemberStatus, answer: NodeAnswer | None) -> schemas.Node:

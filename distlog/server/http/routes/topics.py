@@ -128,7 +128,8 @@ class TopicRoutes:
         """
         count = 0 if body.partition_count is UNSET else body.partition_count
         if body.shards and not count:
-            raise InvalidRequest("shards", "needs partition_count: existing partitions never move")
+            problem = "needs partition_count: use `distlog topic move` for existing partitions"
+            raise InvalidRequest("shards", problem)
         if fields := _fields_of(body.settings):
             if body.shards:
                 # One call must make both changes, and it places partitions by this setting.

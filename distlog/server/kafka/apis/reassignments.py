@@ -133,8 +133,8 @@ def _refusal_of(
         return KafkaRefusal(Code.INVALID_REPLICA_ASSIGNMENT, problem)
     if partition.replicas[0] not in brokers.ids or len(partition.replicas) > len(brokers.ids):
         problem = (
-            f"the partition never leaves shard {shard}: name one of {sorted(brokers.ids)} first, "
-            f"and at most {len(brokers.ids)} in all"
+            f"only `distlog topic move` takes the partition off shard {shard}: name one of "
+            f"{sorted(brokers.ids)} first, and at most {len(brokers.ids)} in all"
         )
         return KafkaRefusal(Code.INVALID_REPLICA_ASSIGNMENT, problem)
     # If the topic would list another number of replicas, a tool would wait for the change in vain.
