@@ -1,23 +1,27 @@
-"""Finds the topics that a move would separate from their jobs, or from their dead letters.
+"""Finds the topics that cannot move because of their queues.
 
 One command finishes a job and writes its dead letter, and one command sends that letter back.
-So both must stay on one shard.
+So a move must not separate jobs from their dead letters.
 
 The source applies these rules at the seal, so they are part of the replicated format.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Set
 
 from distlog.state.metadata.dead_letter_gaps import Gap, may_grow
 from distlog.state.metadata.queue_metadata import topics_of
+from distlog.state.queues.rows import ROW
 from distlog.state.queues.settings import DEAD_LETTER_TOPIC
 from distlog.state.tables import State
 from distlog.state.topics import Partition
 
 # A reason names at most this many topics.
 NAMED_COUNT_MAX = 10
+# All rows travel in one entry, which must stay below CLEANED_ENTRY_SIZE_MAX.
+CARRIED_ROW_COUNT_MAX = 1_500_000
 
 # Partitions that cannot move, and the reason.
 Refusal = tuple[list[Partition], str]
@@ -35,7 +39,7 @@ def queue_refusals(state: State, partition_ids: Set[int], target: int) -> dict[s
         for partitions, reason in (*separations, *gaps):
             for each in partitions:
                 reasons.setdefault(each.topic.name, reason)
-    return dict(sorted(reasons.items()))
+    return dict(sorted((reasons or _surplus(state, partition_ids)).items()))
 
 
 def _separations(state: State, name: str, moving_ids: Set[int]) -> Iterator[Refusal]:
@@ -79,6 +83,27 @@ def _gaps(state: State, name: str, moving_ids: Set[int], target: int) -> Iterato
             yield moving_jobs, f"{need} on shard {target}: also move {dead.name}, or {remedy}"
         elif not may_grow(dead):
             yield moving_jobs, f"{need} on shard {target}: {remedy}"
+
+
+def _surplus(state: State, moving_ids: Set[int]) -> dict[str, str]:
+    """Refuse the topics whose rows do not fit beside those of the topics before them."""
+    row_counts: Counter[str] = Counter()
+    for queue in state.queues.by_name.values():
+        for partition_id, position in queue.positions.items():
+            if partition_id in moving_ids:
+                topic = state.topic_table.partitions[partition_id].topic
+                row_counts[topic.name] += sum(map(len, position.rows.pages())) // ROW.size
+    reasons = {}
+    room = CARRIED_ROW_COUNT_MAX
+    for name, count in sorted(row_counts.items()):
+        if count <= room:
+            room -= count
+        else:
+            reasons[name] = (
+                f"one move carries at most {CARRIED_ROW_COUNT_MAX:,} delayed or retried jobs: "
+                "move fewer partitions at a time"
+            )
+    return reasons
 
 
 def _divide(
