@@ -113,6 +113,7 @@ fuzz: $(VENV)/installed-dev ## fuzz the parsers and the HTTP API (INPUTS=100000)
 torture: $(VENV)/installed-dev ## run the replication and system tests with ROUNDS=60 of kill -9 and a lag of MISSED_MIB=1536
 	python -m pytest tests/replication tests/system --full-counts --rounds $(ROUNDS) --missed-mib $(MISSED_MIB) --timeout 0
 	python -m pytest tests/system/shards/drills.py --timeout 0
+	python -m pytest tests/system/celery/move_drill.py --timeout 0
 
 crash-matrix: $(VENV)/installed-dev ## run the whole crash matrix: damage every byte, and crash at every disk operation
 	python -m pytest tests/crash tests/unit/storage/test_log_model.py tests/unit/storage/test_verified.py \

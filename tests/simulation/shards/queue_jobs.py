@@ -3,11 +3,15 @@
 import asyncio
 
 from distlog.records.kafka import records_of
-from distlog.state.configs import TopicConfigs
+from distlog.security.policy import Permission
+from distlog.state.configs import TAKES_DEAD_LETTERS, TopicConfigs
 from distlog.state.settings import TopicSettings
 from distlog.storage.segment_files import SegmentLimits
+from tests.simulation.consoles import Console, basic
+from tests.simulation.queues.jobs import CONFIGS
 from tests.support.compacted import kafka_block, keyed
 from tests.support.stories import led
+from tests.support.users import user_with
 
 LATEST = {"share.auto.offset.reset": "latest"}
 
@@ -19,6 +23,14 @@ async def create(shards, places, name="jobs", configs=()):
     await first.admin.create_topic(
         name, SegmentLimits(), partition_count=len(places), settings=settings, shards=places
     )
+    return first
+
+
+def set_clocks(shards):
+    """Make all wall clocks agree, so that due times are exact.  Return one of the clocks."""
+    first, *others = [each.clock for each in shards.machines.values()]
+    for clock in others:
+        clock.wall_start_ms = first.wall_start_ms
     return first
 
 
@@ -54,3 +66,32 @@ async def drain(client, topic="jobs", group="q", **options):
         worker = client.queue(topic, group=group, until_empty=True, **options)
         await worker.run(lambda job: values.append(job.value))
     return sorted(values)
+
+
+class Http:
+    """The routes of the queue.  alice may do everything, and bob may write nothing."""
+
+    async def start(self, shards, places):
+        first = await create(shards, places)
+        await create(shards, places, "dead", [(TAKES_DEAD_LETTERS, "true")])
+        await first.queue_admin.configure("q", CONFIGS)
+        rules = [Permission("alice", "*", "*"), Permission("bob", "group:q", "*")]
+        await first.policy.change([*rules, Permission("bob", "*", "consume")], ())
+        for name in ("alice", "bob"):
+            await first.users.set(user_with(name, "a password"))
+        self.console, *self._others = [Console(each, each.leader()) for each in shards]
+        await asyncio.sleep(1)
+        return self
+
+    async def post(self, route, user="alice", **body):
+        return await self.console.call("POST", f"/v1/queues/q/{route}", basic(user), body)
+
+    async def take(self, **body):
+        status, answer = await self.post("take", topic="jobs", limit=1, **body)
+        assert status == 200, answer
+        return answer["jobs"]
+
+    async def settle(self, jobs, action, user="alice"):
+        receipts = [each["receipt"] for each in jobs]
+        status, _ = await self.post("settle", user, receipts=receipts, action=action)
+        return status

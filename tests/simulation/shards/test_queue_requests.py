@@ -4,18 +4,14 @@ import asyncio
 
 import pytest
 
-from distlog.security.policy import Permission
 from distlog.server.kafka.wire.error_codes import Code
-from distlog.state.configs import TAKES_DEAD_LETTERS
 from tests.compat.kafka_parity.share_scenarios import ACCEPT
-from tests.simulation.consoles import Console, basic
-from tests.simulation.queues.jobs import CONFIGS
+from tests.simulation.consoles import basic
 from tests.simulation.queues.share_workers import Worker, node_of
 from tests.simulation.shards.python_clients import released_client
-from tests.simulation.shards.queue_jobs import create, put, state_of
+from tests.simulation.shards.queue_jobs import Http, create, put, state_of
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
-from tests.support.users import user_with
 
 
 @run_by(sharded, 2, node_count=1)
@@ -77,35 +73,6 @@ async def test_released_worker_must_upgrade(shards):
         with pytest.raises(Exception, match="upgrade it to distlog"):
             await anext(client.queue("jobs", group="other"))
     assert first.queue_admin.names() == ["q"]
-
-
-class Http:
-    """The routes of the queue.  alice may do everything, and bob may write nothing."""
-
-    async def start(self, shards, places):
-        first = await create(shards, places)
-        await create(shards, places, "dead", [(TAKES_DEAD_LETTERS, "true")])
-        await first.queue_admin.configure("q", CONFIGS)
-        rules = [Permission("alice", "*", "*"), Permission("bob", "group:q", "*")]
-        await first.policy.change([*rules, Permission("bob", "*", "consume")], ())
-        for name in ("alice", "bob"):
-            await first.users.set(user_with(name, "a password"))
-        self.console, *self._others = [Console(each, each.leader()) for each in shards]
-        await asyncio.sleep(1)
-        return self
-
-    async def post(self, route, user="alice", **body):
-        return await self.console.call("POST", f"/v1/queues/q/{route}", basic(user), body)
-
-    async def take(self, **body):
-        status, answer = await self.post("take", topic="jobs", limit=1, **body)
-        assert status == 200, answer
-        return answer["jobs"]
-
-    async def settle(self, jobs, action, user="alice"):
-        receipts = [each["receipt"] for each in jobs]
-        status, _ = await self.post("settle", user, receipts=receipts, action=action)
-        return status
 
 
 @run_by(sharded, 3, node_count=1)

@@ -12,6 +12,8 @@ from pathlib import Path
 from celery import Celery
 
 import distlog.celery  # noqa: F401
+from distlog import Client
+from distlog.client.admin import at_shard
 from tests.support.paths import ROOT
 from tests.support.process_cluster import until
 
@@ -70,6 +72,16 @@ class Project(contextlib.ExitStack):
         notes = self.directory / "notes"
         wait(lambda: notes.read_bytes().count(b"\n") >= count, f"{count} notes")
         return [value for value, _ in self.runs()]
+
+
+def url_of(nodes, prefix):
+    return ";".join(f"distlog://{each}/{prefix}" for each in nodes.address.split(","))
+
+
+async def leader_of(nodes, shard):
+    async with Client(nodes.address) as client:
+        members = await at_shard(client, shard).members()
+    return next(each.node_id for each in members if each.is_leader)
 
 
 def disconnect(app):

@@ -14,10 +14,9 @@ from random import Random
 
 import pytest
 
-from distlog import Client, SyncClient
-from distlog.client.admin import at_shard
+from distlog import SyncClient
 from distlog.testing import cluster
-from tests.system.celery.project import Project, bridges_below, kill, wait
+from tests.system.celery.project import Project, bridges_below, kill, leader_of, url_of, wait
 
 END_TIMEOUT_S = 300
 WORKER_COUNT = 2
@@ -50,7 +49,7 @@ def test_each_task_ends(shards, request, tmp_path):
     with (
         cluster(3, shards=shards) as nodes,
         SyncClient(nodes.address) as log,
-        Project(tmp_path, url_of(nodes), **settings) as project,
+        Project(tmp_path, url_of(nodes, "kills"), **settings) as project,
         ThreadPoolExecutor(SENDER_COUNT) as senders,
     ):
         workers = [project.worker() for _ in range(WORKER_COUNT)]
@@ -75,16 +74,6 @@ def test_each_task_ends(shards, request, tmp_path):
     runs = project.runs()
     assert [number for number, ran_at in runs if ran_at < due_at[number]] == []
     print(f"{len(stored)} results, {len(letters)} dead letters, {len(runs) - len(stored)} repeats")
-
-
-def url_of(nodes):
-    return ";".join(f"distlog://{each}/kills" for each in nodes.address.split(","))
-
-
-async def leader_of(nodes, shard):
-    async with Client(nodes.address) as client:
-        members = await at_shard(client, shard).members()
-    return next(each.node_id for each in members if each.is_leader)
 
 
 def kill_worker(worker, *, with_bridge):
