@@ -36,6 +36,7 @@ from distlog.state.commands import Command, ConfigureTopic, RaiseLevel
 from distlog.state.configuration import Configuration
 from distlog.state.levels import TRANSACTIONS_LEVEL
 from distlog.state.machine import StateMachine
+from distlog.state.shards.moves import Parking
 from distlog.state.tables import ARCHIVES
 from distlog.storage.data_directory import DataDirectory
 from distlog.storage.segment_files import remove_segment
@@ -157,7 +158,8 @@ def restore(
             StateMachine.open(disk, directory.topics_path, image, journal_first_index=0)
         ) as machine:
             isolate(machine, contents.manifest, pending)
-            topics = [each for each in machine.topics() if each.own_partitions]
+            _drop_altered_copies(machine, target, salvages)
+            topics = [each for each in machine.topics() if each.stored_partitions]
             local, archived = _divide(contents, target)
             restored = Restored(
                 configuration.cluster_id,
@@ -282,11 +284,24 @@ def _replace(
     return with_replacements(contents, new), salvages
 
 
+def _drop_altered_copies(
+    machine: StateMachine, target: Target, salvages: Mapping[int, Salvage]
+) -> None:
+    """Let a move copy a partition again if this restore has left out records of its copy."""
+    for parked in list(machine.topic_table.parked.values()):
+        partition = parked.partition
+        log_ids = {partition.log_id, *(each.log_id for each in partition.hidden.values())}
+        is_emptied = bool(target.topics) and partition.topic.name not in target.topics
+        if parked.cause is Parking.INCOMING and (is_emptied or log_ids & salvages.keys()):
+            machine.topic_table.delete_parked([parked], machine.last_applied_index)
+            machine.moves.digest = 0
+
+
 def _losses(
     machine: StateMachine, image: CheckpointImage, salvages: Mapping[int, Salvage]
 ) -> Iterator[Loss]:
     clean_ids = {each.partition_id: each.log_id for each in image.hidden_logs}
-    for partition in machine.partitions():
+    for partition in machine.topic_table.partitions_by_log.values():
         log_ids = (clean_ids.get(partition.partition_id, -1), partition.log_id)
         own = [salvages[each] for each in log_ids if each in salvages]
         lost = _inclusive(each for salvage in own for each in salvage.lost)

@@ -37,6 +37,7 @@ from distlog.records.kafka.header import (
     TRANSACTIONAL,
 )
 from distlog.state.archive import ArchivedSegment
+from distlog.state.checkpoint import parked_in
 from distlog.state.tables import ABORTED_RANGES
 from distlog.state.transaction_commands import PARTITION_ID
 from distlog.state.transactions.aborted import (
@@ -89,6 +90,9 @@ class Salvage:
         for row in contents.image.sections.get(ABORTED_RANGES, ()):
             if PARTITION_ID.unpack_from(row) == (partition_id,):
                 self._follow(split_rows(row[PARTITION_ID.size :]))
+        parked = parked_in(contents.image).get(partition_id)
+        if parked is not None and parked.handover is not None:
+            self._follow(parked.handover.aborted)
         self.hidden = _joined(self.hidden)
 
     @property

@@ -5,11 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 
+import msgspec
+
 from distlog.backup.repository import Contents
 from distlog.errors import InvalidRequest
 from distlog.state.archive import Archive, ArchivedSegment
-from distlog.state.checkpoint import CheckpointImage, PartitionImage, Role
-from distlog.state.tables import ABORTED_RANGES, OPEN_RANGES, TOMBSTONES
+from distlog.state.checkpoint import CheckpointImage, PartitionImage, Role, parked_in
+from distlog.state.shards.moves import ParkedRow
+from distlog.state.tables import ABORTED_RANGES, OPEN_RANGES, PARKED, TOMBSTONES
+from distlog.state.tombstones import NO_TOMBSTONES
 from distlog.state.transaction_commands import PARTITION_ID
 from distlog.storage.log_mark import LogMark
 from distlog.storage.segment_object import LogSegment
@@ -47,6 +51,10 @@ def selected(contents: Contents, topics: Collection[str]) -> Contents:
     for kind in RECORD_SECTIONS:
         rows = sections.get(kind, ())
         sections[kind] = [row for row in rows if PARTITION_ID.unpack_from(row)[0] not in emptied]
+    sections[PARKED] = [
+        msgspec.msgpack.encode(_without_records(row) if partition_id in emptied else row)
+        for partition_id, row in parked_in(image).items()
+    ]
     image = replace(image, hidden_logs=hidden_logs, sections=sections)
     kept = image.marks().keys() - emptied_logs
     archives = {key: each for key, each in contents.archives.items() if key in kept}
@@ -57,6 +65,16 @@ def selected(contents: Contents, topics: Collection[str]) -> Contents:
 def _emptied(mark: LogMark) -> LogMark:
     end = mark.next_offset
     return mark._replace(start_offset=end, segment_base_offset=end, store_position=0)
+
+
+def _without_records(row: ParkedRow) -> ParkedRow:
+    if row.handover is None:
+        return row
+    end = row.handover.next_offset
+    handover = msgspec.structs.replace(
+        row.handover, start_offset=end, uncleaned_offset=end, tombstones=NO_TOMBSTONES, aborted=()
+    )
+    return msgspec.structs.replace(row, handover=handover)
 
 
 def with_marks(

@@ -62,7 +62,10 @@ class NewAppend(NamedTuple):
 class OwnShard(Protocol):
     """The state of this node's shard."""
 
-    serves_clients: bool
+    takes_appends: bool
+
+    def takes_appends_anyway(self) -> bool:
+        """Without `takes_appends`: tell whether the shard serves, and nothing can have moved."""
 
     @property
     def message(self) -> str:
@@ -166,9 +169,10 @@ class Writes:
             replica = attachment.attached
             if replica is None or attachment.is_closing or not replica.raft.is_ready_leader:
                 raise attachment.refusal()
-            if not self._shards.own.serves_clients:
+            own = self._shards.own
+            if not (own.takes_appends or own.takes_appends_anyway()):
                 # An open stream may have been admitted before the shard closed.
-                raise no_leader(self._shards.own.message)
+                raise no_leader(own.message)
             found = replica.state_machine.partition_by_name(partition)
             if type(found) is not Partition:
                 found = attachment.partition(partition)

@@ -8,7 +8,7 @@ import itertools
 from array import array
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 import numpy as np
@@ -28,6 +28,8 @@ from distlog.state.commands import (
     AddPartitions,
     Append,
     Atomic,
+    BeginCopy,
+    ChangeMove,
     Command,
     CreateTopic,
     Entry,
@@ -40,12 +42,12 @@ from distlog.state.configuration import (
     Configuration,
     decode_configuration_entry,
 )
-from distlog.state.ids import PARTITION_ID_SHIFT, placed
+from distlog.state.ids import LOCAL_ID, PARTITION_ID_SHIFT, placed
 from distlog.state.kinds.shards import ApplyMetadata
 from distlog.state.kinds.topics import PARTITION_COUNT_MAX
 from distlog.state.settings import TopicSettings
 from distlog.state.shards.ownership import OwnershipTable
-from distlog.state.shards.records import PutOwnership, PutTopic
+from distlog.state.shards.records import Move, PutOwnership, PutTopic, Revive
 from distlog.storage.invariants import Fault, Invariant, unreadable
 from distlog.storage.journal.format import Operation, OperationKind, decode_vote, file_path
 from distlog.storage.journal.journal import JournalEntry
@@ -54,6 +56,13 @@ from distlog.storage.segment_scan import Provenance, Rows
 
 # Topic id -> the id and the name of each of its partitions, in order.
 KnownTopics = dict[int, list[tuple[int, TopicPartition]]]
+
+
+class LaterLog(NamedTuple):
+    """A log that a move, or its repair, has created after the checkpoint."""
+
+    partition_id: int
+    is_clean: bool = False
 
 
 @dataclass(slots=True)
@@ -78,6 +87,8 @@ class JournalSurvey:
     # The commands that take ids for new logs, and the metadata records, by raft index; only if
     # `deep`.
     created: dict[int, list[Command]] = field(default_factory=dict)
+    # Filled by `add_created`.  The ids lack the bit LOCAL_ID.
+    _later_logs: dict[int, LaterLog] = field(default_factory=dict)
     faults: list[Fault] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
 
@@ -105,6 +116,8 @@ class JournalSurvey:
             for command in commands:
                 if isinstance(command, CreateTopic | AddPartitions):
                     _add_assigned(topics, command, ids)
+                elif isinstance(command, BeginCopy):
+                    self._later_logs[next(ids)] = LaterLog(command.partition_id, command.is_clean)
                 elif kind_of(command).takes_ids:
                     next(ids)
                 for record in replay.effects_of(command):
@@ -113,6 +126,12 @@ class JournalSurvey:
                             (partition_id, TopicPartition(record.name, number))
                             for number, partition_id in enumerate(record.partition_ids)
                         ]
+                    elif isinstance(record, Revive):
+                        self._later_logs |= {next(ids): LaterLog(each) for each in record.empty_ids}
+
+    def later_log(self, log_id: int) -> LaterLog | None:
+        """Identify a log that is not its partition's first.  Call `add_created` before."""
+        return self._later_logs.get(log_id & ~LOCAL_ID)
 
     def ownership(self, image: CheckpointImage | None) -> OwnershipTable:
         """Return a checkpoint's ownership table, with the metadata records after it."""
@@ -123,6 +142,9 @@ class JournalSurvey:
                 for record in itertools.chain.from_iterable(map(replay.effects_of, commands)):
                     if isinstance(record, PutOwnership):
                         table.put(record)
+                    elif isinstance(record, Move) and record.ownership is not None:
+                        rows = tuple((each, record.ownership) for each in record.partition_ids)
+                        table.put(PutOwnership(rows, 0))
         return table
 
     def provenance(self, last_applied: int, *, has_entry_terms: bool = True) -> Provenance:
@@ -248,7 +270,7 @@ def _check_entry(journal: JournalSurvey, operation: Operation) -> None:
     created = [
         each
         for each in entry.commands
-        if kind_of(each).takes_ids or isinstance(each, ApplyMetadata | ReplaceShards)
+        if kind_of(each).takes_ids or isinstance(each, ApplyMetadata | ReplaceShards | ChangeMove)
     ]
     if created:
         journal.created[operation.raft_index] = created

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from distlog.base.disk import Disk
 from distlog.errors import CorruptBatch, CorruptCheckpoint, DiskFailed
 from distlog.offline.journal_survey import survey_journal
+from distlog.offline.shard_state import shard_table
 from distlog.offline.stopped_node import partition_names
 from distlog.records.block import ATTRIBUTE_KAFKA, PREFIX_SIZE
 from distlog.records.kafka import KafkaRecord
@@ -78,15 +79,26 @@ def logs_and_placement(disk: Disk, path: str) -> tuple[list[KeptLog], dict[Topic
         log_id = int(entry)
         if log_id in hidden and hidden[log_id].role is Role.CLEANING:
             continue
-        partition_id = partition_ids.get(log_id, log_id)
+        later = journal.later_log(log_id)
+        partition_id = later.partition_id if later else partition_ids.get(log_id, log_id)
+        is_clean = later.is_clean if later else log_id in hidden
         log_path = f"{topics_path}/{entry}"
         marks = MarkFile.open(disk, log_path)
         start_offset = marks.mark.start_offset if marks and marks.mark else 0
         log = KeptLog(log_path, log_id, names.get(partition_id), start_offset)
-        places.append((partition_id, log_id not in hidden, log))
+        places.append((partition_id, not is_clean, log))
     ownership = journal.ownership(image)
     placement = {name: ownership.shard_of(partition_id) for partition_id, name in names.items()}
     return [log for _, _, log in sorted(places)], placement
+
+
+def checkpointed_shard(disk: Disk, path: str) -> int | None:
+    """Return the shard of the replaced files; None if no checkpoint names it."""
+    with suppress(CorruptCheckpoint, DiskFailed, ValueError):
+        table = shard_table(read_checkpoint(disk, f"{path}/checkpoint"))
+        if table.by_number:
+            return table.number
+    return None
 
 
 def kept_records(disk: Disk, log: KeptLog, first: int = 0) -> Iterator[KeptRecord | range]:

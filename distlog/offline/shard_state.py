@@ -9,10 +9,11 @@ from collections.abc import Sequence
 from typing import Any
 
 from distlog.base.display import count_text, printable
+from distlog.base.shard_roles import CONTROLLER
 from distlog.state.checkpoint import CheckpointImage
-from distlog.state.commands import Command, ReplaceShards
+from distlog.state.commands import ChangeMove, Command, ReplaceShards
 from distlog.state.kinds.shards import ApplyMetadata
-from distlog.state.shards.records import Image, MetadataRecord, Part, decode_metadata
+from distlog.state.shards.records import Image, MetadataRecord, Part, PutOwnership, decode_metadata
 from distlog.state.shards.table import ShardTable
 from distlog.state.tables import METADATA_LOGS, SHARD_TABLE
 
@@ -38,8 +39,10 @@ class MetadataReplay:
 
         Returns nothing for a repeated metadata record, and for a part before the last.
         """
-        if isinstance(command, ReplaceShards) and (adoption := command.replacement.adoption):
-            return adoption.changes
+        if isinstance(command, ReplaceShards):
+            return _effects_of_replacement(command)
+        if isinstance(command, ChangeMove):
+            return (command.move,)
         table = self._table
         if not isinstance(command, ApplyMetadata) or command.number != table.applied + 1:
             return ()
@@ -56,6 +59,16 @@ class MetadataReplay:
             except ValueError:
                 return ()
         return record.changes if isinstance(record, Image) else (record,)
+
+
+def _effects_of_replacement(command: ReplaceShards) -> list[MetadataRecord]:
+    adoption = command.replacement.adoption
+    records: list[MetadataRecord] = list(adoption.changes) if adoption else []
+    if repair := command.repair:
+        records.append(PutOwnership(tuple(repair.rows.items()), 0))
+        if CONTROLLER in repair.revivals:
+            records.append(repair.revivals[CONTROLLER])
+    return records
 
 
 def shard_lines(table: ShardTable) -> list[str]:

@@ -25,9 +25,10 @@ from distlog.offline.shard_state import shard_table
 from distlog.offline.stored_records import batches_of
 from distlog.records.partitions import TopicPartition, log_name
 from distlog.state.archive import Archive, decode_archives
-from distlog.state.checkpoint import CheckpointImage, Role, ownership_in, read_checkpoint
+from distlog.state.checkpoint import CheckpointImage, Role, ownership_in, parked_in, read_checkpoint
 from distlog.state.configuration import Configuration
 from distlog.state.machine import DEFAULT_TOPIC, FIRST_INDEX
+from distlog.state.shards.moves import ParkedRow
 from distlog.state.shards.table import ShardTable
 from distlog.state.tables import ARCHIVES
 from distlog.state.topics import LOG_NAME, synced_log
@@ -72,6 +73,8 @@ class PartitionSurvey:
     archive: Archive | None = None
     # The id in the directory's name; None outside a data directory.
     log_id: int | None = None
+    # As of the checkpoint: why the shard does not serve the log.
+    parked: ParkedRow | None = None
 
     @property
     def record_count(self) -> int:
@@ -361,7 +364,8 @@ def _check_partitions(
 ) -> None:
     checkpoint = directory_survey.checkpoint
     marks = checkpoint.marks() if checkpoint else {}
-    hidden = {each.log_id: each for each in checkpoint.hidden_logs} if checkpoint else {}
+    parked = parked_in(checkpoint)
+    hidden = {each.log_id: each.role for each in checkpoint.hidden_logs} if checkpoint else {}
     on_disk = {int(name) for name in _log_directories(disk, directory)}
     journal = directory_survey.journal
     names = partition_names(checkpoint, journal)
@@ -378,13 +382,19 @@ def _check_partitions(
     places = {partition_id: place for place, partition_id in enumerate(names)}
     partition_ids = {partition_id: partition_id for partition_id in names}
     partition_ids |= checkpoint.partition_ids() if checkpoint else {}
+    for log_id in sorted(on_disk):
+        later = journal.later_log(log_id) if journal else None
+        if later is not None and later.partition_id in names:
+            partition_ids[log_id] = later.partition_id
+            if later.is_clean:
+                hidden[log_id] = Role.CLEAN
     # Hidden logs come before their partition's own log, which has the later offsets.
     known = [*hidden, *(each for each in partition_ids if each not in hidden)]
     known.sort(key=lambda each: places[partition_ids[each]])
     for log_id in [*known, *sorted(on_disk.difference(known))]:
         path = directory.partition_path(log_id)
         mark = marks.get(log_id)
-        role = hidden[log_id].role if log_id in hidden else None
+        role = hidden.get(log_id)
         if log_id not in on_disk:
             if mark is not None:
                 fault = Fault(path, 0, None, "the directory is missing", Invariant.FILE_PRESENT)
@@ -401,7 +411,10 @@ def _check_partitions(
         gap_count = _gap_count(disk, log) if role and not log.faults else 0
         shown_id = log_id if role else partition_id
         archive = archives.get(log_id)
-        partition = PartitionSurvey(name, shown_id, log, count, role, gap_count, archive, log_id)
+        row = None if mark is None else parked.get(partition_id)
+        partition = PartitionSurvey(
+            name, shown_id, log, count, role, gap_count, archive, log_id, row
+        )
         directory_survey.partitions.append(partition)
         _note_strangers(disk, directory_survey, path, LOG_FILES)
         if mark is None and checkpoint is not None:

@@ -29,6 +29,7 @@ from distlog.records.block import crc32c
 from distlog.state.commands import Append, Command, ProducerStamp
 from distlog.state.groups.stored import GroupTable
 from distlog.state.kinds.shards import ApplyMetadata
+from distlog.state.shards.moves import Parking
 from distlog.state.shards.records import CloseCopy, MetadataRecord
 from distlog.state.tables import TRANSACTION_SECTIONS
 from distlog.state.transaction_commands import BeginTransaction, ProducerCommand, StageOffsets
@@ -102,10 +103,15 @@ class TransactionOutcomes:
             return None
         if survey.checkpoint is None and (survey.journal is None or survey.journal.first_index > 1):
             return None
+        if self._is_being_copied():
+            return None
         table = TransactionTable(GroupTable(), ())
         try:
             sections = survey.checkpoint.sections if survey.checkpoint else {}
             table.restore(*(sections.get(kind, ()) for kind in TRANSACTION_SECTIONS))
+            parked = self._partition.parked
+            if parked is not None and parked.handover is not None:
+                table.partitions.put_aborted(partition_id, parked.handover.aborted)
             log = self._partition.log
             aborted = Aborted(
                 table.partitions.aborted(partition_id), log.start_offset, log.next_offset
@@ -120,6 +126,14 @@ class TransactionOutcomes:
             return open_from, aborted, {}
         # Replaying adds ranges, but only for the offsets that the journal decides.
         return open_from, aborted, self._ends(table, survey.journal.path)
+
+    def _is_being_copied(self) -> bool:
+        """Tell whether a move brings the outcomes of the log's batches after the checkpoint."""
+        partition = self._partition
+        if partition.parked is not None:
+            return partition.parked.cause is Parking.INCOMING
+        journal = self._survey.journal
+        return journal is not None and journal.later_log(partition.log_id or 0) is not None
 
     def _stored(self, offset: int) -> StoredBatch:
         """Return the batch with this offset.  Raises CorruptBatch, and the errors of the disk."""

@@ -42,9 +42,10 @@ from distlog.state.image import (
 from distlog.state.levels import FENCING_LEVEL, FIRST_LEVEL, HIGHEST_LEVEL
 from distlog.state.producers import HEAD as PRODUCER_HEAD
 from distlog.state.producers import row_size
+from distlog.state.shards.moves import MoveTable, ParkedRow
 from distlog.state.shards.ownership import OwnershipTable
-from distlog.state.shards.table import own_number
-from distlog.state.tables import OWNERSHIP, SECTIONS, SHARD_TABLE
+from distlog.state.shards.table import decode_stored, own_number
+from distlog.state.tables import MOVE_TABLE, OWNERSHIP, PARKED, SECTIONS, SHARD_TABLE
 from distlog.storage.journal.journal import JournalEntry
 from distlog.storage.log_mark import EMPTY_MARK, LogMark
 from distlog.storage.retention import Retention
@@ -216,6 +217,20 @@ def ownership_in(image: CheckpointImage | None) -> OwnershipTable:
     return table
 
 
+def parked_in(image: CheckpointImage | None) -> dict[int, ParkedRow]:
+    """Return the parked partitions of a checkpoint, by id.  Raises ValueError."""
+    encoded = image.sections.get(PARKED, ()) if image else ()
+    rows = (decode_stored(each, ParkedRow) for each in encoded)
+    return {each.partition_id: each for each in rows}
+
+
+def moves_in(image: CheckpointImage) -> MoveTable:
+    """Return the table of moves in a checkpoint.  Raises ValueError."""
+    table = MoveTable()
+    table.restore(image.sections.get(MOVE_TABLE, ()))
+    return table
+
+
 def _section_parts(kind: int, rows: Sequence[bytes]) -> Iterator[bytes]:
     size = sum(map(len, rows)) + ROW_SIZE.size * len(rows)
     yield SECTION_HEAD.pack(kind, 0, len(rows), size)
@@ -313,8 +328,10 @@ def _decode_body(reader: _Reader, durable_sequence: int) -> CheckpointImage:
         sections=sections,
         hidden_logs=hidden_logs,
     )
-    # The offline commands rely on this check.
+    # The offline commands rely on these checks.
     ownership_in(image)
+    parked_in(image)
+    moves_in(image)
     return image
 
 

@@ -81,7 +81,7 @@ from distlog.state.kinds.queues import (
     WriteDeadLetter,
 )
 from distlog.state.kinds.quotas import ChangeQuota
-from distlog.state.kinds.replacing import RemoveShard, ReplaceShards, Retire
+from distlog.state.kinds.replacing import DiscardStale, RemoveShard, ReplaceShards, Retire
 from distlog.state.kinds.schemas import ConfigureSchemas, DeleteSchemas, RegisterSchema
 from distlog.state.kinds.shards import ApplyMetadata, RegisterShards, TruncateMetadata
 from distlog.state.kinds.terms import NoteTerms
@@ -246,7 +246,7 @@ KINDS: tuple[Kind[Any], ...] = (
     Kind(59, JoinTransaction, transactions.FLAG_JOINS, transactions.JOIN,
          always(SHARDING), transactions.check_join, transactions.apply_join,
          metadata_key=transactions.metadata_key),
-    Kind(61, ReplaceShards, 0, replacing.REPLACE,
+    Kind(61, ReplaceShards, replacing.FLAG_REPAIRS, replacing.REPLACE,
          replacing.need_of_replace, replacing.check_replace, replacing.apply_replace,
          is_central=True, creates_files=True, entry_size_max=cleaning.CLEANED_ENTRY_SIZE_MAX,
          as_text=replacing.replace_text, as_json=replacing.replace_fields, carries_metadata=True),
@@ -282,6 +282,8 @@ KINDS: tuple[Kind[Any], ...] = (
          always(moves.MOVING), copying.check, copying.apply_finish,
          entry_size_max=cleaning.CLEANED_ENTRY_SIZE_MAX, carries_metadata=True,
          as_text=copying.text, as_json=copying.fields),
+    Kind(80, DiscardStale, 0, fixed(DiscardStale, "<"),
+         always(moves.MOVING), accept, replacing.apply_discard, frees_space=True),
 )
 # fmt: on
 _BY_NUMBER = {each.number: each for each in KINDS}

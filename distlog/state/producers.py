@@ -265,10 +265,9 @@ class ProducerTable:
         Args:
             salt: A random number, which lengthens the jump by less than EPOCH_JUMP.
         """
-        jump = EPOCH_JUMP + salt % EPOCH_JUMP
         for producer_id, row in self._rows.items():
             _, last_used_ms, epoch, _ = HEAD.unpack_from(row)
-            fenced_epoch = min(epoch + jump, EPOCH_MAX)
+            fenced_epoch = _fenced(epoch, salt)
             self._rows[producer_id] = HEAD.pack(producer_id, last_used_ms, fenced_epoch, 0)
         self._window_count = 0
 
@@ -368,6 +367,17 @@ def is_window_row(row: bytes) -> bool:
     """Tell whether bytes have the form of a row of `take_windows` or `fences`."""
     sizes = HEAD.size, HEAD.size + U64.size + WINDOW.size
     return len(row) in sizes and len(row) == row_size(row, 0)
+
+
+def fenced_window_row(row: bytes, salt: int) -> bytes:
+    """Do to a row of `take_windows` what `fence_all` does to the table."""
+    producer_id, last_used_ms, epoch, _ = HEAD.unpack_from(row)
+    windows = dict.fromkeys(_windows(row), bytes(WINDOW.size))
+    return _row(producer_id, last_used_ms, _fenced(epoch, salt), windows)
+
+
+def _fenced(epoch: int, salt: int) -> int:
+    return min(epoch + EPOCH_JUMP + salt % EPOCH_JUMP, EPOCH_MAX)
 
 
 def _last_used_ms(row: bytes) -> int:

@@ -50,7 +50,7 @@ from distlog.cli.offline.node_settings import (
     then_moving_journal,
 )
 from distlog.errors import ObjectStoreFailed
-from distlog.state.checkpoint import ownership_in
+from distlog.state.checkpoint import moves_in, ownership_in
 
 EXAMPLES = (
     "distlog restore /mnt/backups --node-id n1 --data-dir data/n1",
@@ -159,7 +159,11 @@ def _shard_notes(contents: Contents, target: Target) -> Iterator[str]:
     if target.topics:
         chosen = [each for each in contents.image.partitions if each.name.topic in target.topics]
         ownership = ownership_in(contents.image)
-        others &= {CONTROLLER, *(ownership.shard_of(each.partition_id) for each in chosen)}
+        needed = {CONTROLLER, *(ownership.shard_of(each.partition_id) for each in chosen)}
+        moves = moves_in(contents.image)
+        if moves.running and any(each.partition_id in moves.moving_ids for each in chosen):
+            needed |= {moves.running.source, moves.running.target}
+        others &= needed
         flags += [f"--topic={each}" for each in sorted(target.topics)]
     if target.keeps_old_records:
         flags.append("--keep-old-records")

@@ -239,7 +239,9 @@ def chosen(
         name = found[0].name if found and topic is None else None
         topic = name.topic if name else topic
         shards = shards_of(directory_survey.placement, topic, number)
-        check_shard(directory_survey.path, directory_survey.shard, shards)
+        stored = {each.name: directory_survey.placement[each.name] for each in found if each.name}
+        has_copy = bool(shards_of(stored, topic, number) - {directory_survey.shard})
+        check_shard(directory_survey.path, directory_survey.shard, shards, has_copy=has_copy)
         if shards and not found:
             # On a data shard, even partition 0 has no files before its first record.
             return []

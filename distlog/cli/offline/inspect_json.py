@@ -142,6 +142,8 @@ def name_json(partition: PartitionSurvey) -> dict[str, Any]:
         fields["log_id"] = partition.log_id
     if partition.role is not None:
         fields["role"] = partition.role.name.lower()
+    if partition.parked is not None:
+        fields["parked"] = partition.parked.cause.name.lower()
     return fields
 
 

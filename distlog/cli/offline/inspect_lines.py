@@ -23,10 +23,18 @@ from distlog.offline.stored_records import (
     producer_of,
 )
 from distlog.records.block import ATTRIBUTE_STRUCTURED
-from distlog.state.checkpoint import CheckpointImage, PartitionImage, Role, ownership_in
+from distlog.state.checkpoint import (
+    CheckpointImage,
+    PartitionImage,
+    Role,
+    moves_in,
+    ownership_in,
+    parked_in,
+)
 from distlog.state.image import ForeignImage
 from distlog.state.kafka_producers import ORPHAN_BIT, is_kafka_row
 from distlog.state.settings import NO_SETTINGS, decode_settings_rows
+from distlog.state.shards.moves import Parking
 from distlog.state.tables import (
     COMMITTED_OFFSETS,
     GROUP_TIMINGS,
@@ -44,6 +52,11 @@ from distlog.storage.survey import SegmentSurvey
 
 # The suffix of a partition's name, by the role of its log.
 ROLE_TEXTS = {None: "", Role.CLEAN: " (compacted part)", Role.CLEANING: " (unfinished compaction)"}
+PARKING_TEXTS = {
+    Parking.INCOMING: "incoming copy",
+    Parking.SEALED: "sealed for a move",
+    Parking.STALE: "stale copy",
+}
 
 
 def survey_lines(directory_survey: DirectorySurvey) -> list[str]:
@@ -122,7 +135,8 @@ def title(partition: PartitionSurvey) -> str:
         return "a log of the old system" if partition.log.is_legacy else "a log"
     if partition.name is None:
         return f"a topic with id {partition.partition_id}"
-    return partition_text(partition.name, partition.partition_count) + ROLE_TEXTS[partition.role]
+    text = partition_text(partition.name, partition.partition_count) + ROLE_TEXTS[partition.role]
+    return f"{text} ({PARKING_TEXTS[partition.parked.cause]})" if partition.parked else text
 
 
 def total_lines(directory_survey: DirectorySurvey) -> list[str]:
@@ -237,6 +251,12 @@ def checkpoint_lines(directory_survey: DirectorySurvey) -> list[str]:
     ownership = ownership_in(image)
     if ownership.highest_epoch:
         lines.append(f"new partitions begin at leader epoch {ownership.highest_epoch} or above")
+    if move := moves_in(image).last:
+        lines.append(
+            f"last move: {count_text(len(move.partition_ids), 'partition')} from shard "
+            f"{move.source} to shard {move.target}, {move.phase.name.lower()}"
+        )
+    parked = parked_in(image)
     for partition in image.partitions:
         name = partition_text(*names[partition.partition_id])
         lines += _image_lines(partition, name, ownership.shard_of(partition.partition_id))
@@ -245,6 +265,8 @@ def checkpoint_lines(directory_survey: DirectorySurvey) -> list[str]:
                 f"  owned by shard {row.shard} in ownership epoch {row.epoch}, leader epoch "
                 f"offset {row.leader_epoch_offset}"
             )
+        if partition.partition_id in parked:
+            lines.append(f"  not served: {PARKING_TEXTS[parked[partition.partition_id].cause]}")
     for log_id, partition_id, role, mark in image.hidden_logs:
         lines.append(f"{partition_text(*names[partition_id])}{ROLE_TEXTS[role]}, id {log_id}")
         lines.append(f"  offsets from {mark.start_offset} to before {mark.next_offset}")

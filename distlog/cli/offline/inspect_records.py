@@ -15,6 +15,7 @@ from distlog.errors import DataDirectoryUnusable, TopicNotFound
 from distlog.offline.replaced_files import (
     KeptLog,
     KeptRecord,
+    checkpointed_shard,
     kept_logs,
     kept_records,
     logs_and_placement,
@@ -36,13 +37,19 @@ def shards_of(
     }
 
 
-def check_shard(path: str, own: int, shards: set[int]) -> None:
-    """Fail if other shards have all the chosen partitions, and warn if they have some."""
+def check_shard(path: str, own: int, shards: set[int], *, has_copy: bool) -> None:
+    """Fail if other shards have all the chosen partitions, and warn if they have some.
+
+    Args:
+        has_copy: Whether the files have a log of a chosen partition that another shard owns.
+    """
     others = " and ".join(f"shard {each}" for each in sorted(shards - {own}))
-    if others and own not in shards:
+    if has_copy:
+        print_remark(f"this shows a copy from a move; the present records are on {others}")
+    elif others and own not in shards:
         problem = f"it belongs to shard {own}, and these records are on {others}: look there"
         raise DataDirectoryUnusable(path, problem)
-    if others:
+    elif others:
         print_remark(f"this shows only the partitions of shard {own}; others are on {others}")
 
 
@@ -62,11 +69,15 @@ def print_records(
     """
     logs, placement = logs_and_placement(disk, path)
     if shard is None:
+        shard = checkpointed_shard(disk, path)
+    if shard is None:
         owners = (
             placement[each.name] if each.name else first_owner_of(each.log_id) for each in logs
         )
         shard = max(owners, default=CONTROLLER)
-    check_shard(path, shard, shards_of(placement, topic, partition))
+    stored = {each.name: placement[each.name] for each in logs if each.name}
+    has_copy = bool(shards_of(stored, topic, partition) - {shard})
+    check_shard(path, shard, shards_of(placement, topic, partition), has_copy=has_copy)
     logs = [each for each in logs if topic in (None, _topic_of(each))]
     # A topic on data shards may have no files here yet.
     if topic is not None and not logs and not data_shards_in(shards_of(placement, topic, None)):

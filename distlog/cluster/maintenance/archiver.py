@@ -123,7 +123,9 @@ class Horizon(NamedTuple):
 
     @classmethod
     def of(cls, state: StateMachine) -> Horizon:
-        starts = {each.log_id: each.start_offset for each in state.partitions()}
+        # With the parked logs: a move may activate one, and tiering may begin, during a sweep.
+        logs = state.topic_table.partitions_by_log
+        starts = {log_id: each.start_offset for log_id, each in logs.items()}
         return cls(state.last_applied_index, starts, state.shards.newest_id)
 
     def sparing(self, later: Horizon) -> Horizon:

@@ -14,6 +14,7 @@ from distlog.cluster.shards.waiting_groups import WaitingGroups
 from distlog.errors import InvalidRequest, NotLeader, OutcomeUnknown, ShardUnavailable
 from distlog.state.commands import (
     ApplyMetadata,
+    Atomic,
     ChangeMove,
     Command,
     CreateTopic,
@@ -65,6 +66,8 @@ class ShardGate:
         # A controller that was rolled back has forgotten some readers, and stalls its data shards.
         needs_metadata = isinstance(command, TrimFinishedUpTo)
         if not own.serves_clients or (needs_metadata and not own.changes_metadata):
+            raise ShardUnavailable(own.message, RETRY_DELAY_S, shard=own.number)
+        if isinstance(command, Atomic) and not (own.takes_appends or own.takes_appends_anyway()):
             raise ShardUnavailable(own.message, RETRY_DELAY_S, shard=own.number)
         kind = kind_of(command)
         if kind.is_central or kind.metadata_key is not None:

@@ -2,19 +2,22 @@
 
 The newest copy decides about users, rules, quotas, queues and settings.  A topic that it lacks
 stays if shard 0 knows it or a running shard stores it, unless a shard has deleted its records, or a
-newer topic has its name.  Each partition gets the owner with the highest ownership epoch in any
-copy.  schema_merging.py merges the schemas.
+newer topic has its name.  Of the copies that have known the latest shard 0, the one with the
+highest ownership epoch names a partition's owner.  schema_merging.py merges the schemas.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cached_property
 
 from msgspec.structs import replace
 
+from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.shards.registration import RegistrationRequest
 from distlog.cluster.shards.schema_uploads import SchemaUploads
 from distlog.errors import InvalidRequest
+from distlog.records.partitions import TopicPartition
 from distlog.state.ids import rank_of
 from distlog.state.metadata.replacement import is_in_step, may_be_unconfirmed, pending_deletions
 from distlog.state.shards.ownership import OwnershipTable
@@ -22,6 +25,7 @@ from distlog.state.shards.records import (
     Change,
     ClusterIdentity,
     DropQueue,
+    Move,
     PutOwnership,
     PutQueue,
     PutQueueTopic,
@@ -43,6 +47,17 @@ class ClusterMetadata:
         self.ownership = OwnershipTable.merged(changes)
         infos = [each.info for each in changes if isinstance(each, PutShard)]
         self.shards = {each.number: each for each in infos}
+        self.controller_epoch = self.shards[CONTROLLER].epoch if CONTROLLER in self.shards else 0
+        self.move = next((each for each in changes if isinstance(each, Move)), None)
+
+    @cached_property
+    def partition_names(self) -> dict[int, TopicPartition]:
+        """By partition id."""
+        return {
+            partition_id: TopicPartition(topic.name, number)
+            for topic in self.topics.values()
+            for number, partition_id in enumerate(topic.partition_ids)
+        }
 
     def queue_names(self) -> set[str]:
         return {each.name for each in self.changes if isinstance(each, PutQueue)}
@@ -85,6 +100,15 @@ class WaitingGroup:
         """Return the topics of which the group has a partition."""
         return [
             each for each in self.copy.topics.values() if self.own_ids(each, self.copy.ownership)
+        ]
+
+    def held_topics(self) -> list[PutTopic]:
+        """Return the topics of which the group has a partition, or only parked logs."""
+        held_ids = self.request.holdings.copies.keys()
+        return [
+            each
+            for each in self.copy.topics.values()
+            if self.own_ids(each, self.copy.ownership) or held_ids & each.partition_ids
         ]
 
     def has_deleted(self, topic: PutTopic, ownership: OwnershipTable) -> bool:
@@ -155,7 +179,7 @@ def merge(
     deleted_ids = _pending_deletions(state, groups)
     numbers = {0, *(each.number for each in groups)}
     copies = [own, *(each.copy for each in groups)]
-    ownership = OwnershipTable.merged(change for each in copies for change in each.changes)
+    ownership = _merged_ownership(copies)
     topics = [
         topic
         for topic in sorted(by_name.values(), key=lambda each: rank_of(each.topic_id))
@@ -168,7 +192,7 @@ def merge(
     rest = [
         each
         for each in newest.changes
-        if not isinstance(each, PutTopic | PutOwnership | PutShard | ClusterIdentity)
+        if not isinstance(each, PutTopic | PutOwnership | PutShard | ClusterIdentity | Move)
     ]
     starts = [
         each
@@ -176,7 +200,35 @@ def merge(
         if isinstance(each, PutQueueTopic) and each.topic_id not in newest.topics
     ]
     version = max(each.version for each in copies)
-    return ClusterMetadata([*ownership.records(), *topics, *rest, *starts], version)
+    changes = [*ownership.records(), *topics, *rest, *starts, *_newest_move(copies)]
+    return ClusterMetadata(changes, version)
+
+
+def _merged_ownership(copies: Sequence[ClusterMetadata]) -> OwnershipTable:
+    table = OwnershipTable.merged(change for each in copies for change in each.changes)
+    for partition_id, highest in list(table.rows.items()):
+        knowing = _of_latest_controller(
+            [each for each in copies if partition_id in each.partition_names]
+        )
+        rows = [each.ownership.of(partition_id) for each in knowing]
+        row = max(rows, key=lambda each: each.epoch, default=highest)
+        if (row.shard, row.epoch) != (highest.shard, highest.epoch):
+            table.rows[partition_id] = row
+    return table
+
+
+def _newest_move(copies: Sequence[ClusterMetadata]) -> list[Move]:
+    """Return the last step that any copy knows, if there is one."""
+    moves = [each.move for each in _of_latest_controller(copies) if each.move is not None]
+    # A shard 0 that ran on after a rollback has counted the same steps again.
+    moves.sort(key=lambda each: (each.step, each.ownership is not None))
+    return moves[-1:]
+
+
+def _of_latest_controller(copies: Sequence[ClusterMetadata]) -> list[ClusterMetadata]:
+    """Leave out the copies that may know moves which an earlier recovery has abandoned."""
+    epoch = max((each.controller_epoch for each in copies), default=0)
+    return [each for each in copies if each.controller_epoch == epoch]
 
 
 def lacking_queues(own: ClusterMetadata, merged: ClusterMetadata) -> list[DropQueue]:
@@ -219,7 +271,7 @@ def conflicts(
     own: ClusterMetadata, result: ClusterMetadata, groups: Sequence[WaitingGroup]
 ) -> list[str]:
     """Return the topics whose partitions two histories have numbered differently."""
-    stored = [topic for each in groups for topic in each.stored_topics()]
+    stored = [topic for each in groups for topic in each.held_topics()]
     # Not `result.topics`, in which one of two topics with the same id hides the other.
     merged = [each for each in result.changes if isinstance(each, PutTopic)]
     found = set()

@@ -11,6 +11,7 @@ from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.contacts import Contacts
 from distlog.cluster.shards.states import Facts, Right, ShardState, message_of, rule_of, state_of
 from distlog.cluster.shards.waiting_groups import WaitingGroups
+from distlog.state.levels import FENCING_LEVEL
 from distlog.state.shards.records import is_backup_name
 
 logger = logging.getLogger("distlog.consensus.shards")
@@ -52,6 +53,7 @@ class OwnState:
         self.state = state
         rights = rule_of(self.number, state).rights
         # Plain attributes, because each append reads the first.
+        self.takes_appends = Right.APPEND in rights
         self.serves_clients = Right.SERVE in rights
         self.deletes_records = Right.DELETE in rights
         self.changes_metadata = Right.CHANGE_METADATA in rights
@@ -65,6 +67,11 @@ class OwnState:
         cause = self._waiting.newer_group(self._contacts) if is_stalled_controller else self.stall
         backup = info.cluster_id if info else ""
         return message_of(self.number, self.state, backup=backup, cause=cause or "a group")
+
+    def takes_appends_anyway(self) -> bool:
+        """Without `takes_appends`: tell whether the group serves, and nothing can have moved."""
+        levels = [self._attachment.state.level, *(each.level for each in self._waiting.current())]
+        return self.serves_clients and max(levels) < FENCING_LEVEL
 
     # --- Events ----------------------------------------------------------------------------------
 

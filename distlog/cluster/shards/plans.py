@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from distlog.base.display import count_text
 from distlog.base.shard_roles import CONTROLLER
+from distlog.cluster.shards.holdings import Holdings
 from distlog.cluster.shards.merging import (
     ClusterMetadata,
     WaitingGroup,
@@ -20,13 +21,15 @@ from distlog.cluster.shards.merging import (
     merge,
     newest_copy,
 )
+from distlog.cluster.shards.moved_partitions import MovedPartitions
 from distlog.cluster.shards.schema_merging import MergedSchemas, merge_schemas
 from distlog.cluster.shards.states import RECOVER_FIRST
 from distlog.errors import InvalidRequest, ShardUnavailable
+from distlog.records.partitions import log_name
 from distlog.state.access import decode_change
 from distlog.state.ids import index_of
 from distlog.state.kinds.cleaning import CLEANED_ENTRY_SIZE_MAX
-from distlog.state.kinds.replacing import Adoption, Replacement, partitions_checksum
+from distlog.state.kinds.replacing import Adoption, Replacement, ReplaceShards, partitions_checksum
 from distlog.state.levels import FENCING_LEVEL
 from distlog.state.metadata.changes import image_for
 from distlog.state.metadata.replacement import (
@@ -36,6 +39,7 @@ from distlog.state.metadata.replacement import (
     torn_transactions,
     transactions_to_abort,
 )
+from distlog.state.moves.repair import Repair
 from distlog.state.schemas import Version
 from distlog.state.shards.records import (
     ChangeRules,
@@ -56,6 +60,9 @@ class Plan(NamedTuple):
     replacement: Replacement
     # One sentence for each effect.
     effects: list[str]
+    repair: Repair | None
+    # The names of the moved partitions that start empty, which needs a consent of its own.
+    missing: list[str]
 
     @property
     def plan_id(self) -> str:
@@ -63,8 +70,8 @@ class Plan(NamedTuple):
         each = self.replacement
         groups = [group.info.cluster_id for group in each.groups]
         version = each.adoption.version if each.adoption else 0
-        decided = msgspec.msgpack.encode((groups, each.dropped_ids, each.identity, version))
-        return hashlib.sha256(decided).hexdigest()[:16]
+        decided = (groups, each.dropped_ids, each.identity, version, self.missing)
+        return hashlib.sha256(msgspec.msgpack.encode(decided)).hexdigest()[:16]
 
 
 def no_group_waits(number: int) -> ShardUnavailable:
@@ -75,14 +82,28 @@ def no_group_waits(number: int) -> ShardUnavailable:
     return ShardUnavailable(problem, RETRY_DELAY_S, shard=number)
 
 
-def plan_data_shard(state: State, group: WaitingGroup) -> Plan:
-    """Plan to accept a group as a data shard.  Raises InvalidRequest."""
+def consent_needed(plan: Plan) -> InvalidRequest:
+    problem = (
+        f"the records of {_listed(plan.missing)} have moved to a shard that has lost them: restore "
+        "that shard from a backup after the move, or all shards from one backup, or give the "
+        "records up with --allow-empty-partitions"
+    )
+    return InvalidRequest("shard", problem)
+
+
+def plan_data_shard(state: State, group: WaitingGroup, others: Mapping[int, Holdings]) -> Plan:
+    """Plan to accept a group as a data shard.  Raises InvalidRequest.
+
+    Args:
+        others: By number, the holdings of those other data shards that have answered.
+    """
     own = _own_metadata(state)
     if group.copy.version > own.version or group.has_lost_metadata(state):
         problem = f"shard 0 has lost changes that the new group of shard {group.number} knows: "
         raise InvalidRequest("shard", problem + RECOVER_FIRST.format(number=0))
     old_id = own.shards[group.number].cluster_id
-    return _plan(state, own, own, [group], state.shards.identity.retiring([old_id]))
+    moved = MovedPartitions(state, own, None, [group], others)
+    return _plan(state, own, moved, [group], state.shards.identity.retiring([old_id]))
 
 
 def plan_controller(state: State, info: ShardInfo, waiting: Sequence[WaitingGroup]) -> Plan:
@@ -102,12 +123,13 @@ def plan_controller(state: State, info: ShardInfo, waiting: Sequence[WaitingGrou
     for number in sorted(numbers - {CONTROLLER, *(each.number for each in groups)}):
         raise no_group_waits(number)
     _require_new_history(state, info, groups)
-    merged = merge(state, own, newest, groups)
+    moved = MovedPartitions(state, own, merge(state, own, newest, groups), groups, {})
+    merged = moved.metadata()
     lacking = lacking_queues(own, merged)
     deleted = deleted_queues(state, lacking, groups)
     schemas = merge_schemas(state, groups)
     identity = _merged_identity(state, info, groups, copies)
-    plan = _plan(state, own, merged, groups, identity, deleted)
+    plan = _plan(state, own, moved, groups, identity, deleted)
     shards = map(PutShard, (info, *(each.info for each in plan.replacement.groups)))
     changes = [*shards, *merged.changes, *deleted]
     level = plan.replacement.level
@@ -124,7 +146,7 @@ def plan_controller(state: State, info: ShardInfo, waiting: Sequence[WaitingGrou
         *_effects_on_queues(state, merged, lacking, deleted),
         *_effects_on_schemas(state, schemas, groups),
     ]
-    return Plan(replacement, effects + plan.effects)
+    return plan._replace(replacement=replacement, effects=effects + plan.effects)
 
 
 def _require_one_entry(replacement: Replacement) -> None:
@@ -172,22 +194,24 @@ def _merged_identity(
 def _plan(
     state: State,
     own: ClusterMetadata,
-    result: ClusterMetadata,
+    moved: MovedPartitions,
     groups: Sequence[WaitingGroup],
     identity: ClusterIdentity,
     deleted: Sequence[DropQueue] = (),
 ) -> Plan:
+    result = moved.metadata()
     if names := conflicts(own, result, groups):
         problem = (
             f"shard 0 and a data shard have given the same ids to different partitions, in "
             f"{_listed(names)}: recover or restore shard 0 from a state before it made them"
         )
         raise InvalidRequest("shard", problem)
-    stored = [*own.topics.values(), *(topic for each in groups for topic in each.stored_topics())]
+    stored = [*own.topics.values(), *(topic for each in groups for topic in each.held_topics())]
     dropped = {each.topic_id: each.name for each in stored if each.topic_id not in result.topics}
     copies = [own, *(each.copy for each in groups)]
     registrants = tuple(
-        in_new_epoch(_registrant(state, each, own, result, deleted), copies) for each in groups
+        in_new_epoch(_registrant(state, each, own, result, deleted, moved.ends), copies)
+        for each in groups
     )
     replacement = Replacement(
         groups=registrants,
@@ -204,7 +228,10 @@ def _plan(
     effects += _sentences(
         ("Of two topics with one name, keeps that of the newest metadata", namesakes)
     )
-    return Plan(replacement, [*effects, *_effects_on_clients(state, registrants)])
+    repair = moved.repair()
+    effects += _effects_on_moves(moved, result)
+    effects += _effects_on_clients(state, ReplaceShards(replacement, repair))
+    return Plan(replacement, effects, repair, _names(result, moved.missing_ids))
 
 
 def _registrant(
@@ -213,6 +240,7 @@ def _registrant(
     own: ClusterMetadata,
     result: ClusterMetadata,
     deleted: Sequence[DropQueue],
+    moved_ends: Mapping[int, dict[int, int]],
 ) -> Registrant:
     """Complete a group's description of itself by comparing the copies of the metadata."""
     registrant = group.registrant
@@ -228,11 +256,12 @@ def _registrant(
     if registrant.is_new:
         dropped |= stale - own.queue_topics()
     registrant = replace(registrant, dropped_queues=tuple(sorted(dropped)))
-    if registrant.is_new:
-        return registrant
-    # A topic that an earlier group of the shard has deleted comes back empty.
-    empty = {each: 0 for each in group.ids_in(result) if each not in group.request.starts}
-    return replace(registrant, ends=registrant.ends | empty)
+    owned_ids = group.ids_in(result)
+    ends = {each: registrant.ends[each] for each in owned_ids if each in registrant.ends}
+    if not registrant.is_new:
+        # A topic that an earlier group of the shard has deleted comes back empty.
+        ends |= {each: 0 for each in owned_ids if each not in group.request.starts}
+    return replace(registrant, ends=ends | moved_ends.get(group.number, {}))
 
 
 def in_new_epoch(group: Registrant, copies: Sequence[ClusterMetadata]) -> Registrant:
@@ -266,7 +295,9 @@ def _group_effects(group: WaitingGroup, result: ClusterMetadata) -> list[str]:
     if not group.registrant.is_new:
         return [f"Shard {group.number} stays {name}."]
     ids = group.ids_in(result)
-    kept_count = len([each for each in ids if group.registrant.ends.get(each)])
+    copies = group.request.holdings.copies.items()
+    ends = group.registrant.ends | {key: each.next_offset for key, each in copies if each.is_whole}
+    kept_count = len([each for each in ids if ends.get(each)])
     summary = (
         f"Shard {group.number} becomes {name}, which has records in {kept_count:,} of its "
         f"{count_text(len(ids), 'partition')}. All other records of the old group are LOST."
@@ -297,6 +328,32 @@ def _losses_of_controller(result: ClusterMetadata) -> list[str]:
         "The outcomes of later transactions are LOST. Other shards keep their parts of those that "
         "have ended there, and abort the others.",
     ]
+
+
+def _names(metadata: ClusterMetadata, partition_ids: Sequence[int]) -> list[str]:
+    return sorted(log_name(*metadata.partition_names[each]) for each in partition_ids)
+
+
+def _effects_on_moves(moved: MovedPartitions, result: ClusterMetadata) -> Iterator[str]:
+    if move := moved.cancelled:
+        yield f"Cancels the move from shard {move.source} to shard {move.target}."
+    for shard, ids in sorted(moved.returned.items()):
+        yield (
+            f"Shard {shard} takes back the partitions of which it has the best copy. Records that "
+            f"came after that copy are LOST: {_listed(_names(result, ids))}."
+        )
+    for shard, ids in sorted(moved.stale.items()):
+        yield (
+            f"Shard {shard} hides its stale copies of partitions that have moved away, until "
+            f"`distlog shard discard {shard}`: {_listed(_names(result, ids))}."
+        )
+    if missing := _names(result, moved.missing_ids):
+        yield (
+            "ALL records are LOST in the moved partitions of which no shard has a whole copy. With "
+            f"--allow-empty-partitions they start empty: {_listed(missing)}."
+        )
+        for shard in moved.unheard_shards:
+            yield f"Shard {shard} may have a copy, but does not answer: start or replace it first."
 
 
 def _effects_on_queues(
@@ -363,16 +420,14 @@ def _version_texts(versions: Sequence[Version]) -> set[str]:
     }
 
 
-def _effects_on_clients(state: State, groups: Sequence[Registrant]) -> list[str]:
+def _effects_on_clients(state: State, command: ReplaceShards) -> list[str]:
+    groups = command.affected
     aborted = {
         row.transactional_id for each in groups for row in transactions_to_abort(state, each)
     }
-    torn = {name for each in groups for name in torn_transactions(state, each)}
+    torn = {name for each in command.replacement.groups for name in torn_transactions(state, each)}
     readers = [
-        (name, each)
-        for each in groups
-        if each.has_lost_records
-        for name in readers_of(state, each.info.number)
+        (name, each) for each in groups if each.has_lost_records for name in readers_of(state, each)
     ]
     lowered = {name for name, each in readers if any(lowered_offsets(state, name, each))}
     return _sentences(

@@ -11,23 +11,27 @@ On the leader of any shard, it also finds out whether that group itself was repl
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
+from distlog.base.display import count_text
 from distlog.base.runtime import Clock
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.maintenance.job import Job
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.contacts import SILENCE_S, ShardReport
 from distlog.cluster.shards.gate import ShardGate
-from distlog.cluster.shards.links import Links, Origin, ShardView
+from distlog.cluster.shards.holdings import Holdings, holdings_of
+from distlog.cluster.shards.links import Links, Method, Origin, ShardView
 from distlog.cluster.shards.merging import WaitingGroup
 from distlog.cluster.shards.plans import (
     RETRY_DELAY_S,
     Plan,
+    consent_needed,
     group_text,
     no_group_waits,
     plan_controller,
@@ -45,7 +49,8 @@ from distlog.errors import (
     OutcomeUnknown,
     ShardUnavailable,
 )
-from distlog.state.commands import RemoveShard, ReplaceShards
+from distlog.state.commands import DiscardStale, RemoveShard, ReplaceShards
+from distlog.state.moves.repair import stale_copies
 from distlog.state.shards.table import replaced_key
 from distlog.state.tables import State
 
@@ -55,6 +60,11 @@ logger = logging.getLogger("distlog.consensus.shards")
 ACCEPTANCE_WAIT_S = 3.0
 # How often a group without polls asks other shards whether it was replaced.
 INQUIRY_INTERVAL_S = 2.0
+CALL_TIMEOUT_S = 2.0
+
+ASK_HOLDINGS = Method("Holdings", type(None), Holdings)
+# Returns the number of the discarded copies.
+DISCARD = Method("DiscardStale", type(None), int)
 
 
 class ShardStatus(NamedTuple):
@@ -114,6 +124,8 @@ class ShardRecovery:
         self._registration = registration
         self._inquiry = Job(clock, INQUIRY_INTERVAL_S)
         links.serve(REGISTER, self._take_request, is_open=True)
+        links.serve(ASK_HOLDINGS, self._answer_holdings)
+        links.serve(DISCARD, self._discard_own)
 
     def tick(self) -> None:
         """Call it while this node leads one of several shards."""
@@ -140,6 +152,22 @@ class ShardRecovery:
     async def _take_request(self, origin: Origin, request: RegistrationRequest) -> None:
         self._waiting.add(origin, request)
         self._own.update()
+
+    async def _answer_holdings(self, _origin: Origin, _request: None) -> Holdings:
+        await self._attachment.replica.reads.wait()
+        if not self._own.serves_clients:
+            raise InvalidRequest("shard", self._own.message)
+        return holdings_of(self._attachment.state)
+
+    async def _discard_own(self, origin: Origin, _request: None) -> int:
+        if origin.shard != CONTROLLER:
+            raise InvalidRequest("shard", "only shard 0 can ask a shard to discard its copies")
+        await self._attachment.replica.reads.wait()
+        count = len(stale_copies(self._attachment.state))
+        if count:
+            await self._writes.execute(DiscardStale)
+            logger.info("discarded stale copies count=%d", count)
+        return count
 
     # --- The commands ----------------------------------------------------------------------------
 
@@ -200,6 +228,9 @@ class ShardRecovery:
         if report.is_silent or not is_led:
             return "silent", (self._links.problem(number) or "it fetches no metadata") + missed
         listed_as = rule_of(number, report.state).listed_as
+        if listed_as == "ok" and report.usage.offline_count and not report.metadata_lag:
+            lost = count_text(report.usage.offline_count, "moved partition")
+            return "stuck", f"it has lost {lost}: {RECOVER_FIRST.format(number=number)}"
         if listed_as == "ok":
             return listed_as, ""
         return listed_as, message_of(number, report.state, cause=report.problem) + missed
@@ -214,8 +245,27 @@ class ShardRecovery:
             await self._contacts.spread()
         return has_existed
 
-    async def replace(self, number: int, plan_id: str) -> ReplaceResult:
+    async def discard_stale(self, number: int) -> int:
+        """Delete a shard's stale copies, and return their number."""
+        shards = self.overview()
+        if number not in [each.number for each in shards]:
+            raise _no_shard(number)
+        for each in shards:
+            if each.number != number and each.state != "ok":
+                problem = (
+                    f"shard {each.number} is {each.state}, so a stale copy may be the last one of "
+                    "its partition: see `distlog shard list`"
+                )
+                raise InvalidRequest("shard", problem)
+        return await self._links.call(number, DISCARD, None, CALL_TIMEOUT_S)
+
+    async def replace(
+        self, number: int, plan_id: str, *, allows_empty: bool = False
+    ) -> ReplaceResult:
         """Plan to replace a shard.  With the id of that plan, execute it, and wait for the groups.
+
+        Args:
+            allows_empty: Whether moved partitions of which no shard has a copy may start empty.
 
         Raises InvalidRequest, ShardUnavailable, and the errors of a write.
         """
@@ -229,9 +279,11 @@ class ShardRecovery:
                 await self._registration.ask_identity(number)
             except OutcomeUnknown as error:
                 raise ShardUnavailable(error.cause, RETRY_DELAY_S, shard=number) from None
+        others = await self._holdings_beside(number)
         self._attachment.require_leadership()
         own_id = self._attachment.replica.configuration.cluster_id
-        plan = self._plan_data_shard(number) if number != CONTROLLER else self._plan_controller()
+        is_controller = number == CONTROLLER
+        plan = self._plan_controller() if is_controller else self._plan_data_shard(number, others)
         if plan is not None and not plan_id:
             cluster_id = (
                 plan.replacement.groups[0].info.cluster_id if number != CONTROLLER else own_id
@@ -240,7 +292,9 @@ class ShardRecovery:
         if plan is not None:
             if plan_id != plan.plan_id:
                 raise InvalidRequest("plan_id", "the plan has changed: run the command again")
-            await self._writes.execute(lambda: ReplaceShards(plan.replacement))
+            if plan.missing and not allows_empty:
+                raise consent_needed(plan)
+            await self._writes.execute(lambda: ReplaceShards(plan.replacement, plan.repair))
             logger.info("replaced a shard shard=%d effects=%r", number, " ".join(plan.effects))
         table = self._attachment.state.shards
         cluster_id = table.by_number[number].cluster_id if number != CONTROLLER else own_id
@@ -248,6 +302,23 @@ class ShardRecovery:
             await self._contacts.confirm_applied(replaced_key(shard), ACCEPTANCE_WAIT_S)
         await self._contacts.spread()
         return ReplaceResult(cluster_id, True, plan)
+
+    async def _holdings_beside(self, number: int) -> dict[int, Holdings]:
+        """Ask the other data shards for their copies, if a data shard is replaced after a move."""
+        self._attachment.require_leadership()
+        if number == CONTROLLER or self._attachment.state.moves.last is None:
+            return {}
+        answers = {}
+
+        async def ask(shard: int) -> None:
+            with suppress(DistlogError):
+                answers[shard] = await self._links.call(shard, ASK_HOLDINGS, None, CALL_TIMEOUT_S)
+
+        shards = self._attachment.state.shards.metadata_logs.keys() - {number}
+        await asyncio.gather(*map(ask, sorted(shards)))
+        move = self._attachment.state.moves.last
+        # A shard that is behind may be about to delete its copy.
+        return {key: each for key, each in answers.items() if move and each.step == move.step}
 
     def _old_groups(self, plan: Plan) -> OldGroups:
         replacement = plan.replacement
@@ -276,12 +347,12 @@ class ShardRecovery:
                 raise no_group_waits(shard)
         return None
 
-    def _plan_data_shard(self, number: int) -> Plan | None:
+    def _plan_data_shard(self, number: int, others: dict[int, Holdings]) -> Plan | None:
         """Return None if the shard's group runs, and no other group waits."""
         self._require_sound()
         report = self._contacts.reports().get(number)
         if report is None:
-            raise InvalidRequest("shard", f"there is no shard {number}: see `distlog shard list`")
+            raise _no_shard(number)
         groups = self._checked(self._waiting.successors(number))
         if not groups:
             if report.is_silent or not self._links.view(number).leader_id:
@@ -297,7 +368,7 @@ class ShardRecovery:
         if not report.is_silent:
             problem = f"its old group has been silent for less than {SILENCE_S:g} s"
             raise ShardUnavailable(problem, RETRY_DELAY_S, shard=number)
-        return plan_data_shard(self._attachment.state, groups[0])
+        return plan_data_shard(self._attachment.state, groups[0], others)
 
     def _require_sound(self) -> None:
         if not self._own.changes_metadata:
@@ -317,6 +388,10 @@ class ShardRecovery:
                 raise InvalidRequest("shard", problem)
             self._publisher.require_alike(each.poll)
         return [WaitingGroup(each, self._registration.schema_uploads) for each in requests]
+
+
+def _no_shard(number: int) -> InvalidRequest:
+    return InvalidRequest("shard", f"there is no shard {number}: see `distlog shard list`")
 
 
 def _require_history(state: State, group: WaitingGroup) -> None:

@@ -15,6 +15,7 @@ import msgspec
 
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.replica.attachment import Attachment
+from distlog.cluster.shards.holdings import Holdings, holdings_of
 from distlog.cluster.shards.links import Links, Method, Origin
 from distlog.cluster.shards.polls import Poll
 from distlog.cluster.shards.schema_uploads import EncodedRegistry, SchemaUploads
@@ -63,6 +64,7 @@ class RegistrationRequest(msgspec.Struct, frozen=True):
     controller_epoch: Count = 0
     # The client addresses of the other shards' nodes, as far as it knows them.
     addresses: Annotated[tuple[NameOrNone, ...], msgspec.Meta(max_length=ADDRESS_COUNT_MAX)] = ()
+    holdings: Holdings = Holdings()
 
     def unpack_metadata(self) -> bytes:
         """Return the encoded changes of the metadata.  Raises InvalidRequest and ValueError."""
@@ -146,6 +148,7 @@ class RegistrationClient:
                 (row.transactional_id, row.producer_id, row.number, row.began_ms) for row in rows
             ),
         )
+        safe_ends = _safe_ends(state) if is_new else None
         return RegistrationRequest(
             group=group,
             poll=poll,
@@ -156,9 +159,10 @@ class RegistrationClient:
             level=state.level,
             starts={each.partition_id: each.start_offset for each in state.partitions()},
             schemas_digest=self._schemas.digest,
-            safe_ends=_safe_ends(state) if is_new else None,
+            safe_ends=safe_ends,
             controller_epoch=controller.epoch if controller else 0,
             addresses=tuple(self._links.client_addresses()),
+            holdings=holdings_of(state, safe_ends),
         )
 
 

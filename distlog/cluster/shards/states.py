@@ -74,13 +74,15 @@ def state_of(facts: Facts) -> ShardState:
 
 class Right(enum.Flag):
     NONE = 0
-    # Clients may log in, read and write.  Without it, they get only the status of the node.
+    # Clients may log in and read.  Without it, they get only the status of the node.
     SERVE = enum.auto()
+    # Clients may append records, even in a cluster whose partitions can have moved away.
+    APPEND = enum.auto()
     # Retention, compaction and archiving may delete old records.
     DELETE = enum.auto()
     # The controller changes the cluster metadata.  A data shard takes its copy for current.
     CHANGE_METADATA = enum.auto()
-    ALL = SERVE | DELETE | CHANGE_METADATA
+    ALL = SERVE | APPEND | DELETE | CHANGE_METADATA
 
 
 class Rule(NamedTuple):
@@ -106,7 +108,7 @@ _RULES = {
         "shard {number} has just started, and compares its history with the other shards",
     ),
     ShardState.ACTIVE: Rule(Right.ALL, "ok", ""),
-    ShardState.STALLED: Rule(Right.SERVE | Right.DELETE, "stuck", "{cause}"),
+    ShardState.STALLED: Rule(Right.SERVE | Right.APPEND | Right.DELETE, "stuck", "{cause}"),
     ShardState.DIVERGED: Rule(
         Right.NONE,
         "stuck",
@@ -134,7 +136,7 @@ _RULES = {
 # The rows in which the controller differs.  It stays open for `shard replace 0`, and for drills.
 _CONTROLLER_RULES = _RULES | {
     ShardState.STALLED: Rule(
-        Right.SERVE | Right.DELETE,
+        Right.SERVE | Right.APPEND | Right.DELETE,
         "stuck",
         "{cause} has newer topics or rules than shard 0. If it belongs to a copy of this cluster, "
         "stop it. Otherwise shard 0 was rolled back: " + RECOVER_FIRST,

@@ -9,11 +9,14 @@ import msgspec
 
 from distlog.base.runtime import Clock
 from distlog.cluster.replica.attachment import Attachment
+from distlog.records.partitions import log_name
+from distlog.state.moves.repair import offline_count, stale_copies
 from distlog.state.shards.records import Count
 
 SAMPLE_INTERVAL_S = 1.0
 # The rates are averages over this many intervals.
 INTERVAL_COUNT = 10
+STALE_NAME_COUNT_MAX = 100
 
 
 class Usage(msgspec.Struct, frozen=True):
@@ -26,6 +29,11 @@ class Usage(msgspec.Struct, frozen=True):
     # The bytes and the records that the shard appends in a second.
     byte_rate: Count | None = None
     record_rate: float | None = None
+    # The names of the first stale copies, and the bytes of all.
+    stale_partitions: tuple[str, ...] = ()
+    stale_size: Count = 0
+    # The moved partitions that the shard owns, but has lost.
+    offline_count: Count = 0
 
 
 class _Sample(NamedTuple):
@@ -55,15 +63,22 @@ class UsageMeter:
         self._samples.clear()
 
     def usage(self) -> Usage:
-        is_full = self._attachment.replica.space.refuses_writes
+        state = self._attachment.state
+        stale = [each.partition for each in stale_copies(state)]
+        usage = Usage(
+            is_full=self._attachment.replica.space.refuses_writes,
+            free_size=self._free_size(),
+            stale_partitions=tuple(log_name(*each.name) for each in stale[:STALE_NAME_COUNT_MAX]),
+            stale_size=sum(each.size for each in stale),
+            offline_count=offline_count(state),
+        )
         if len(self._samples) < 2:
-            return Usage(is_full, self._free_size())
+            return usage
         first = self._samples[0]
         last = self._samples[-1]
         span_s = last.time_s - first.time_s
-        return Usage(
-            is_full,
-            self._free_size(),
+        return msgspec.structs.replace(
+            usage,
             byte_rate=round((last.size - first.size) / span_s),
             record_rate=round((last.record_count - first.record_count) / span_s, 1),
         )

@@ -22,6 +22,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
 from distlog.base.disk import Disk
 from distlog.cluster.replica.checkpoints import recover
 from distlog.records.block import crc32c
@@ -30,6 +32,7 @@ from distlog.state.commands import NO_OP, Command, Entry
 from distlog.state.configuration import Configuration
 from distlog.state.machine import StateMachine
 from distlog.state.metadata.leader_epochs import skip_lost_epochs
+from distlog.state.producers import fenced_window_row
 from distlog.state.tables import TERM_JUMP
 from distlog.state.transaction_commands import EndTransaction
 from distlog.storage.data_directory import DataDirectory
@@ -73,6 +76,7 @@ def begin_history(
     # A client or another shard may know an epoch from an earlier jump from the same state.  If this
     # group gave out that epoch again, new blocks would be acknowledged as repeats, and not written.
     machine.producers.fence_all(salt)
+    _fence_parked(machine, salt)
     for name in machine.groups.names():
         machine.groups.remove_members(name, machine.now_ms)
     # The journal begins with two no-ops, because the old cluster's last entries might name its
@@ -97,3 +101,11 @@ def begin_history(
     )
     recovered.state_machine.close()
     recovered.journal.close()
+
+
+def _fence_parked(machine: StateMachine, salt: int) -> None:
+    """Fence the producers whose windows a move has taken out of the table."""
+    for parked in machine.topic_table.parked.values():
+        if parked.handover is not None:
+            windows = tuple(fenced_window_row(each, salt) for each in parked.handover.windows)
+            parked.handover = replace(parked.handover, windows=windows)

@@ -10,7 +10,7 @@ from distlog.base.shard_roles import CONTROLLER
 from distlog.errors import DistlogError, InvalidRequest
 from distlog.state.entry import Command
 from distlog.state.kinds.kind import Codec
-from distlog.state.levels import SHARDING, Need
+from distlog.state.levels import FENCING_LEVEL, SHARDING, Need
 from distlog.state.metadata.changes import apply_image, image_for
 from distlog.state.metadata.replacement import (
     Registrant,
@@ -20,6 +20,9 @@ from distlog.state.metadata.replacement import (
     rewind_readers,
 )
 from distlog.state.metadata.schema_metadata import send_registry
+from distlog.state.moves.following import follow
+from distlog.state.moves.repair import Repair, publish_owners, send_revivals, stale_copies
+from distlog.state.moves.transitions import next_step
 from distlog.state.results import Done
 from distlog.state.shards.records import (
     Change,
@@ -30,6 +33,7 @@ from distlog.state.shards.records import (
     DropTopic,
     Image,
     PutShard,
+    ShardInfo,
     Stored,
 )
 from distlog.state.shards.table import (
@@ -43,6 +47,7 @@ from distlog.state.shards.table import (
 from distlog.state.tables import State
 
 NAMED_TOPIC_COUNT_MAX = 5
+FLAG_REPAIRS = 1
 
 
 class Adoption(Stored, frozen=True):
@@ -74,16 +79,41 @@ class ReplaceShards(Command):
     """On shard 0: register groups as shards, and repair all that depends on their lost history."""
 
     replacement: Replacement
+    repair: Repair | None = None
+
+    @property
+    def affected(self) -> list[Registrant]:
+        """The groups, and a stand-in for each other shard on which the repair lowers offsets."""
+        groups = self.replacement.groups
+        numbers = {each.info.number for each in groups}
+        ends = self.repair.ends if self.repair else {}
+        others = [
+            Registrant(ShardInfo(shard, ""), False, applied=0, checksum=0, ends=each, copies=())
+            for shard, each in ends.items()
+            if shard not in numbers
+        ]
+        return [*groups, *others]
 
 
-REPLACE = Codec[ReplaceShards](
-    lambda command: (0, encode_stored(command.replacement, Replacement)),
-    lambda _flags, body: ReplaceShards(decode_stored(body, Replacement)),
-)
+def _encode_replace(command: ReplaceShards) -> tuple[int, bytes]:
+    if command.repair is None:
+        return 0, encode_stored(command.replacement, Replacement)
+    body = (command.replacement, command.repair)
+    return FLAG_REPAIRS, encode_stored(body, tuple[Replacement, Repair])
+
+
+def _decode_replace(flags: int, body: bytes) -> ReplaceShards:
+    if flags & FLAG_REPAIRS:
+        return ReplaceShards(*decode_stored(body, tuple[Replacement, Repair]))
+    return ReplaceShards(decode_stored(body, Replacement))
+
+
+REPLACE = Codec[ReplaceShards](_encode_replace, _decode_replace)
 
 
 def need_of_replace(command: ReplaceShards) -> Need:
-    return Need(max(command.replacement.level, SHARDING.level), SHARDING.feature)
+    level = SHARDING.level if command.repair is None else FENCING_LEVEL
+    return Need(max(command.replacement.level, level), SHARDING.feature)
 
 
 def partitions_checksum(state: State) -> int:
@@ -94,7 +124,8 @@ def partitions_checksum(state: State) -> int:
 def check_replace(state: State, command: ReplaceShards) -> DistlogError | None:
     adoption = command.replacement.adoption
     has_same_topics = adoption is None or adoption.expected_checksum == partitions_checksum(state)
-    if has_same_topics and command.replacement.expected == state.shards.identity:
+    has_same_move = command.repair is None or command.repair.next_step == next_step(state)
+    if has_same_topics and has_same_move and command.replacement.expected == state.shards.identity:
         return None
     return InvalidRequest("shard", "the cluster has changed meanwhile: run the command again")
 
@@ -103,13 +134,15 @@ def apply_replace(state: State, command: ReplaceShards) -> Done:
     replacement = command.replacement
     table = state.shards
     dropped_ids = set(replacement.dropped_ids)
-    for group in replacement.groups:
+    for group in command.affected:
         abort_transactions(state, group)
+    if command.repair is not None and replacement.adoption is None:
+        publish_owners(state, command.repair)
+    for group in replacement.groups:
         if replacement.adoption is None:
             # A topic may have been deleted since the plan, and the new log would lack that
             # metadata record.
             dropped_ids |= pending_deletions(state, group.info.number)
-    for group in replacement.groups:
         restart_log(state, group)
     numbers = [group.info.number for group in replacement.groups]
     if replacement.adoption is not None:
@@ -118,11 +151,14 @@ def apply_replace(state: State, command: ReplaceShards) -> Done:
     table.identity = replacement.identity
     for group in replacement.groups:
         table.put(group.info)
+    for group in command.affected:
         if group.has_lost_records:
             rewind_readers(state, group)
     table.version += 1
     for group in replacement.groups:
         _send_metadata(state, group, sorted(dropped_ids))
+    if command.repair is not None:
+        send_revivals(state, command.repair)
     # Only now, because a group takes clients as soon as its cluster metadata names it.
     for group in replacement.groups:
         table.announce(PutShard(group.info), SHARDS)
@@ -135,6 +171,8 @@ def _adopt(state: State, adoption: Adoption, dropped_ids: tuple[int, ...]) -> No
         if topic := state.topic_by_id(topic_id):
             state.delete_topic(topic)
     apply_image(state, Image(0, adoption.changes))
+    follow(state, is_image=True)
+    state.moves.draining.intersection_update(state.shards.by_number)
     state.shards.version = max(state.shards.version, adoption.version)
 
 
@@ -179,6 +217,13 @@ class RemoveShard(Command):
 def check_remove(state: State, command: RemoveShard) -> DistlogError | None:
     if command.number == CONTROLLER:
         return InvalidRequest("shard", "shard 0 cannot be removed")
+    move = state.moves.running
+    if move is not None and command.number in (move.source, move.target):
+        problem = (
+            f"shard {command.number} takes part in a move: wait for `distlog shard moves`, or add "
+            "--cancel to that"
+        )
+        return InvalidRequest("shard", problem)
     names = sorted(topic.name for topic in state.topics() if command.number in topic.shards)
     if not names:
         return None
@@ -197,6 +242,7 @@ def apply_remove(state: State, command: RemoveShard) -> Done:
     if table.metadata_logs.pop(command.number, None) is not None:
         removed = table.by_number.pop(command.number)
         state.ownership.terms.pop(command.number, None)
+        state.moves.draining.discard(command.number)
         table.identity = table.identity.retiring(
             [removed.cluster_id], first_epoch=removed.epoch + 1
         )
@@ -204,7 +250,20 @@ def apply_remove(state: State, command: RemoveShard) -> Done:
         table.announce(table.identity, IDENTITY)
         if not table.metadata_logs:
             table.by_number.clear()
+        if state.moves.draining.issuperset(table.by_number):
+            # Some shard must take new partitions.
+            state.moves.draining.clear()
         table.changed.notify()
+    return Done()
+
+
+@dataclass(frozen=True, slots=True)
+class DiscardStale(Command):
+    """On any shard: delete its stale copies."""
+
+
+def apply_discard(state: State, _command: DiscardStale) -> Done:
+    state.topic_table.delete_parked(stale_copies(state), state.last_applied_index)
     return Done()
 
 

@@ -13,7 +13,7 @@ from distlog.state.levels import SHARDING, Need
 from distlog.state.metadata.changes import apply_change, apply_image, conflict_of, image_for
 from distlog.state.metadata.schema_metadata import has_missed_schemas, send_registry
 from distlog.state.metadata.transaction_copies import close_copy, open_copy
-from distlog.state.moves.following import follow
+from distlog.state.moves.following import follow, revive
 from distlog.state.results import Done
 from distlog.state.shards.records import (
     CloseCopy,
@@ -24,6 +24,7 @@ from distlog.state.shards.records import (
     OpenCopy,
     Part,
     PutShard,
+    Revive,
     ShardInfo,
     decode_metadata,
     is_backup_name,
@@ -191,10 +192,12 @@ def apply_metadata(state: State, command: ApplyMetadata) -> Done | InvalidReques
             open_copy(state, record)
         case CloseCopy():
             close_copy(state, record)
+        case Revive():
+            revive(state, record)
         case _:
             apply_change(state, record)
     if isinstance(record, Move | Image):
-        follow(state)
+        follow(state, is_image=isinstance(record, Image))
     table.progressed.notify()
     return Done()
 

@@ -16,15 +16,18 @@ from distlog.state.shards.records import (
     DropTopic,
     Image,
     MetadataRecord,
+    Move,
     Part,
     PutQueue,
     PutQueueTopic,
+    Revive,
     ShardInfo,
     Stored,
     decode_metadata,
 )
 from distlog.state.shards.table import NEXT_IMAGE, MetadataLog
 from distlog.state.tables import State
+from distlog.state.topics import ForeignPartition, Partition
 from distlog.state.transaction_commands import EndTransaction
 from distlog.state.transactions.table import Transaction, TransactionState
 
@@ -95,7 +98,9 @@ def restart_log(state: State, group: Registrant) -> None:
     log = MetadataLog(group.applied, group.checksum, awaited=dict.fromkeys(old.awaited, NEXT_IMAGE))
     if is_in_step(state, group):
         for encoded, _ in old.pending[group.applied - old.truncated :]:
-            log.append(encoded)
+            # The plan relies on the logs that the group has now.  The image has the newest move.
+            if not isinstance(decode_metadata(encoded)[1], Move | Revive):
+                log.append(encoded)
     table.metadata_logs[shard] = log
     for record in ends:
         table.send(shard, record, transaction_key(record.transactional_id))
@@ -108,7 +113,7 @@ def transactions_to_abort(state: State, group: Registrant) -> list[Transaction]:
     """Return the open transactions that write to the shard, or commit offsets of lost records."""
     table = state.transactions
     shard = group.info.number
-    topic_ids = set(_topics_on(state, shard).values()) if group.has_lost_records else set()
+    topic_ids = set(_topics_on(state, group).values()) if group.has_lost_records else set()
     readers = {name for name, _ in table.staged.readers(topic_ids)}
     return [
         row
@@ -162,9 +167,9 @@ def _ends_of_copies(state: State, group: Registrant) -> list[CloseCopy]:
 # --- Consumer groups -----------------------------------------------------------------------------
 
 
-def readers_of(state: State, shard: int) -> list[str]:
-    """Return the consumer groups that read a topic with a partition on a shard."""
-    return sorted({name for name, _ in state.groups.readers(_topics_on(state, shard))})
+def readers_of(state: State, group: Registrant) -> list[str]:
+    """Return the consumer groups that read a topic with a partition on a group's shard."""
+    return sorted({name for name, _ in state.groups.readers(_topics_on(state, group))})
 
 
 def lowered_offsets(state: State, name: str, group: Registrant) -> Iterator[CommittedOffset]:
@@ -175,7 +180,7 @@ def lowered_offsets(state: State, name: str, group: Registrant) -> Iterator[Comm
             continue
         partition = topic.partitions[each.partition]
         end = group.ends.get(partition.partition_id, 0 if group.is_new else each.offset)
-        if partition.shard == group.info.number and each.offset > end:
+        if _is_on(partition, group) and each.offset > end:
             yield each._replace(offset=end, leader_epoch=-1)
 
 
@@ -184,11 +189,20 @@ def rewind_readers(state: State, group: Registrant) -> None:
 
     Members must join again, or they would read on from their own positions, and commit those.
     """
-    for name in readers_of(state, group.info.number):
+    for name in readers_of(state, group):
         if offsets := list(lowered_offsets(state, name, group)):
             state.groups.commit(name, offsets, state.now_ms)
         state.groups.remove_members(name, state.now_ms, GENERATION_JUMP)
 
 
-def _topics_on(state: State, shard: int) -> dict[str, int]:
-    return {topic.name: topic.topic_id for topic in state.topics() if shard in topic.shards}
+def _topics_on(state: State, group: Registrant) -> dict[str, int]:
+    return {
+        topic.name: topic.topic_id
+        for topic in state.topics()
+        if any(_is_on(each, group) for each in topic.partitions)
+    }
+
+
+def _is_on(partition: Partition | ForeignPartition, group: Registrant) -> bool:
+    """Tell whether a partition is on a group's shard, or will be after the replacement."""
+    return partition.shard == group.info.number or partition.partition_id in group.ends

@@ -293,7 +293,15 @@ class NoOp(Stored, frozen=True, tag=42):
     nonce: Count
 
 
-MetadataRecord = Change | Image | Part | OpenCopy | CloseCopy | NoOp
+class Revive(Stored, frozen=True, tag=75):
+    """After a replacement: serve these partitions, if the shard owns them and does not yet."""
+
+    # The partitions that go on with their parked copies, and those that begin again at offset 0.
+    kept_ids: tuple[Count, ...]
+    empty_ids: tuple[Count, ...]
+
+
+MetadataRecord = Change | Image | Part | OpenCopy | CloseCopy | NoOp | Revive
 
 _decoder: msgspec.msgpack.Decoder[tuple[int, MetadataRecord]] = msgspec.msgpack.Decoder(
     tuple[Count, MetadataRecord]

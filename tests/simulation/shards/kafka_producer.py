@@ -43,13 +43,14 @@ class Producer:
         batch = kafka_batch([value], producer=stamp, is_transactional=True)
         values = producing({"t": [partition]}, batch) | {"transactional_id": name}
         version = 12 if self._is_version_2 else 9
-        code = await self.kafka.code(shard or partition, "Produce", version, **values)
+        shard = partition if shard is None else shard
+        code = await self.kafka.code(shard, "Produce", version, **values)
         if not code:
             self.sequences[partition] += 1
         return code
 
-    async def write(self, partition, value):
-        return await self.add(partition) or await self.send(partition, value)
+    async def write(self, partition, value, shard=None):
+        return await self.add(partition) or await self.send(partition, value, shard)
 
     async def end(self, *, commit):
         version = 5 if self._is_version_2 else 3

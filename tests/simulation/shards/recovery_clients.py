@@ -46,7 +46,7 @@ class Programs:
         """has_new_nodes: no node runs 0.5.0, so there are transactions and copies of schemas."""
         self._has_new_nodes = has_new_nodes
         programs = [self._read, self._work] if with_readers else []
-        programs += [lambda shard=each.shard: self._write(shard) for each in self._shards]
+        programs += [lambda shard=each: self._write(shard) for each in range(len(self._model.kept))]
         if not self._is_quiet:
             programs += [self._use_topics, self._transact] if has_new_nodes else [self._use_topics]
         self._tasks = [asyncio.create_task(self._keep_running(each)) for each in programs]
@@ -146,10 +146,14 @@ class Programs:
         """Write to all shards, commit or abort, and tell whether the producer can go on."""
         model = self._model
         loss_counts = list(model.loss_counts)
-        values = [self._new_value() for _ in self._shards]
+        owners = [each.shard for each in self._shards]
+        if len(model.kept) > len(owners):
+            async with self.client() as client:
+                owners = (await client.describe_topic(TOPIC)).shards
+        values = [self._new_value() for _ in owners]
         model.uncommitted.update(values)
         for shard, value in enumerate(values):
-            if await self._request(producer.write(shard, value)):
+            if await self._request(producer.write(shard, value, owners[shard])):
                 return False
         await asyncio.sleep(self._random.uniform(0, 2))
         commits = self._random.random() < 0.6

@@ -9,6 +9,7 @@ from collections import Counter, defaultdict
 from typing import NamedTuple
 
 # The topic that the consumer group and the queue read.  Its partition N is on shard N.
+# A further partition may move.  The model takes it for a shard of its own (recovery_moves.py).
 TOPIC = "t"
 READERS = ("group", "queue")
 
@@ -41,6 +42,8 @@ class Model:
         self.delivered = defaultdict(set)
         # By shard: the acknowledgements since its last loss.
         self.acknowledged_counts = [0] * shard_count
+        # The shards whose acknowledgements prove nothing for now.
+        self.doubted = set()
         self.violations = []
 
     def require(self, holds, invariant):
@@ -49,7 +52,7 @@ class Model:
 
     def acknowledged(self, shard, record, loss_count, now_s):
         """Note a write that began when the shard had `loss_count` losses."""
-        if loss_count == self.loss_counts[shard]:
+        if loss_count == self.loss_counts[shard] and shard not in self.doubted:
             self.kept[shard][record] = now_s
             self.acknowledged_counts[shard] += 1
 

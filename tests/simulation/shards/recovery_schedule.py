@@ -78,11 +78,14 @@ class Backup(NamedTuple):
     time_s: float
 
 
-def run_schedule(seed: int, only: Sequence[tuple[str, int]] = ()) -> Counter[str]:
+def run_schedule(
+    seed: int, only: Sequence[tuple[str, int]] = (), schedule_type=None
+) -> Counter[str]:
     """Run one schedule, and return its counts.  Raises AssertionError for a violation.
 
     only: the faults of every episode, each with its shard, on small and quiet shards with slow
         links.  By default the seed chooses them.
+    schedule_type: a subclass of `Schedule`.
     """
     random = Random(seed)
     node_count = 1 if only else random.choice((1, 1, 1, 1, 1, 3))
@@ -90,7 +93,7 @@ def run_schedule(seed: int, only: Sequence[tuple[str, int]] = ()) -> Counter[str
     durability = Durability.OS if is_lazy else Durability.FSYNC
     shard_count = 2 if only else random.choice((2, 2, 3))
     is_mixed = not only and random.random() < 0.2
-    schedule = Schedule(shard_count, durability, only, is_mixed=is_mixed)
+    schedule = (schedule_type or Schedule)(shard_count, durability, only, is_mixed=is_mixed)
     sharded(schedule.run, 0, seed=seed, node_count=node_count, durabilities=(durability,))
     return schedule.counts
 
@@ -207,13 +210,23 @@ class Schedule:
         for number in self._numbers:
             await asyncio.sleep(self._random.choice((0, 0, 1)) * self._random.random())
             await led(self._shards[number])
-            kept = dict(self._model.kept[number])
+            kept = self._kept_by(number)
             snapshot = recoveries.snapshot(self._shards[number])
             self._saved[number].append(Saved(snapshot, kept, self._now_s))
         if not self._is_mixed and self._random.random() < 0.4:
-            kept = list(map(dict, self._model.kept))
+            kept = list(map(self._kept_by, self._numbers))
             with suppress(NodeFailed):
                 self._backups.append(Backup(await back_up(self._shards), kept, self._now_s))
+
+    def _kept_by(self, number):
+        """Return the records that a copy of a shard's disks must have."""
+        return dict(self._model.kept[number])
+
+    def _lose(self, number, kept):
+        self._model.lose(number, kept)
+
+    def _excuse_skips(self, number):
+        self._model.excuse_skips(number)
 
     # --- Faults -----------------------------------------------------------------------------------
 
@@ -226,6 +239,7 @@ class Schedule:
         has_readers = not self._only and random.random() < 0.6
         if not has_readers:
             await self._restart_programs(with_readers=False)
+        await self._before_faults()
         for name, number in faults:
             await getattr(self, f"_{name}")(number)
             self._note_gaps(is_reached=name == "roll_back" and len(faults) == 1)
@@ -238,6 +252,9 @@ class Schedule:
         self._strays.clear()
         if not has_readers or random.random() < 0.5:
             await self._restart_programs()
+
+    async def _before_faults(self):
+        """A subclass may wait here for a moment of its choice."""
 
     def _choose_faults(self):
         """Return the name of each fault, with its shard."""
@@ -265,7 +282,7 @@ class Schedule:
         for number in self._rolled_back:
             # A controller that serves before any shard reaches it takes commits of old positions.
             if not self._is_noticeable(number) or (number == 0 and not is_reached):
-                self._model.excuse_skips(number)
+                self._excuse_skips(number)
 
     async def _require_fence(self):
         (number,) = self._rolled_back
@@ -282,7 +299,7 @@ class Schedule:
             self._model.require(not count, "a group that has lost history acknowledges nothing")
 
     def _go_back(self, number, kept, time_s):
-        self._model.lose(number, kept)
+        self._lose(number, kept)
         self._back_to_s[number] = time_s
         self._may_recover.add(number)
 
@@ -365,9 +382,9 @@ class Schedule:
                 machine.crash()
             if self._durability is Durability.OS:
                 synced_s = self._now_s - UNSYNCED_S
-                kept = self._model.kept[each].items()
-                self._model.lose(each, {key: at_s for key, at_s in kept if at_s < synced_s})
-                self._model.excuse_skips(each)
+                kept = self._kept_by(each).items()
+                self._lose(each, {key: at_s for key, at_s in kept if at_s < synced_s})
+                self._excuse_skips(each)
                 recoveries.forget_history(group)
         for each in numbers:
             await self._shards[each].restart_all()
@@ -515,4 +532,7 @@ class Schedule:
                     self._programs.give_up(namesakes[1].split(", "))
                 if effect.startswith("These schemas are LOST, because another schema has their id"):
                     self._model.schemas.clear()
-            await recoveries.plan(self._shards, number, plan.plan_id)
+            await self._execute(number, plan)
+
+    async def _execute(self, number, plan):
+        await recoveries.plan(self._shards, number, plan.plan_id)
