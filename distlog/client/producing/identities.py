@@ -25,7 +25,7 @@ from distlog.client.traced import attempt
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import AMBIGUOUS, Deadline
 from distlog.client.transport.nodes import RemoteNode
-from distlog.client.transport.placement import check_owner, placement_of
+from distlog.client.transport.placement import check_owner, forget_placement, placement_of
 from distlog.client.transport.routing import Routing
 from distlog.client.values import DEFAULT_TOPIC
 from distlog.errors import (
@@ -147,9 +147,10 @@ class IdentityPool:
                 except ProducerUnknown:
                     # The cluster has forgotten this idle identity, and so the other idle ones too.
                     self._idle.clear()
-                except OutOfSequence:
+                except OutOfSequence as error:
                     # The topic was deleted and created again, so its sequences begin at 0.
-                    pass
+                    for topic, _ in delivery.partitions:
+                        forget_placement(self._routing, topic, error)
             if self._assumes_no_shards:
                 await retries.meet(self._routing, delivery.deadline)
                 if self._routing.shards.by_number:

@@ -18,8 +18,9 @@ from distlog.cluster.reads.status import (
 )
 from distlog.cluster.reads.topic_reads import TopicReads
 from distlog.cluster.replica.attachment import Attachment, not_found
+from distlog.cluster.shards.cutovers import Cutovers
 from distlog.cluster.shards.links import Links, Method, Origin
-from distlog.errors import DistlogError, OutcomeUnknown, ShardUnavailable
+from distlog.errors import DistlogError, OutcomeUnknown, ShardUnavailable, WrongShard
 from distlog.records.partitions import TopicPartition
 from distlog.state.topics import ForeignPartition, Partition
 
@@ -44,12 +45,23 @@ class Owners:
         self._attachment = attachment
         self._reads = reads
         self._links = links
+        self.cutovers = Cutovers(attachment)
         links.serve(DESCRIBE, self._answer_describe)
         links.serve(FIND_TIME, self._answer_time)
         links.serve(FIND_WAITING, self._answer_waiting)
 
     async def foreign(self, partition_ids: Iterable[int]) -> dict[int, PartitionDescription]:
         """Describe foreign partitions, by id.  Leave out those whose shards do not answer."""
+        wanted = list(partition_ids)
+        moving_ids = self.cutovers.moving_ids
+        found = await self._ask_owners(wanted)
+        moving_ids |= self.cutovers.moving_ids
+        if moved := [each for each in wanted if each in moving_ids and each not in found]:
+            await self.cutovers.hold(moved)
+            found |= await self._ask_owners(moved)
+        return found
+
+    async def _ask_owners(self, partition_ids: list[int]) -> dict[int, PartitionDescription]:
         by_shard = defaultdict(list)
         for partition_id in partition_ids:
             by_shard[self._attachment.state.ownership.shard_of(partition_id)].append(partition_id)
@@ -136,7 +148,7 @@ class Owners:
         request = partition.partition_id, argument
         try:
             return await self._links.call(partition.shard, method, request, SEARCH_TIMEOUT_S)
-        except OutcomeUnknown:
+        except (OutcomeUnknown, WrongShard):
             raise self.unavailable(partition.shard) from None
 
     def _find(self, name: TopicPartition) -> Partition | ForeignPartition:

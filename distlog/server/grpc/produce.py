@@ -42,7 +42,7 @@ from distlog.api.status import CODES, message_of
 from distlog.base.runtime import Worker
 from distlog.base.tracing.spans import NO_TRACER, Tracer
 from distlog.cluster.replicated_log import ReplicatedLog
-from distlog.errors import DistlogError, InvalidRequest
+from distlog.errors import DistlogError, InvalidRequest, ShardUnavailable
 from distlog.records.block import ATTRIBUTE_KAFKA, ATTRIBUTES_KNOWN, Block
 from distlog.records.partitions import TopicPartition
 from distlog.server.common.deadlines import confirmed_refusal, not_confirmed
@@ -71,7 +71,7 @@ from distlog.server.grpc.requests import (
     record_size_max_of,
     several_partitions,
 )
-from distlog.server.grpc.shard_routes import ShardRoutes, is_older_client
+from distlog.server.grpc.shard_routes import ShardRoutes, is_older_client, known_to_client
 from distlog.server.grpc.stream_budget import StreamBudget
 from distlog.server.grpc.throttling import pause_writer, stream_meter
 from distlog.server.grpc.traced import OK, PRODUCE_BATCH, PRODUCE_STREAM, RequestSpans, note_topic
@@ -328,8 +328,9 @@ class RequestStream(Generic[Outcome]):
             await self._calls.routes.check(partition, is_older=self._is_older_client)
         except InvalidRequest:
             # The error says that the block was never written.  But an earlier attempt may have
-            # come before the topic gained a shard.
-            if stamp is None or not self._calls.log.writes.is_repeat(partition, block, stamp):
+            # come before the topic gained a shard.  If the partition has moved away, the append
+            # gets WrongShard, after which an older client knows that the outcome is unknown.
+            if stamp is None or not self._calls.log.writes.may_repeat(partition, block, stamp):
                 raise
 
     def _note_throttle(self) -> None:
@@ -483,6 +484,8 @@ class ProduceBatchCall:
             # No caller should see this class: the stream ends with an internal error.
             raise error
         self._calls.refused[error.reason] += 1
+        if isinstance(error, ShardUnavailable):
+            error = known_to_client(error, self._context)
         return log_pb2.ProduceBatchResponse(error=message_of(error))
 
 

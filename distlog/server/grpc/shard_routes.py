@@ -95,7 +95,7 @@ class ShardRoutes:
     async def _run(
         self, method: str, handler: Handler, is_older: bool, request: Any, *arguments: Any
     ) -> Any:
-        for name in _used_partitions(method, request):
+        for name in _used_partitions(method, request, is_older):
             await self.check(name, is_older=is_older)
         return await handler(request, *arguments)
 
@@ -103,9 +103,12 @@ class ShardRoutes:
         """Raise InvalidRequest if an older client cannot use a partition.
 
         A data shard catches up before it denies a partition: the client may have learned of a
-        new one from another shard.  Raises NoLeader.
+        new one from another shard.  A short cutover only delays the call.  Raises NoLeader.
         """
         reads = self._log.reads
+        cutovers = self.shards.owners.cutovers
+        if cutovers.moving_ids:
+            await cutovers.hold_unless_served(name)
         if is_older:
             if data_shards_in(reads.shards(name.topic)):
                 # This node may not know yet that the topic was created again.
@@ -128,13 +131,16 @@ class ShardRoutes:
                 await self.shards.catch_up()
 
 
-def _used_partitions(method: str, request: Any) -> Iterable[TopicPartition]:
-    """Return the partitions that a request reads or writes; one for each topic of a group."""
+def _used_partitions(method: str, request: Any, is_older: bool) -> Iterable[TopicPartition]:
+    """Return the partitions that a request reads or writes.
+
+    For an older client's group, return one partition of each topic.
+    """
     if SCOPES.get(method) is Scope.PARTITION:
         return (partition_of(request),)
     if method == TRANSACT:
         return map(partition_of, request.appends)
-    if method == ATTEND_GROUP:
+    if method == ATTEND_GROUP and is_older:
         return (TopicPartition(topic or DEFAULT_TOPIC, 0) for topic in request.topics)
     return ()
 

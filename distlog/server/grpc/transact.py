@@ -34,8 +34,6 @@ class TransactCall:
     ) -> log_pb2.TransactResponse:
         """Write all parts or none; answer when they are acknowledged."""
         _check_counts(request)
-        if self._log.shards.is_data_shard and request.commit.offsets:
-            raise InvalidRequest("commit", "only a transaction on shard 0 can commit offsets")
         appends = []
         for count, each in enumerate(request.appends, 1):
             partition = partition_of(each)
@@ -62,6 +60,8 @@ class TransactCall:
         wanted = request.commit
         if not wanted.offsets:
             return command
+        if self._log.shards.is_data_shard:
+            raise InvalidRequest("commit", "only a transaction on shard 0 can commit offsets")
         try:
             refusals, commit = self._log.groups.offsets.check_offsets(
                 wanted.group,

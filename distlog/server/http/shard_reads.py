@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Annotated, TypeVar
 
 import msgspec
@@ -27,9 +28,11 @@ from distlog.errors import (
     OutcomeUnknown,
     ShardUnavailable,
     TopicNotFound,
+    WrongShard,
 )
 from distlog.records.partitions import TopicPartition
 from distlog.server.common.deadlines import RETRY_DELAY_S
+from distlog.server.http.moving_partitions import following_moves
 from distlog.storage.stored_batch import StoredBatch
 
 # How long a request waits for the ends of a shard's partitions, which covers an election there.
@@ -80,7 +83,8 @@ class ShardReads:
         self._partition = partition
         # The shard of each partition, as of the last `refresh`.
         self._placement: tuple[int, ...] = ()
-        self._foreign: dict[TopicPartition, LogExtent] = {}
+        # The last known extent of each partition.
+        self._extents: dict[TopicPartition, LogExtent] = {}
         # The call of NEWS at each shard.  A shard cannot be told to drop it, so it outlasts a wait
         # that another shard ends.  Otherwise a busy tail would pile up calls at an idle shard.
         self._polls: dict[int, asyncio.Task[None]] = {}
@@ -95,63 +99,88 @@ class ShardReads:
         """
         loop = asyncio.get_running_loop()
         ends_at_s = loop.time() + ENDS_TIMEOUT_S
+        reads = self._log.reads
+        owners = self._log.shards.owners
         asked: list[int] = []
-        while (ids := self._log.reads.partition_ids(self._topic)) != asked:
+        while (ids := reads.partition_ids(self._topic)) != asked:
             if ids[0] != self._topic_id:
                 raise TopicNotFound(f"{self._topic} with id {self._topic_id}")
+            if (placement := reads.placement(self._topic)) != self._placement:
+                self._placement = placement
+                # The polls wait for other partitions than their shards have now.
+                self.close()
             shares: dict[int, dict[int, int]] = {}
-            self._placement = self._log.reads.placement(self._topic)
-            for number, shard in enumerate(self._placement):
-                if shard != CONTROLLER and self._partition in (None, number):
+            for number, shard in enumerate(placement):
+                if self._partition in (None, number):
                     shares.setdefault(shard, {})[number] = ids[number]
             answers = await asyncio.gather(*(self._refresh_at(*each) for each in shares.items()))
             if all(answers):
                 asked = ids
-            elif loop.time() < ends_at_s:
+            elif loop.time() >= ends_at_s:
+                raise owners.unavailable(list(shares)[answers.index(False)])
+            elif not await owners.cutovers.hold(ids):
                 # A shard has not created a partition yet, or has deleted it before this node.
                 await asyncio.sleep(RETRY_DELAY_S)
-            else:
-                raise self._log.shards.owners.unavailable(list(shares)[answers.index(False)])
 
     async def _refresh_at(self, shard: int, ids: dict[int, int]) -> bool:
         """Store the extents of a shard's partitions; return whether it has all of them."""
+        if shard == CONTROLLER:
+            return all(self._refresh_own(TopicPartition(self._topic, each)) for each in ids)
         described = await self._ask(shard, DESCRIBE, list(ids.values()), ENDS_TIMEOUT_S)
         for number, partition_id in ids.items():
             found = described.get(partition_id)
             if found is None:
                 return False
-            self._foreign[TopicPartition(self._topic, number)] = LogExtent(
+            self._extents[TopicPartition(self._topic, number)] = LogExtent(
                 found.start_offset, found.high_watermark, partition_id, found.stable_offset
             )
         return True
 
+    def _refresh_own(self, name: TopicPartition) -> bool:
+        try:
+            self._extents[name] = self._log.reads.extent(name)
+        except (ShardUnavailable, WrongShard):
+            return False
+        return True
+
     def extent(self, name: TopicPartition) -> LogExtent:
-        return self._foreign.get(name) or self._log.reads.extent(name)
+        if name not in self._extents:
+            return self._log.reads.extent(name)
+        if self._placement[name.partition] == CONTROLLER:
+            self._refresh_own(name)
+        return self._extents[name]
 
     async def offset_for_time(
         self, name: TopicPartition, time_ms: int, *, consistency: Consistency
     ) -> OffsetAtTime:
         assert consistency is Consistency.LOCAL, "the request has confirmed this node's state"
-        return await self._log.shards.owners.offset_for_time(name, time_ms)
+        search = partial(self._log.shards.owners.offset_for_time, name, time_ms)
+        return await following_moves(self._log, self._topic, search)
 
     async def read(
         self, name: TopicPartition, offset: int, *, size_max: int, consistency: Consistency
     ) -> list[StoredBatch]:
         """As `TopicReads.read`, but return nothing if a trim or a compaction has interfered."""
-        extent = self._foreign.get(name)
-        if extent is None:
-            return await self._log.reads.read(
-                name, offset, size_max=size_max, consistency=consistency
-            )
-        request = BatchesRequest(extent.partition_id, offset, size_max)
+        reads = self._log.reads
+        extent = self.extent(name)
+
+        async def read_at_owner() -> list[StoredBatch]:
+            shard = reads.shard_of(name)
+            if shard != CONTROLLER:
+                request = BatchesRequest(extent.partition_id, offset, size_max)
+                return await self._fetch(shard, request)
+            # Raises TopicNotFound if another topic has taken the name.
+            reads.partition_name(extent.partition_id)
+            return await reads.read(name, offset, size_max=size_max, consistency=consistency)
+
         try:
-            return await self._fetch(self._placement[name.partition], request)
+            return await following_moves(self._log, self._topic, read_at_owner)
         except TopicNotFound:
             raise not_found(name) from None
         except OffsetOutOfRange as error:
             if error.start_offset <= offset:
                 raise
-            self._foreign[name] = extent._replace(
+            self._extents[name] = extent._replace(
                 start_offset=error.start_offset,
                 high_watermark=max(extent.high_watermark, error.start_offset),
             )
@@ -179,8 +208,8 @@ class ShardReads:
         own = {}
         shares: dict[int, dict[int, int]] = {}
         for name, offset in offsets.items():
-            if extent := self._foreign.get(name):
-                shares.setdefault(self._placement[name.partition], {})[extent.partition_id] = offset
+            if (shard := self._placement[name.partition]) != CONTROLLER:
+                shares.setdefault(shard, {})[self._extents[name].partition_id] = offset
             else:
                 own[name] = offset
         self._awaited = shares
@@ -205,6 +234,7 @@ class ShardReads:
     def close(self) -> None:
         for each in self._polls.values():
             each.cancel()
+        self._polls.clear()
 
     async def _ask(
         self, shard: int, method: Method[Request, Response], request: Request, timeout_s: float

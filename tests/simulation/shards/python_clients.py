@@ -22,15 +22,16 @@ def any_client(shards, number=-1, **options):
     return client_at(list(shards)[number].used()[0], **options)
 
 
-def released_client(machine, **options):
-    """Return the client of 0.4.0, which knows one address."""
-    package = RELEASES["0.4.0"].find("TopicDefaults").__module__.partition(".")[0]
+def released_client(machine, version="0.4.0", **options):
+    """Return the client of 0.4.0 or 0.5.0, which knows one address."""
+    package = RELEASES[version].find("TopicDefaults").__module__.partition(".")[0]
     client = importlib.import_module(f"{package}.client").Client(machine.address, **options)
     client.needs_group_thread = False
     routing = importlib.import_module(type(client._routing).__module__)
+    parameter = "carrier" if version == "0.4.0" else "in_process"
     for each in machine.cluster.all_machines().values():
-        services = MachineServices(each, lambda: False)
-        client._routing._nodes[each.address] = routing.RemoteNode(each.address, carrier=services)
+        services = {parameter: MachineServices(each, lambda: False)}
+        client._routing._nodes[each.address] = routing.RemoteNode(each.address, **services)
     return client
 
 

@@ -104,7 +104,7 @@ async def test_released_client_knows_the_error_of_an_outage(shards):
 @two_shards
 async def test_spreading_stops_released_clients_truthfully(shards, *, has_rule, monkeypatch):
     if not has_rule:
-        monkeypatch.setattr(Writes, "is_repeat", lambda *_: False)
+        monkeypatch.setattr(Writes, "may_repeat", lambda *_: False)
     async with any_client(shards) as new, released_client(shards[0].leader()) as old:
         await old.create_topic("t")
         producer = await old.open_producer("t", answer_timeout_s=1)

@@ -15,7 +15,13 @@ from typing import TypeVar
 
 from msgspec import UNSET
 
-from distlog.errors import InvalidRequest, OffsetOutOfRange, TopicNotFound
+from distlog.errors import (
+    InvalidRequest,
+    OffsetOutOfRange,
+    ShardUnavailable,
+    TopicNotFound,
+    WrongShard,
+)
 from distlog.records.kafka import KafkaRecord
 from distlog.records.partitions import TopicPartition
 from distlog.server.common.gate import Access
@@ -239,11 +245,13 @@ class TailRoutes:
     async def _wait(
         self, scanner: Scanner, positions: dict[TopicPartition, int], write: Write
     ) -> None:
-        with contextlib.suppress(TimeoutError):
+        try:
             async with asyncio.timeout(IDLE_S):
-                await scanner.reads.wait_for_any(positions)
-                return
-        await write(b":\n\n")
+                # The next round finds a partition that has moved.
+                with contextlib.suppress(ShardUnavailable, WrongShard):
+                    await scanner.reads.wait_for_any(positions)
+        except TimeoutError:
+            await write(b":\n\n")
 
 
 def fair_shares(wanted: dict[Key, int], total: int) -> dict[Key, int]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from contextlib import nullcontext
+from functools import partial
 from typing import Any
 
 from msgspec import UNSET, UnsetType
@@ -17,10 +18,11 @@ from distlog.security.operations import Operation
 from distlog.server.common.deadlines import after_change, confirm
 from distlog.server.common.topic_configs import further_configs
 from distlog.server.grpc.cluster_service import COMPACTED
-from distlog.server.grpc.requests import check_topic
+from distlog.server.grpc.requests import check_topic, partition_of
 from distlog.server.grpc.topic_descriptions import TOPICS_PER_STEP, visible_topics
 from distlog.server.http import schemas
 from distlog.server.http.gateway import LEADER_WAIT_S, Gateway
+from distlog.server.http.moving_partitions import following_moves
 from distlog.server.http.routing import Call, Route
 from distlog.server.http.schemas import int64
 from distlog.server.http.throttling import be_patient
@@ -210,14 +212,19 @@ class TopicRoutes:
             if end > each.start_offset
         ]
 
-        async def trim(some: list[log_pb2.TrimTopicRequest]) -> None:
+        def require_same_topic() -> None:
             if self._log.reads.topic_id(topic) != topic_id:
                 raise TopicNotFound(f"{topic} with id {topic_id}")
-            calls = [
-                self._gateway.call(call.caller, each, shard=found.partitions[each.partition].shard)
-                for each in some
-            ]
-            await asyncio.gather(*calls)
+
+        async def trim_at_owner(request: log_pb2.TrimTopicRequest) -> None:
+            require_same_topic()
+            shard = self._log.reads.shard_of(partition_of(request))
+            await self._gateway.call(call.caller, request, shard=shard)
+
+        async def trim(some: list[log_pb2.TrimTopicRequest]) -> None:
+            require_same_topic()
+            steps = [partial(trim_at_owner, each) for each in some]
+            await asyncio.gather(*(following_moves(self._log, topic, each) for each in steps))
 
         # Trim one partition first: if that is refused, nothing has changed.
         await trim(requests[:1])

@@ -13,6 +13,9 @@ With shards, the node that gets a request chooses the shard.  If the topic has g
 earlier attempt may be at another shard, so those shards get the request first, and either recognise
 it or refuse it.  Each leader insists on the partitions by which the node has chosen.  So once a
 shard has refused, no late attempt can be written there.
+
+A partition takes its producers along when it moves.  So a shard may only deny an earlier attempt
+while it serves all partitions that the asking node expects there.
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ import asyncio
 import contextlib
 import hashlib
 from collections.abc import Sequence
+from functools import partial
 from itertools import count
 from typing import NamedTuple
 
@@ -58,6 +62,7 @@ from distlog.server.http import schemas
 from distlog.server.http.encoding import bytes_of, encode_records
 from distlog.server.http.gateway import LEADER_WAIT_S, Caller, Gateway
 from distlog.server.http.limits import ConsoleLimits
+from distlog.server.http.moving_partitions import following_moves
 from distlog.server.http.routing import Call, Route
 from distlog.state.commands import ProducerStamp
 from distlog.state.ids import index_of
@@ -85,6 +90,8 @@ class AppendCall(msgspec.Struct, array_like=True):
     delay_ms: int = 0
     # With shards: the id of the topic's last partition, as the asking node knows it.
     last_partition_id: int = 0
+    # If an earlier attempt may be in another partition: the shard of each, as that node knows it.
+    placement: tuple[int, ...] = ()
 
 
 class AppendReply(msgspec.Struct):
@@ -159,7 +166,8 @@ class WriteRoutes:
         encoded = log_pb2.ProduceBatchRequest(topic=topic, records=records).SerializeToString()
         request = AppendCall(call.method, encoded, partition, key, options.delay_ms)
         if self._log.shards.is_sharded:
-            response = await self._send_to_owner(call.caller, topic, records, request)
+            send = partial(self._send_to_owner, call.caller, topic, records, request)
+            response = await following_moves(self._log, topic, send)
         else:
             data = msgspec.msgpack.encode(request)
             try:
@@ -180,6 +188,8 @@ class WriteRoutes:
         for _ in range(ATTEMPT_COUNT_MAX):
             ids = await self._admitted_ids(caller, topic, call)
             planned = msgspec.structs.replace(call, last_partition_id=ids[-1])
+            if call.idempotency_key and call.partition is None and _earlier_counts(ids):
+                planned.placement = self._log.reads.placement(topic)
             *earlier, owner = self._choose_shards(topic, records, planned, ids)
             data = msgspec.msgpack.encode(planned)
             for shard in earlier:
@@ -228,7 +238,7 @@ class WriteRoutes:
         placement = reads.placement(topic)
         if len(records) > 1:
             if not (call.idempotency_key and _earlier_counts(ids)):
-                _require_one_shard(topic, shards)
+                _require_one_shard(topic, shards, call)
             # The topic may have been on this shard alone.  Its leader accepts only a repeat.
             return [placement[0]]
         if not call.idempotency_key and not records[0].HasField("key"):
@@ -240,11 +250,20 @@ class WriteRoutes:
         return [*sorted(set(earlier) - {owner}), owner]
 
     def _is_outdated(self, topic: str, call: AppendCall) -> bool:
-        """Tell whether this node knows other partitions than the node that has chosen the shard."""
+        """Tell whether this node knows other partitions than the node that has chosen the shard.
+
+        Raises ShardUnavailable if a partition that may have an earlier attempt is sealed.
+        """
+        reads = self._log.reads
         try:
-            return self._log.reads.partition_ids(topic)[-1] != call.last_partition_id
-        except TopicNotFound:
+            if reads.partition_ids(topic)[-1] != call.last_partition_id:
+                return True
+            for number, shard in enumerate(call.placement):
+                if shard == self._log.shards.number:
+                    reads.extent(TopicPartition(topic, number))
+        except (TopicNotFound, WrongShard):
             return True
+        return False
 
     async def _append_as_leader(
         self, caller: Caller, data: bytes, is_second_try: bool = False
@@ -342,8 +361,10 @@ class WriteRoutes:
             # The stored epoch is the number of partitions at the first attempt.
             _, partition_count = window
             partitions = self._partitions(call, records, partition_count)
+            owners = self._log.reads.placement(topic)
+            _require_one_shard(topic, sorted({owners[each] for each in partitions}), call)
         elif call.last_partition_id:
-            _require_one_shard(topic, self._log.reads.shards(topic))
+            _require_one_shard(topic, self._log.reads.shards(topic), call)
         if len(set(partitions)) > 1:
             stamp = ProducerStamp(spread_id, partition_count, 0, is_kafka=True)
         return Placement(partitions, stamp)
@@ -427,7 +448,7 @@ class WriteRoutes:
         self._key_count += key_count
 
 
-def _require_one_shard(topic: str, shards: Sequence[int]) -> None:
+def _require_one_shard(topic: str, shards: Sequence[int], call: AppendCall) -> None:
     """Refuse a new batch without a partition if its topic is on several shards.
 
     The keys at hand do not count, or a program would pass its tests by luck.
@@ -437,6 +458,8 @@ def _require_one_shard(topic: str, shards: Sequence[int]) -> None:
             f"a batch is atomic only within a shard, and {topic} is on the shards "
             f'{", ".join(map(str, shards))}: name a "partition", or send one record at a time'
         )
+        if call.idempotency_key:
+            problem += " (an attempt from before a move split the topic may be stored)"
         raise InvalidRequest("records", problem)
 
 
