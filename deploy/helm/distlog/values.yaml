@@ -16,7 +16,7 @@ replicas: 3
 expect: 3
 # The number of shards (docs/operate/shards.md).  Each has `replicas` nodes.  Raising it restarts no pod.
 shards: 1
-# To lower `shards`, remove the last shards with `distlog shard remove`, and repeat the new number here.  0: refuse to stop a shard.
+# To lower `shards`, run `distlog shard drain` and `distlog shard remove` for the last shards, and repeat the new number here.  0: refuse to stop a shard.
 lowerShardsTo: 0
 # The pause between two pods of a rolling update.  A new pod has a new address, so this must exceed the time for which DNS answers are
 # cached: 30 s with CoreDNS's usual settings.
