@@ -1421,6 +1421,9 @@ class AdminMethods:
             rerun_jobs: Whether to go ahead while jobs of queues run.  They then run again.
             dry_run: Whether to return the plan without starting the move.
 
+        Returns:
+            The plan.  It has no topics, and no id, if nothing is left to move.
+
         Raises:
             InvalidRequest: The partitions cannot move, a consent is missing, or another move runs.
             TopicNotFound: A topic does not exist.
@@ -1461,6 +1464,9 @@ class AdminMethods:
             rerun_jobs: As for `move_topics`.
             dry_run: Whether to return the plan without changing anything.
 
+        Returns:
+            The plan.  It has no topics, and no id, if nothing is left to move.
+
         Raises:
             InvalidRequest: No shard can take the partitions, a consent is missing, or another move
                 runs.
@@ -1494,6 +1500,9 @@ class AdminMethods:
         Args:
             move_id: The id from the move's plan.
             timeout_s: After this time, return the status in any phase.  The move goes on.
+
+        Returns:
+            The status.  Only the phase "done" means success.
 
         Raises:
             InvalidRequest: This is not the cluster's latest move.

@@ -1759,6 +1759,9 @@ class SyncClient(SyncBase):
             rerun_jobs: Whether to go ahead while jobs of queues run.  They then run again.
             dry_run: Whether to return the plan without starting the move.
 
+        Returns:
+            The plan.  It has no topics, and no id, if nothing is left to move.
+
         Raises:
             InvalidRequest: The partitions cannot move, a consent is missing, or another move runs.
             TopicNotFound: A topic does not exist.
@@ -1800,6 +1803,9 @@ class SyncClient(SyncBase):
             rerun_jobs: As for `move_topics`.
             dry_run: Whether to return the plan without changing anything.
 
+        Returns:
+            The plan.  It has no topics, and no id, if nothing is left to move.
+
         Raises:
             InvalidRequest: No shard can take the partitions, a consent is missing, or another move
                 runs.
@@ -1834,6 +1840,9 @@ class SyncClient(SyncBase):
         Args:
             move_id: The id from the move's plan.
             timeout_s: After this time, return the status in any phase.  The move goes on.
+
+        Returns:
+            The status.  Only the phase "done" means success.
 
         Raises:
             InvalidRequest: This is not the cluster's latest move.

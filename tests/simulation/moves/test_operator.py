@@ -11,12 +11,12 @@ from distlog.cli.common.arguments import CommandParser
 from distlog.client.admin import routing_of
 from distlog.errors import ConfigurationInvalid, DistlogError, InvalidRequest, TopicNotFound
 from distlog.state.shards.records import MovePhase
+from tests.simulation.consoles import Console
 from tests.simulation.moves.moving import held, reach
 from tests.simulation.shards.kafka_client import Kafka
 from tests.simulation.shards.kafka_producer import Producer
+from tests.simulation.shards.monitors import monitor
 from tests.simulation.shards.python_clients import any_client, values_in
-from tests.simulation.shards.test_http import Site
-from tests.simulation.shards.test_metrics import monitor
 from tests.support.running import run_by
 from tests.support.secured_server import RecordedAudit
 from tests.support.simulated_shards import sharded
@@ -161,7 +161,7 @@ async def test_cancelled_move_fails_its_command(shards, *, capsys):
 
 @run_by(sharded, 2, node_count=1)
 async def test_stuck_move_shows_everywhere_until_resumed(shards, *, capsys):
-    site = Site(shards)
+    console = Console(shards[0], shards[0].leader(), local_names=())
     node = monitor(shards[0])
     async with any_client(shards) as client:
         await create(client)
@@ -175,7 +175,7 @@ async def test_stuck_move_shows_everywhere_until_resumed(shards, *, capsys):
         (finding,) = await doctor.examine_metadata(routing_of(client), shards[0].leader().address)
         assert "is stuck: the transaction 'billing'" in finding.problem
         assert "--resume" in finding.remedy
-        shown = await site.get("shards")
+        _, shown = await console.call("GET", "/v1/shards", {}, None)
         assert [(each["topics"], each["phase"]) for each in shown["moves"]] == [(["t"], "waiting")]
         assert [each["problem"] for each in shown["findings"]] == [finding.problem]
         assert node.value("distlog_move_running") == node.value("distlog_move_stuck") == 1
@@ -183,7 +183,7 @@ async def test_stuck_move_shows_everywhere_until_resumed(shards, *, capsys):
         await producer.end(commit=True)
         assert await typed(client, "topic move t --to 0") == 0
         assert await values_in(client) == [b"kept", b"open"]
-        shown = await site.get("shards")
+        _, shown = await console.call("GET", "/v1/shards", {}, None)
         assert shown["moves"] == shown["findings"] == []
         assert node.value("distlog_move_running") == node.value("distlog_move_stuck") == 0
 

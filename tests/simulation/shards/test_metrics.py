@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from types import SimpleNamespace
 
 import pytest
 
@@ -13,22 +12,13 @@ from distlog.node.monitoring import shard_lags
 from distlog.records.partitions import TopicPartition
 from distlog.state.shards import table
 from distlog.storage.segment_files import SegmentLimits
+from tests.simulation.shards.monitors import monitor
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
 from tests.support.stories import block, led
 from tests.support.users import user_with
-from tests.unit.node.monitoring.nodes import Monitored
 
 LAG = "distlog_group_lag_records"
-
-
-class Machines(SimpleNamespace):
-    def __getitem__(self, name):
-        return self.machines[name]
-
-
-def monitor(group):
-    return Monitored(Machines(loop=group.loop, machines=group.machines), group.leader().name)
 
 
 async def scrape(node, count):

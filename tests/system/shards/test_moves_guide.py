@@ -8,8 +8,14 @@ from distlog import Client
 from distlog.errors import StorageFull
 from tests.support.process_cluster import until
 from tests.system.commands import run, running
-from tests.system.disks.test_full_disks import DISK_SIZE, RECORD_SIZE, SETTINGS
 
+DISK_SIZE = 128 << 20
+RECORD_SIZE = 200_000
+# A reserve and a journal that leave most of the small disk to the records.
+SETTINGS = (
+    *("--disk-reserve-size", "40MiB"),
+    *("--checkpoint-journal-size", "1MiB", "--journal-size-max", "16MiB"),
+)
 MOVE = "topic move orders --to 1"
 CONSENT = "--allow-leaving-first-shard"
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from distlog.api.log.v1 import log_pb2
-from distlog.server.common.findings import NodeAnswer, Survey, examine
+from distlog.server.common.findings import NodeAnswer, Survey, examine, examine_move
 
 NOW_MS = 1_700_000_000_000
 DAY_MS = 86_400_000
@@ -156,3 +156,18 @@ def test_stuck_groups_are_named_up_to_a_limit() -> None:
     stuck = log_pb2.GroupSummary(group="g", stalled_ms=DAY_MS)
     assert found(healthy(), slow, stuck) == ["warning group g"]
     assert len(found(healthy(), *[stuck] * 1000)) == 21
+
+
+@pytest.mark.parametrize(
+    ("phase", "is_stuck", "severities"),
+    [
+        ("copying", False, ["warning"]),
+        ("waiting", True, ["warning"]),
+        ("committed", False, ["warning"]),
+        ("committed", True, ["error"]),
+        ("cancelled", False, []),
+    ],
+)
+def test_only_a_stuck_cutover_is_an_error(phase: str, is_stuck: bool, severities: list) -> None:
+    response = log_pb2.DescribeMoveResponse(move={"phase": phase, "is_stuck": is_stuck})
+    assert [each.severity for each in examine_move(response)] == severities
