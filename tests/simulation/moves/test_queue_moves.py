@@ -6,6 +6,7 @@ import pytest
 
 from distlog.cluster.queues.redrive import Rights
 from distlog.errors import InvalidRequest, JobLockLost, ShardUnavailable
+from distlog.state.commands import SettleRecords
 from distlog.state.configs import TAKES_DEAD_LETTERS, TRIMS_FINISHED
 from distlog.state.moves import queue_refusals
 from distlog.state.shards.records import MovePhase
@@ -87,6 +88,19 @@ async def test_running_job_stops_the_move(shards):
         assert (again.value, again.attempt) == (b"long", 1)
         await again.accept()
         assert await counts(client) == (0, 0, 0)
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_outcome_from_before_a_failed_cutover_is_retried(shards):
+    first = await create(shards, (0,))
+    await first.queues.join("q", "m", ["jobs"], subject="")
+    ((partition_id, position),) = first.queues.queue("q").stored.positions.items()
+    with moving.held(MovePhase.SEALED):
+        await moving.start(shards, "jobs", to=1)
+        await moving.reach(shards, MovePhase.SEALED)
+        await moving.cancel(shards)
+    with pytest.raises(ShardUnavailable):
+        await first.writes.propose_as_leader(SettleRecords("q", partition_id, position.version, ()))
 
 
 @run_by(sharded, 2)

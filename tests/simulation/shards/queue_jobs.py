@@ -12,6 +12,7 @@ from tests.simulation.queues.jobs import CONFIGS
 from tests.support.compacted import kafka_block, keyed
 from tests.support.stories import led
 from tests.support.users import user_with
+from tests.support.virtual_loop import VirtualClock
 
 LATEST = {"share.auto.offset.reset": "latest"}
 
@@ -27,11 +28,16 @@ async def create(shards, places, name="jobs", configs=()):
 
 
 def set_clocks(shards):
-    """Make all wall clocks agree, so that due times are exact.  Return one of the clocks."""
-    first, *others = [each.clock for each in shards.machines.values()]
-    for clock in others:
-        clock.wall_start_ms = first.wall_start_ms
-    return first
+    """Make all wall clocks agree with the returned one, also after restarts."""
+    clock = VirtualClock(shards.loop)
+
+    def set_clock(machine):
+        machine.clock.wall_start_ms = clock.wall_start_ms
+
+    for machine in shards.machines.values():
+        set_clock(machine)
+    shards.started.append(set_clock)
+    return clock
 
 
 def state_of(cluster):
