@@ -184,6 +184,8 @@ def _best_holder(row: Ownership, held: Mapping[int, HeldCopy], *, is_cancelled: 
         shard: (_is_recent(row, each), each.next_offset, (shard == row.shard) != is_cancelled)
         for shard, each in held.items()
         if each.is_whole and (shard == row.shard or each.parking is not Parking.INCOMING)
+        # An old copy without records must not spare the operator the consent.
+        if each.next_offset or _is_recent(row, each)
     }
     return max(ranks, key=ranks.__getitem__, default=None)
 

@@ -217,7 +217,12 @@ class ShardRecovery:
         if not is_led and (requests := self._waiting.successors(number)):
             names = " and ".join(group_text(each.group.info) for each in requests)
             return "unaccepted", f"{names} would take its place"
-        if not is_led and (group := self._waiting.former_group(number)):
+        # Until shard 0 has verified its history, it may be the one that runs on old disks.
+        if (
+            not is_led
+            and self._own.serves_clients
+            and (group := self._waiting.former_group(number))
+        ):
             advice = RECOVER_FIRST.format(number=number)
             return "silent", f"{group} has called in its place. If it runs on old disks, {advice}"
         missed = ""

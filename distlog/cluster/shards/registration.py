@@ -162,7 +162,8 @@ class RegistrationClient:
             safe_ends=safe_ends,
             controller_epoch=controller.epoch if controller else 0,
             addresses=tuple(self._links.client_addresses()),
-            holdings=holdings_of(state, safe_ends),
+            # The default topic of an empty group is not that of the cluster.
+            holdings=holdings_of(state, safe_ends) if table.by_number else Holdings(),
         )
 
 

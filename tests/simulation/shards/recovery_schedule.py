@@ -506,7 +506,7 @@ class Schedule:
     async def _follow(self, advice):
         """Follow the advice to recover a shard, and tell whether there was any."""
         if told := TOLD_TO_RECOVER.search(advice):
-            await self._run_recover(int(told[1]))
+            await self._run_recover(int(told[1]), advice)
             return True
         if "same ids to different partitions" in advice:
             self._note("conflict of ids")
@@ -514,8 +514,8 @@ class Schedule:
             return True
         return False
 
-    async def _run_recover(self, number):
-        self._note("recover", f"of {number}")
+    async def _run_recover(self, number, advice=""):
+        self._note("recover", f"of {number}: {advice}")
         invariant = f"a group that has lost nothing is not told to recover: shard {number}"
         self._model.require(number in self._may_recover, invariant)
         await recoveries.recover(self._shards[number])

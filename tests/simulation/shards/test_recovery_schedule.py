@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from distlog.api.log.v1 import log_pb2
+from tests.simulation.shards.recovery_moves import MovingSchedule
 from tests.simulation.shards.recovery_schedule import STRAYS, run_schedule
 
 # An ablation must show within this many schedules.
@@ -18,6 +19,13 @@ SKIPS = "the group skips no record"
 @pytest.mark.seeds(60, sample=6)
 def test_seeded_schedule(seed):
     assert run_schedule(seed)["records checked"]
+
+
+@pytest.mark.seeds(20, sample=2)
+def test_seeded_schedule_with_moves(seed):
+    counts = run_schedule(seed, schedule_type=MovingSchedule)
+    assert counts["move"]
+    assert counts["records checked"]
 
 
 def nothing(*_arguments, **_options):

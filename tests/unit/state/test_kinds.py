@@ -42,6 +42,7 @@ from distlog.state.commands import (
     DeleteQueue,
     DeleteSchemas,
     DeleteTopic,
+    DiscardStale,
     ExpireGroups,
     Fence,
     FinishCleaning,
@@ -79,11 +80,12 @@ from distlog.state.configs import NO_CONFIGS, REPLICATION_FACTOR, REQUIRED_QUEUE
 from distlog.state.groups.epochs import PROTOCOLS
 from distlog.state.groups.stored import CommittedOffset, StoredGroup
 from distlog.state.groups.timing import KEEP, GroupTiming
+from distlog.state.moves.repair import Repair
 from distlog.state.queues.rows import Row
 from distlog.state.quotas import QuotaEntity
 from distlog.state.schemas import Reference
 from distlog.state.settings import NO_SETTINGS, SettingsChange
-from distlog.state.shards.records import Image, TopicStart, encode_metadata
+from distlog.state.shards.records import Image, Revive, TopicStart, encode_metadata
 from distlog.state.tables import SECTIONS
 from distlog.state.transaction_commands import (
     BeginTransaction,
@@ -217,6 +219,8 @@ SAMPLES: list[tuple[int, int, Command]] = [
     (52, 6, RegisterShards((CHANGES[0].info,))),
     (52, 6, RegisterShards((CHANGES[0].info,), may_add=False, are_restored=True)),
     (61, 6, ReplaceShards(REPLACEMENT)),
+    (61, 7, ReplaceShards(REPLACEMENT, Repair(1, {}, None, {1: Revive((2,), (3,))}, {1: {3: 0}}))),
+    (80, 7, DiscardStale()),
     (62, 6, RemoveShard(1)),
     (63, 6, Retire("group")),
     (67, 7, PublishNoOp((1, 2), 3)),
