@@ -70,7 +70,8 @@ class Plan(NamedTuple):
         each = self.replacement
         groups = [group.info.cluster_id for group in each.groups]
         version = each.adoption.version if each.adoption else 0
-        decided = (groups, each.dropped_ids, each.identity, version, self.missing)
+        owners = self.repair.revivals if self.repair else {}
+        decided = (groups, each.dropped_ids, each.identity, version, owners)
         return hashlib.sha256(msgspec.msgpack.encode(decided)).hexdigest()[:16]
 
 

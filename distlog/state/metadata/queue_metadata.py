@@ -10,6 +10,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from msgspec.structs import replace
+
 from distlog.state.queues.table import Position, StoredQueue
 from distlog.state.shards.records import (
     DropQueue,
@@ -110,6 +112,8 @@ def apply_record(state: State, record: QueueChange) -> None:
     if isinstance(record, PutQueue):
         state.queues.by_name.setdefault(record.name, StoredQueue()).configs = dict(record.configs)
     queue = state.queues.by_name.get(record.name)
+    if isinstance(record, DropQueue):
+        _drop_parked(state, record)
     if queue is None:
         return
     match record:
@@ -126,6 +130,15 @@ def apply_record(state: State, record: QueueChange) -> None:
             state.queues.drop(queue, [each.partition_id for each in topic.own_partitions])
             queue.starts.pop(topic_id, None)
             queue.generation += 1
+
+
+def _drop_parked(state: State, record: DropQueue) -> None:
+    """Delete the progress in parked partitions, too, which a recovery may serve again."""
+    for parked in state.topic_table.parked.values():
+        handover = parked.handover
+        if handover is not None and record.topic_id in (0, parked.partition.topic.topic_id):
+            positions = tuple(each for each in handover.positions if each.queue != record.name)
+            parked.handover = replace(handover, positions=positions)
 
 
 def _within_logs(state: State, cursors: Iterable[tuple[int, int]]) -> Iterator[tuple[int, int]]:

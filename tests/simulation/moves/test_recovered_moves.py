@@ -176,6 +176,33 @@ async def test_stale_copy_replaces_a_lost_partition(shards):
     await require_owner(shards, 1)
 
 
+@run_by(sharded, node_count=1)
+async def test_empty_group_has_no_copy_of_the_default_topic(shards):
+    await write(shards, "default", b"a", on=0)
+    await moving.move(shards, "default", to=1)
+    shards[1].kill_all()
+    await recoveries.start_empty(shards, 1)
+    assert "start empty: default." in str((await recoveries.plan(shards, 1)).effects)
+
+
+@pytest.mark.parametrize("lost", [0, 1])
+@run_by(sharded, node_count=1)
+async def test_parked_copy_brings_no_deleted_queue_back(shards, *, lost):
+    await begin(shards, 1 - lost)
+    async with client_of(shards[0]) as client:
+        await client.queue("t", group="q", until_empty=True).run(lambda job: None)
+        with moving.held(SEALED):
+            await enter(shards, SEALED, lost)
+            saved = snapshot(shards[lost])
+        await moving.finish(shards)
+        await client.delete_queue("q")
+    await asyncio.sleep(2)
+    await recover(shards[lost], saved)
+    await replace(shards, lost)
+    await require_owner(shards, lost)
+    assert not state_of(shards[lost]).queues.by_name
+
+
 @three_shards
 async def test_copy_of_a_deleted_topic_goes(shards):
     await begin(shards, 1)
@@ -273,6 +300,20 @@ async def test_restore_of_one_moving_topic(shards, *, phase):
     assert await read(new, "other") == []
     async with client_of(new[0]) as client:
         assert await client.produce("other", b"next") == 1
+
+
+@run_by(sharded, node_count=1)
+async def test_damaged_copy_is_copied_again(shards):
+    await begin(shards, 0)
+    with moving.held(SEALED):
+        await enter(shards, SEALED, 1)
+        repository = await back_up(shards)
+    contents = repository.contents(repository.choose(None), 1)
+    (segment,) = contents.segments
+    repository.store.delete(contents.key_of(segment))
+    new = await restored(shards, repository, skips_damage=True)
+    await moving.finish(new)
+    await require_owner(new, 1)
 
 
 @run_by(sharded, node_count=1)
