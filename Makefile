@@ -112,7 +112,7 @@ fuzz: $(VENV)/installed-dev ## fuzz the parsers and the HTTP API (INPUTS=100000)
 
 torture: $(VENV)/installed-dev ## run the replication and system tests with ROUNDS=60 of kill -9 and a lag of MISSED_MIB=1536
 	python -m pytest tests/replication tests/system --full-counts --rounds $(ROUNDS) --missed-mib $(MISSED_MIB) --timeout 0
-	python -m pytest tests/system/shards/drills.py --timeout 0
+	python -m pytest tests/system/shards/drills.py tests/system/shards/move_drill.py --timeout 0
 	python -m pytest tests/system/celery/move_drill.py --timeout 0
 
 crash-matrix: $(VENV)/installed-dev ## run the whole crash matrix: damage every byte, and crash at every disk operation
@@ -235,6 +235,7 @@ bench: $(VENV)/installed-dev ## run all benchmarks, and write the tables of docs
 	python -m benchmarks.celery_faults --runs 1 --write $(BENCH)
 	python -m benchmarks.quotas --write $(BENCH)
 	python -m benchmarks.scaling --write $(BENCH)
+	python -m benchmarks.moves $(BENCH)
 	python -m benchmarks.frames $(BENCH)
 	python -m benchmarks.overhead $(BENCH)
 	python -m benchmarks.storage $(BENCH)

@@ -26,7 +26,7 @@ from distlog.state.topics import Partition
 from distlog.storage.log import Log, SegmentLimits, StoredBatch
 
 # A chunk ends at one of these limits.  Applying it delays the target's other writes.
-CHUNK_SIZE_MAX = 4 << 20
+CHUNK_SIZE_MAX = 2 << 20
 CHUNK_BATCH_COUNT_MAX = 2048
 # A new log costs the target as much time as this many batches.
 NEW_LOG_BATCH_COUNT = 32

@@ -1,0 +1,157 @@
+"""Moves a topic between two shards of three nodes, while clients write.
+
+    python -m benchmarks.moves
+
+Each run writes a new topic with large batches, which gives the baseline of the copy's rate.  The
+topic then moves away without a limit, and back at the default rate.  Meanwhile one Python client
+and confluent-kafka write single records to it, and another client to a topic on each shard.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+from confluent_kafka import Producer
+
+from benchmarks.figures import Figure, percentile
+from benchmarks.processes import resident_mb
+from benchmarks.program import Bench, run
+from benchmarks.scaling_cluster import ShardedCluster
+from distlog.base.display import size_text
+from distlog.client import Client
+
+TOPIC = "moving"
+OTHERS = ("stays-0", "stays-1")
+PARTITION_COUNT = 4
+RECORD_SIZE = 1024
+MIB = 1 << 20
+PROBE_INTERVAL_S = 0.02
+MOVE_TIMEOUT_S = 3600
+
+# The values of each run, by the name of a quantity.
+Runs = dict[str, list[float]]
+
+
+async def fill(client: Client, size: int) -> float:
+    """Create the topic on shard 0, write to it, and return the MiB per second."""
+    await client.create_topic(TOPIC, partition_count=PARTITION_COUNT, shards=0)
+    records = [os.urandom(RECORD_SIZE)] * (MIB // RECORD_SIZE)
+    began_at = time.perf_counter()
+    async with client.producer(TOPIC) as producer:
+        for _ in range(size // MIB):
+            await producer.produce_many(records)
+    return size / MIB / (time.perf_counter() - began_at)
+
+
+def write_by_kafka(producer: Producer) -> None:
+    errors = []
+    producer.produce(TOPIC, b"probe", on_delivery=lambda error, _: errors.append(error))
+    producer.flush(60)
+    assert errors == [None], errors
+
+
+async def probed(
+    cluster: ShardedCluster, client: Client, kafka: Producer, work: Callable[[], Awaitable[None]]
+) -> dict[str, float]:
+    """Do some work beside the small writers, and return what they and the nodes have suffered."""
+    memory_mb: list[float] = []
+    delays_ms: Runs = defaultdict(list)
+    is_working = True
+
+    async def note_memory() -> None:
+        memory_mb.extend(map(resident_mb, cluster.pids.values()))
+
+    async def repeat(name: str, action: Callable[[], Awaitable[object]]) -> None:
+        while is_working:
+            await asyncio.sleep(PROBE_INTERVAL_S)
+            began_at = time.perf_counter()
+            await action()
+            delays_ms[name].append(1000 * (time.perf_counter() - began_at))
+
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(repeat("memory", note_memory))
+        tasks.create_task(repeat("kafka", partial(asyncio.to_thread, write_by_kafka, kafka)))
+        for topic in TOPIC, *OTHERS:
+            tasks.create_task(repeat(topic, partial(client.produce, topic, b"probe")))
+        began_at = time.perf_counter()
+        await work()
+        taken_s = time.perf_counter() - began_at
+        is_working = False
+    return {
+        "seconds": taken_s,
+        "python": max(delays_ms[TOPIC]),
+        "kafka": max(delays_ms["kafka"]),
+        "p50": max(percentile(delays_ms[each], 0.5) for each in OTHERS),
+        "p99": max(percentile(delays_ms[each], 0.99) for each in OTHERS),
+        "memory": max(memory_mb),
+    }
+
+
+async def move(client: Client, target: int, **settings: int) -> None:
+    plan = await client.move_topics(TOPIC, to=target, allow_leaving_first_shard=True, **settings)
+    status = await client.wait_for_move(plan.move_id, timeout_s=MOVE_TIMEOUT_S)
+    assert status.phase == "done", status
+
+
+async def measure(
+    cluster: ShardedCluster, size: int, idle_s: float, runs: Runs, client: Client
+) -> None:
+    for shard, topic in enumerate(OTHERS):
+        await client.create_topic(topic, shards=shard, exist_ok=True)
+    runs["writes"].append(await fill(client, size))
+    settings = {"bootstrap.servers": cluster.first.addresses("kafka"), "enable.idempotence": True}
+    kafka = Producer(settings | {"log_level": 0})
+    await asyncio.to_thread(write_by_kafka, kafka)
+    for kind, work in {
+        "idle": partial(asyncio.sleep, idle_s),
+        "no limit": partial(move, client, 1, rate_max=0),
+        "default rate": partial(move, client, 0),
+    }.items():
+        await asyncio.to_thread(os.sync)
+        for name, value in (await probed(cluster, client, kafka, work)).items():
+            runs[f"{kind} {name}"].append(value)
+    await client.delete_topic(TOPIC)
+
+
+def figures_of(size: int, runs: Runs) -> list[Figure]:
+    rates = [size / MIB / each for each in runs["no limit seconds"]]
+    title = f"{size_text(size)}, no limit: rate"
+    figures = [Figure(title, "MiB/s", rates, runs["writes"], "large writes", at_least=0.5)]
+    for kind in "no limit", "default rate":
+        title = f"{size_text(size)}, {kind}"
+        for name, client in ("python", "Python"), ("kafka", "confluent-kafka"):
+            pauses = runs[f"{kind} {name}"]
+            figures.append(Figure(f"{title}: longest write, {client}", "ms", pauses, at_most=1000))
+        for name, text, unit in (
+            ("p50", "other topics, p50", "ms"),
+            ("p99", "other topics, p99", "ms"),
+            ("memory", "memory of the largest node", "MB"),
+        ):
+            found = runs[f"{kind} {name}"]
+            figures.append(Figure(f"{title}: {text}", unit, found, runs[f"idle {name}"], "no move"))
+    return figures
+
+
+def section(size: int, bench: Bench) -> list[Figure]:
+    size = bench.size(2 * MIB, size)
+    # Deleted copies stay until the next checkpoint.
+    bench.require_space(10 * size)
+    runs: Runs = defaultdict(list)
+    # Each size gets new nodes, because a process seldom gives memory back.
+    with Bench(bench.directory, bench.scale, bench.runs) as own:
+        cluster = ShardedCluster(own, 2)
+        for _ in range(bench.runs):
+            cluster.first.settle()
+            cluster.first.call(partial(measure, cluster, size, bench.size(0.2, 3.0), runs))
+    return figures_of(size, runs)
+
+
+SECTIONS = {"small": partial(section, 200 * MIB), "large": partial(section, 2048 * MIB)}
+
+if __name__ == "__main__":
+    run(__doc__, SECTIONS)
