@@ -9,6 +9,8 @@ coordinators    consumer groups, transactions, users and rules
 reads           reads of local and archived segments, and the status of a node
 maintenance     retention, compaction, archiving and backups
 writes          proposes appends and other commands; peers: the interface to the other nodes
+shards          joins several Raft groups into one cluster
+moves           moves partitions between shards
 admin           changes topics and members
 queues          hands out the records of queues, and stores their outcomes
 schemas         judges new schemas, and decodes records

@@ -25,6 +25,7 @@ from distlog.security.users import StoredUser
 from distlog.state.commands import (
     AddPartitions,
     Append,
+    ChangeMove,
     ChangePolicy,
     Command,
     CommitOffsets,
@@ -35,6 +36,7 @@ from distlog.state.commands import (
     CreateTopic,
     DeleteOffsets,
     DeleteTopic,
+    DrainShard,
     ExpireGroups,
     Fence,
     FoldRecords,
@@ -62,10 +64,11 @@ from distlog.state.groups.timing import KEEP, GroupTiming
 from distlog.state.ids import PARTITION_ID_SHIFT
 from distlog.state.kafka_producers import new_producer_id
 from distlog.state.machine import FIRST_INDEX
+from distlog.state.moves.transitions import advanced
 from distlog.state.queues.rows import Row
 from distlog.state.results import ProducerOpened, TopicCreated
 from distlog.state.settings import SettingsChange
-from distlog.state.shards.records import ShardInfo
+from distlog.state.shards.records import Move, MovePhase, ShardInfo
 from distlog.state.transaction_commands import (
     BeginTransaction,
     EndTransaction,
@@ -302,10 +305,19 @@ def write_level_7(writer: Writer, subject: str) -> None:
     writer.commit(PublishNoOp((1,), 7))
     writer.commit(Fence("an earlier group"))
     writer.commit(NoteTerms(((1, 500),)))
-    if "late" not in writer.topics:
+    is_first = "late" not in writer.topics
+    if is_first:
         # Its leader epoch begins at 500, so the ownership table gets a row.
         writer.create("late")
     writer.append("late", [subject.encode()])
+    # A move seals the topic, and is cancelled.
+    step = 1 if is_first else 5
+    move = Move(step, step, source=0, target=1, partition_ids=(writer.topics["late"]["topic_id"],))
+    writer.commit(ChangeMove(move))
+    for phase in MovePhase.QUIESCING, MovePhase.SEALED, MovePhase.CANCELLED:
+        move = advanced(move, phase)
+        writer.commit(ChangeMove(move))
+    writer.commit(DrainShard(0, is_draining=is_first))
 
 
 def write(path: Path, name: str) -> dict[str, Any]:

@@ -34,6 +34,7 @@ from distlog.state.commands import (
     DeleteQueue,
     DeleteSchemas,
     DeleteTopic,
+    DrainShard,
     ExpireGroups,
     Fence,
     FinishCleaning,
@@ -112,6 +113,7 @@ from distlog.storage.listing import SegmentListing
 from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SegmentLimits
 from tests.support.kafka_batches import kafka_batch
+from tests.support.moved_states import copy_commands, steps_of
 from tests.support.registry import stored
 
 U32 = st.integers(0, (1 << 32) - 1)
@@ -293,6 +295,8 @@ def shard_commands() -> st.SearchStrategy[Command]:
         st.builds(Fence, st.sampled_from("ab")),
         st.builds(PublishNoOp, shards, small),
         st.builds(NoteTerms, st.tuples(st.tuples(small, U32))),
+        st.builds(DrainShard, small, st.booleans()),
+        st.sampled_from([*steps_of(PLACED_ID), *copy_commands(PLACED_ID)]),
         st.builds(TruncateMetadata, small, small, U32),
         st.builds(CreateTopic, st.sampled_from("ab"), limits, partition_count=small, shards=shards),
         st.builds(AddPartitions, small, st.integers(0, 4), shards),

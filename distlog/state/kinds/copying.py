@@ -7,6 +7,9 @@ A refused command changes nothing, and the copier goes on from the applied state
 from __future__ import annotations
 
 import struct
+from typing import Annotated
+
+import msgspec
 
 from distlog.errors import DistlogError, InvalidRequest
 from distlog.records.block import Block
@@ -20,6 +23,9 @@ from distlog.state.shards.records import Count, Stored
 from distlog.state.tables import State
 from distlog.state.topics import HiddenLog, Parked, Partition
 
+# An offset or a time that a batch table can store, with room for the batches that follow.
+Storable = Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
+
 
 class BeginCopy(Stored, Command, frozen=True, tag=1):
     """Give a partition an empty parked log, or an empty clean log, in place of an earlier copy."""
@@ -27,13 +33,13 @@ class BeginCopy(Stored, Command, frozen=True, tag=1):
     move_id: Count
     partition_id: Count
     is_clean: bool
-    offset: Count
+    offset: Storable
 
 
 class CopiedBatch(Stored, frozen=True, gc=False):
     """A stored batch of the source.  The fields after the time are those of `Block`."""
 
-    timestamp_ms: Count
+    timestamp_ms: Storable
     attributes: Count
     data_crc32c: Count
     packed_lengths: bytes

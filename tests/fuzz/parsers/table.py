@@ -16,6 +16,7 @@ from tests.fuzz.parsers.input_files import input_file_parsers
 from tests.fuzz.parsers.kafka import kafka_parsers
 from tests.fuzz.parsers.links import link_parsers
 from tests.fuzz.parsers.metadata_records import metadata_parsers
+from tests.fuzz.parsers.moves import move_parsers
 from tests.fuzz.parsers.network import client_parsers, finding_parsers, peer_parsers
 from tests.fuzz.parsers.parser import Parser
 from tests.fuzz.parsers.record_batches import record_batch_parsers
@@ -38,6 +39,7 @@ def parsers(directory: Path) -> dict[str, Parser[Any]]:
             *console_parsers(),
             *finding_parsers(),
             *file_parsers(),
+            *move_parsers(),
             *archive_parsers(),
             *metadata_parsers(),
             *backup_parsers(),

@@ -43,6 +43,7 @@ from distlog.state.commands import (
     DeleteSchemas,
     DeleteTopic,
     DiscardStale,
+    DrainShard,
     ExpireGroups,
     Fence,
     FinishCleaning,
@@ -104,6 +105,7 @@ from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SegmentLimits
 from tests.support.entries import CHANGES, REPLACEMENT, append, comparable
 from tests.support.kafka_batches import kafka_batch
+from tests.support.moved_states import copy_commands, steps_of
 from tests.support.registry import stored
 from tests.support.released import RELEASES
 
@@ -226,6 +228,9 @@ SAMPLES: list[tuple[int, int, Command]] = [
     (67, 7, PublishNoOp((1, 2), 3)),
     (68, 7, Fence("group")),
     (69, 7, NoteTerms(((1, 2),))),
+    *((70, 7, each) for each in steps_of(5)),
+    (71, 7, DrainShard(1, is_draining=True)),
+    *((number, 7, each) for number, each in enumerate(copy_commands(5), 72)),
     (53, 6, TruncateMetadata(1, 2, 3)),
     (54, 6, ApplyMetadata(1, encode_metadata(2, Image(1, CHANGES)))),
     (50, 6, TrimFinished((1, 2))),

@@ -1,0 +1,61 @@
+"""The chunks of a move, and its rows in a checkpoint."""
+
+import msgspec
+
+from distlog.cluster.moves.chunks import Chunk
+from distlog.state.shards.moves import MoveTable
+from distlog.state.shards.table import decode_stored
+from tests.fuzz.parsers.parser import Parser, changed_bytes
+from tests.support.moved_states import copy_commands, steps_of
+from tests.support.states import Replica
+from tests.unit.state.test_ownership import controller_at, create
+
+
+class Malformed(Exception):
+    """The copier refuses the chunk.  A ValueError of a later step would stop the node."""
+
+
+def copying_target():
+    target = controller_at(7)
+    partition_id = create(target, 1)
+    begin, *later_steps = steps_of(partition_id)
+    target.apply(begin)
+    return target, partition_id, later_steps
+
+
+def apply_chunk(data):
+    """Whatever the target accepts, it can serve, checkpoint, and start from."""
+    try:
+        chunk = decode_stored(data, Chunk)
+    except ValueError:
+        raise Malformed from None
+    target, _, later_steps = copying_target()
+    target.apply(*chunk.commands, *later_steps)
+    target.checkpoint()
+    assert Replica(target.disk.kill(), target.journal).state() == target.state()
+
+
+def restore_parked(row):
+    target, partition_id, later_steps = copying_target()
+    target.apply(*copy_commands(partition_id), *later_steps)
+    target.machine.topic_table.restore_parked([row])
+
+
+def move_parsers():
+    target, partition_id, _ = copying_target()
+    commands = copy_commands(partition_id)
+    target.apply(*commands)
+    chunk = msgspec.msgpack.encode(Chunk(commands))
+    parked_rows = target.machine.topic_table.parked_rows()
+    errors = (ValueError,)
+    return [
+        Parser("chunk of a move", [chunk], apply_chunk, (Malformed,), changed_bytes, 15),
+        Parser("checkpoint section 29", parked_rows, restore_parked, errors, changed_bytes, 15),
+        Parser(
+            "checkpoint section 30",
+            target.machine.moves.capture(),
+            lambda row: MoveTable().restore([row]),
+            errors,
+            changed_bytes,
+        ),
+    ]
