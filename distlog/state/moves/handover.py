@@ -11,9 +11,10 @@ from hashlib import sha256
 
 import msgspec
 
+from distlog.state.groups.stored import encode_text
 from distlog.state.image import Role
 from distlog.state.kafka_producers import is_kafka_row
-from distlog.state.producers import is_window_row
+from distlog.state.producers import is_window_row, row_size
 from distlog.state.queues.rows import Rows
 from distlog.state.queues.table import Position, StoredQueue
 from distlog.state.shards.moves import Handover, Parking, QueuePosition
@@ -86,10 +87,13 @@ def validate(handovers: Sequence[Handover]) -> None:
         AbortedRanges(each.aborted)
         encode_tombstones(each.partition_id, each.tombstones)
         for position in each.positions:
+            encode_text(position.queue)
             Rows(position.rows)
         if not all(map(is_window_row, each.windows)):
             raise ValueError("a window of a producer has the wrong size")
-        if not all(map(is_kafka_row, each.kafka_windows)):
+        if not all(
+            is_kafka_row(row) and row_size(row, 0) == len(row) for row in each.kafka_windows
+        ):
             raise ValueError("a window of a Kafka producer has the wrong size")
 
 
