@@ -192,7 +192,7 @@ async def test_parked_copy_brings_no_deleted_queue_back(shards, *, lost):
     async with client_of(shards[0]) as client:
         await client.queue("t", group="q", until_empty=True).run(lambda job: None)
         with moving.held(SEALED):
-            await enter(shards, SEALED, lost)
+            await enter(shards, SEALED, lost, "t.dead")
             saved = snapshot(shards[lost])
         await moving.finish(shards)
         await client.delete_queue("q")

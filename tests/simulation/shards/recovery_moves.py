@@ -99,8 +99,8 @@ class MovingSchedule(Schedule):
 
     async def _before_faults(self):
         await self._aim()
-        move = moving.last_move(self._shards[0])
-        self._note(f"faults in phase {move.phase.name if move else None}", str(move))
+        if not self._is_mixed and (move := moving.last_move(self._shards[0])):
+            self._note(f"faults in phase {move.phase.name}", str(move))
 
     async def _aim(self):
         phase = self._random.choice((*PHASES, MovePhase.DONE))
