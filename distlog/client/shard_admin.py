@@ -42,6 +42,9 @@ class ShardSummary:
         byte_rate: The bytes that it appends in a second, over the last 10 seconds.
         record_rate: The same in records.
         is_draining: Whether it gets no new partitions, after `drain_shard`.
+        stale_partitions: Up to 100 partitions that have moved away, but of which it hides a copy
+            since a recovery. `distlog shard discard` deletes these copies.
+        stale_size: The bytes of all such copies.
     """
 
     number: int
@@ -59,6 +62,8 @@ class ShardSummary:
     byte_rate: int | None = None
     record_rate: float | None = None
     is_draining: bool = False
+    stale_partitions: tuple[str, ...] = ()
+    stale_size: int = 0
 
 
 async def list_shards(routing: Routing, deadline: Deadline) -> list[ShardSummary]:
@@ -89,6 +94,8 @@ async def list_shards(routing: Routing, deadline: Deadline) -> list[ShardSummary
             byte_rate=each.byte_rate if each.HasField("byte_rate") else None,
             record_rate=each.record_rate if each.HasField("record_rate") else None,
             is_draining=each.is_draining,
+            stale_partitions=tuple(each.stale_partitions),
+            stale_size=each.stale_size,
         )
         for each in response.shards
     ]
@@ -105,15 +112,26 @@ async def remove_shard(routing: Routing, number: int, deadline: Deadline) -> boo
     return response.has_existed
 
 
+async def discard_stale_copies(routing: Routing, number: int, deadline: Deadline) -> int:
+    """Delete the stale copies of a shard, and return their number."""
+    request = log_pb2.DiscardStaleCopiesRequest(number=number)
+    response: log_pb2.DiscardStaleCopiesResponse = await retries.write(
+        routing,
+        lambda node, timeout_s: node.cluster.DiscardStaleCopies(request, timeout=timeout_s),
+        deadline,
+    )
+    return response.partition_count
+
+
 async def replace_shard(
-    routing: Routing, number: int, plan_id: str, deadline: Deadline
+    routing: Routing, number: int, plan_id: str, deadline: Deadline, *, allows_empty: bool = False
 ) -> log_pb2.ReplaceShardResponse:
     """Return the plan to replace a shard, or execute the plan that has this id.
 
     Raises InvalidRequest while a node of an old group answers.  The controller may be cut off from
     a group that clients still reach, so this client looks for itself.
     """
-    plan = await _call_replace(routing, number, "", deadline)
+    plan = await _call_replace(routing, log_pb2.ReplaceShardRequest(number=number), deadline)
     if plan.is_done:
         return plan
     addresses = dict.fromkeys((*plan.announced_addresses, *routing.addresses))
@@ -121,13 +139,15 @@ async def replace_shard(
     for address, group in zip(addresses, answers, strict=True):
         if group.cluster_id in plan.old_cluster_ids:
             raise _still_runs(address, group)
-    return await _call_replace(routing, number, plan_id, deadline) if plan_id else plan
+    request = log_pb2.ReplaceShardRequest(
+        number=number, plan_id=plan_id, allow_empty_partitions=allows_empty
+    )
+    return await _call_replace(routing, request, deadline) if plan_id else plan
 
 
 async def _call_replace(
-    routing: Routing, number: int, plan_id: str, deadline: Deadline
+    routing: Routing, request: log_pb2.ReplaceShardRequest, deadline: Deadline
 ) -> log_pb2.ReplaceShardResponse:
-    request = log_pb2.ReplaceShardRequest(number=number, plan_id=plan_id)
     response: log_pb2.ReplaceShardResponse = await retries.write(
         routing,
         lambda node, timeout_s: node.cluster.ReplaceShard(request, timeout=timeout_s),

@@ -11,7 +11,7 @@ import json
 from dataclasses import asdict
 from typing import TYPE_CHECKING
 
-from distlog.base.display import printable, size_text
+from distlog.base.display import count_text, printable, size_text
 from distlog.cli.admin.moves import add_drain, add_moves, run_moves, show_moves, undo_drain
 from distlog.cli.common.arguments import add_action, shard_number
 from distlog.cli.common.connecting import ActionResult, connected, print_action
@@ -52,9 +52,20 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     replacing = add_action(
         actions, "replace", "accept a recovered, restored or empty group as a shard", EXAMPLES[2]
     )
-    for each in (removing, replacing):
+    discarding = add_action(
+        actions,
+        "discard",
+        "delete a shard's stale copies of moved partitions",
+        "distlog shard discard 1",
+    )
+    for each in (removing, replacing, discarding):
         each.add_argument("number", type=shard_number, metavar="N", help="the shard's number")
     replacing.add_argument("--dry-run", action="store_true", help="only show what would change")
+    replacing.add_argument(
+        "--allow-empty-partitions",
+        action="store_true",
+        help="let moved partitions start empty if no shard has their records",
+    )
     add_yes_argument(replacing)
 
 
@@ -63,7 +74,13 @@ def run(namespace: argparse.Namespace) -> int:
         return replace(namespace)
     if namespace.action == "drain" and not namespace.undo:
         return asyncio.run(run_moves(namespace))
-    actions = {"list": list_shards, "moves": show_moves, "drain": undo_drain, "remove": remove}
+    actions = {
+        "list": list_shards,
+        "moves": show_moves,
+        "drain": undo_drain,
+        "remove": remove,
+        "discard": discard,
+    }
     asyncio.run(print_action(namespace, actions[namespace.action]))
     return 0
 
@@ -73,7 +90,17 @@ async def list_shards(client: Client, namespace: argparse.Namespace) -> ActionRe
     parts = [table(COLUMNS, [_row(each) for each in shards])]
     if problems := [f"shard {each.number}: {each.problem}" for each in shards if each.problem]:
         parts.append("\n".join(map(printable, problems)))
+    if stale := [_stale_text(each) for each in shards if each.stale_partitions]:
+        parts.append("\n".join(map(printable, stale)))
     return {"shards": [asdict(each) for each in shards]}, "\n\n".join(parts)
+
+
+def _stale_text(shard: ShardSummary) -> str:
+    return (
+        f"shard {shard.number} hides {size_text(shard.stale_size)} in stale copies of "
+        f"{', '.join(shard.stale_partitions)}: delete them with "
+        f"`distlog shard discard {shard.number}`"
+    )
 
 
 def _row(shard: ShardSummary) -> list[str]:
@@ -124,6 +151,18 @@ async def remove(client: Client, namespace: argparse.Namespace) -> ActionResult:
     return {"shard": namespace.number, "removed": True}, text
 
 
+async def discard(client: Client, namespace: argparse.Namespace) -> ActionResult:
+    # Imported here, because they load gRPC.
+    from distlog.client.admin import routing_of
+    from distlog.client.shard_admin import discard_stale_copies
+    from distlog.client.transport.attempts import Deadline
+
+    number = namespace.number
+    count = await discard_stale_copies(routing_of(client), number, Deadline(namespace.timeout))
+    text = f"shard {number} has discarded {count_text(count, 'stale copy', 'stale copies')}"
+    return {"shard": number, "discarded_count": count}, text
+
+
 def replace(namespace: argparse.Namespace) -> int:
     if namespace.json and not (namespace.yes or namespace.dry_run):
         raise ConfigurationInvalid("--json", "needs --yes or --dry-run")
@@ -147,7 +186,13 @@ def _replace(runner: asyncio.Runner, client: Client, namespace: argparse.Namespa
     number = namespace.number
 
     async def call(plan_id: str) -> ReplaceShardResponse:
-        return await replace_shard(routing_of(client), number, plan_id, Deadline(namespace.timeout))
+        return await replace_shard(
+            routing_of(client),
+            number,
+            plan_id,
+            Deadline(namespace.timeout),
+            allows_empty=namespace.allow_empty_partitions,
+        )
 
     plan = runner.run(call(""))
     result = plan

@@ -21,7 +21,7 @@ from distlog.state.shards.records import Count, Move, MovePhase
 REPORT_WAIT_S = 0.5
 STALE = (
     "shard {shard} keeps a stale copy of it from before a recovery: see `distlog shard list`, and "
-    "discard that copy"
+    "run `distlog shard discard {shard}`"
 )
 
 

@@ -89,6 +89,7 @@ class ClusterService:
         self.list_shards = shards.list
         self.remove_shard = shards.remove
         self.replace_shard = shards.replace
+        self.discard_stale_copies = shards.discard_stale
         moves = MoveCalls(log, limits)
         self.plan_move = moves.plan
         self.start_move = moves.start

@@ -67,6 +67,7 @@ OPERATIONS: dict[str, Operation] = {
     "log.v1.Cluster.StartMove": Operation.MOVE_PARTITIONS,
     "log.v1.Cluster.CancelMove": Operation.MOVE_PARTITIONS,
     "log.v1.Cluster.ResumeMove": Operation.MOVE_PARTITIONS,
+    "log.v1.Cluster.DiscardStaleCopies": Operation.MOVE_PARTITIONS,
     "log.v1.Cluster.SetDraining": Operation.MOVE_PARTITIONS,
     "log.v1.Cluster.Backup": Operation.BACK_UP,
     "log.v1.Groups.AttendGroup": Operation.SUBSCRIBE,

@@ -35,13 +35,24 @@ class ShardCalls:
             has_existed = await self._log.shards.recovery.remove(request.number)
         return log_pb2.RemoveShardResponse(has_existed=has_existed)
 
+    async def discard_stale(
+        self, request: log_pb2.DiscardStaleCopiesRequest, context: Any
+    ) -> log_pb2.DiscardStaleCopiesResponse:
+        """Delete the stale copies of a shard."""
+        await confirm(self._log, self._limits.read_timeout_s)
+        async with write_deadline(self._limits.write_timeout_s):
+            count = await self._log.shards.recovery.discard_stale(request.number)
+        return log_pb2.DiscardStaleCopiesResponse(partition_count=count)
+
     async def replace(
         self, request: log_pb2.ReplaceShardRequest, context: Any
     ) -> log_pb2.ReplaceShardResponse:
         """Plan to accept a new group as a shard, or execute that plan."""
         await confirm(self._log, self._limits.read_timeout_s)
         async with write_deadline(self._limits.write_timeout_s):
-            result = await self._log.shards.recovery.replace(request.number, request.plan_id)
+            result = await self._log.shards.recovery.replace(
+                request.number, request.plan_id, allows_empty=request.allow_empty_partitions
+            )
         return log_pb2.ReplaceShardResponse(
             cluster_id=result.cluster_id,
             is_done=result.is_done,
@@ -81,4 +92,6 @@ def _summary(shard: ShardStatus) -> log_pb2.ShardSummary:
         byte_rate=shard.usage.byte_rate,
         record_rate=shard.usage.record_rate,
         is_draining=shard.is_draining,
+        stale_partitions=shard.usage.stale_partitions,
+        stale_size=shard.usage.stale_size,
     )

@@ -315,10 +315,12 @@ GRPC: dict[str, Callable[[Draw], Fields | list[Fields]]] = {
         "shard": draw.choice(0, 1, 16, 2**32 - 1),
         "is_draining": draw.choice(False, True),
     },
+    "log.v1.Cluster.DiscardStaleCopies": lambda draw: {"number": draw.choice(0, 1, 16, 2**32 - 1)},
     "log.v1.Cluster.RemoveShard": lambda draw: {"number": draw.choice(0, 1, 16, 2**32 - 1)},
     "log.v1.Cluster.ReplaceShard": lambda draw: {
         "number": draw.choice(0, 1, 16, 2**32 - 1),
         "plan_id": draw.text("", LONG),
+        "allow_empty_partitions": draw.choice(False, True),
     },
     "log.v1.Cluster.ListTransactions": lambda draw: {"topic": draw.choice("", draw.topic())},
     "log.v1.Cluster.DescribeTransaction": lambda draw: {

@@ -1,9 +1,11 @@
 """A source, a target or the controller loses history during a move, or after it."""
 
 import asyncio
+from argparse import Namespace
 
 import pytest
 
+from distlog.cli.admin import shard as shard_command
 from distlog.errors import DistlogError, InvalidRequest
 from distlog.state.producers import EPOCH_JUMP, HEAD
 from distlog.state.settings import SettingsChange
@@ -65,13 +67,9 @@ def parked(shards):
 
 
 async def discard(shards, number):
-    return await (await led(shards[0])).shards.recovery.discard_stale(number)
-
-
-async def replace_allowing(shards, number):
-    plan = await recoveries.plan(shards, number)
-    await (await led(shards[0])).shards.recovery.replace(number, plan.plan_id, allows_empty=True)
-    await shards.ready()
+    async with client_of(shards[0]) as client:
+        fields, _ = await shard_command.discard(client, Namespace(number=number, timeout=30))
+    return fields["discarded_count"]
 
 
 @each_phase
@@ -116,6 +114,9 @@ async def test_old_source_hides_its_copy_until_the_discard(shards, *, source, ta
     await recover(shards[source], saved)
     assert f"`distlog shard discard {source}`: t." in await replace(shards, source)
     await require_owner(shards, target)
+    async with client_of(shards[0]) as client:
+        _, text = await shard_command.list_shards(client, Namespace())
+    assert f"stale copies of t: delete them with `distlog shard discard {source}`" in text
     shards[target or 2].kill_all()
     await asyncio.sleep(recoveries.NOTICE_S)
     with pytest.raises(InvalidRequest, match="may be the last one"):
@@ -136,7 +137,7 @@ async def test_missing_partition_needs_consent(shards, *, source, target):
     await recover(shards[target], saved)
     with pytest.raises(InvalidRequest, match=r"records of t .* --allow-empty-partitions"):
         await replace(shards, target)
-    await replace_allowing(shards, target)
+    await replace(shards, target, allows_empty=True)
     await require_owner(shards, target, [])
 
 

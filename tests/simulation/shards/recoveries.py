@@ -85,9 +85,9 @@ async def start_empty(shards, number):
     return await led(group)
 
 
-async def plan(shards, number, plan_id=""):
+async def plan(shards, number, plan_id="", **options):
     async with client_of(shards[0]) as client:
-        return await replace_shard(routing_of(client), number, plan_id, Deadline(30))
+        return await replace_shard(routing_of(client), number, plan_id, Deadline(30), **options)
 
 
 async def replace_unseen(shards, number):
@@ -98,10 +98,10 @@ async def replace_unseen(shards, number):
     return "\n".join(found.plan.effects)
 
 
-async def replace(shards, number):
+async def replace(shards, number, **options):
     """Run `distlog shard replace --yes`, and return the effects as one text."""
     found = await plan(shards, number)
-    assert (await plan(shards, number, found.plan_id)).is_done
+    assert (await plan(shards, number, found.plan_id, **options)).is_done
     await shards.ready()
     return "\n".join(found.effects)
 

@@ -15,6 +15,7 @@ from distlog.state.shards.moves import Parking
 from distlog.state.shards.records import MovePhase
 from distlog.state.topics import Partition
 from tests.simulation.moves import moving
+from tests.simulation.shards import recoveries
 from tests.simulation.shards.recovery_clients import FAILURES
 from tests.simulation.shards.recovery_model import TOPIC, Model
 from tests.simulation.shards.recovery_schedule import RUNBOOK_S, Schedule
@@ -167,11 +168,7 @@ class MovingSchedule(Schedule):
 
     async def _execute(self, number, plan):
         self.counts.update(event for words, event in EFFECTS.items() if words in str(plan.effects))
-        await (
-            self._shards[0]
-            .leader()
-            .ask(lambda log: log.shards.recovery.replace(number, plan.plan_id, allows_empty=True))
-        )
+        await recoveries.plan(self._shards, number, plan.plan_id, allows_empty=True)
 
 
 def _is_held(partition, number):

@@ -1309,7 +1309,7 @@ class ListShardsResponse(_message.Message):
     def __init__(self, shards: _Optional[_Iterable[_Union[ShardSummary, _Mapping]]] = ...) -> None: ...
 
 class ShardSummary(_message.Message):
-    __slots__ = ("number", "cluster_id", "state", "problem", "leader_id", "members", "partition_count", "size", "orders_behind", "differing_flags", "is_full", "free_size", "byte_rate", "record_rate", "is_draining")
+    __slots__ = ("number", "cluster_id", "state", "problem", "leader_id", "members", "partition_count", "size", "orders_behind", "differing_flags", "is_full", "free_size", "byte_rate", "record_rate", "is_draining", "stale_partitions", "stale_size")
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
@@ -1325,6 +1325,8 @@ class ShardSummary(_message.Message):
     BYTE_RATE_FIELD_NUMBER: _ClassVar[int]
     RECORD_RATE_FIELD_NUMBER: _ClassVar[int]
     IS_DRAINING_FIELD_NUMBER: _ClassVar[int]
+    STALE_PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    STALE_SIZE_FIELD_NUMBER: _ClassVar[int]
     number: int
     cluster_id: str
     state: str
@@ -1340,7 +1342,9 @@ class ShardSummary(_message.Message):
     byte_rate: int
     record_rate: float
     is_draining: bool
-    def __init__(self, number: _Optional[int] = ..., cluster_id: _Optional[str] = ..., state: _Optional[str] = ..., problem: _Optional[str] = ..., leader_id: _Optional[str] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., partition_count: _Optional[int] = ..., size: _Optional[int] = ..., orders_behind: _Optional[int] = ..., differing_flags: _Optional[_Iterable[str]] = ..., is_full: _Optional[bool] = ..., free_size: _Optional[int] = ..., byte_rate: _Optional[int] = ..., record_rate: _Optional[float] = ..., is_draining: _Optional[bool] = ...) -> None: ...
+    stale_partitions: _containers.RepeatedScalarFieldContainer[str]
+    stale_size: int
+    def __init__(self, number: _Optional[int] = ..., cluster_id: _Optional[str] = ..., state: _Optional[str] = ..., problem: _Optional[str] = ..., leader_id: _Optional[str] = ..., members: _Optional[_Iterable[_Union[MemberStatus, _Mapping]]] = ..., partition_count: _Optional[int] = ..., size: _Optional[int] = ..., orders_behind: _Optional[int] = ..., differing_flags: _Optional[_Iterable[str]] = ..., is_full: _Optional[bool] = ..., free_size: _Optional[int] = ..., byte_rate: _Optional[int] = ..., record_rate: _Optional[float] = ..., is_draining: _Optional[bool] = ..., stale_partitions: _Optional[_Iterable[str]] = ..., stale_size: _Optional[int] = ...) -> None: ...
 
 class RemoveShardRequest(_message.Message):
     __slots__ = ("number",)
@@ -1354,13 +1358,27 @@ class RemoveShardResponse(_message.Message):
     has_existed: bool
     def __init__(self, has_existed: _Optional[bool] = ...) -> None: ...
 
+class DiscardStaleCopiesRequest(_message.Message):
+    __slots__ = ("number",)
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    number: int
+    def __init__(self, number: _Optional[int] = ...) -> None: ...
+
+class DiscardStaleCopiesResponse(_message.Message):
+    __slots__ = ("partition_count",)
+    PARTITION_COUNT_FIELD_NUMBER: _ClassVar[int]
+    partition_count: int
+    def __init__(self, partition_count: _Optional[int] = ...) -> None: ...
+
 class ReplaceShardRequest(_message.Message):
-    __slots__ = ("number", "plan_id")
+    __slots__ = ("number", "plan_id", "allow_empty_partitions")
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     PLAN_ID_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_EMPTY_PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     number: int
     plan_id: str
-    def __init__(self, number: _Optional[int] = ..., plan_id: _Optional[str] = ...) -> None: ...
+    allow_empty_partitions: bool
+    def __init__(self, number: _Optional[int] = ..., plan_id: _Optional[str] = ..., allow_empty_partitions: _Optional[bool] = ...) -> None: ...
 
 class ReplaceShardResponse(_message.Message):
     __slots__ = ("cluster_id", "is_done", "plan_id", "effects", "old_cluster_ids", "announced_addresses")

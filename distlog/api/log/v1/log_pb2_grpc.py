@@ -686,6 +686,11 @@ class ClusterStub:
                 request_serializer=log_dot_v1_dot_log__pb2.ReplaceShardRequest.SerializeToString,
                 response_deserializer=log_dot_v1_dot_log__pb2.ReplaceShardResponse.FromString,
                 _registered_method=True)
+        self.DiscardStaleCopies = channel.unary_unary(
+                '/log.v1.Cluster/DiscardStaleCopies',
+                request_serializer=log_dot_v1_dot_log__pb2.DiscardStaleCopiesRequest.SerializeToString,
+                response_deserializer=log_dot_v1_dot_log__pb2.DiscardStaleCopiesResponse.FromString,
+                _registered_method=True)
         self.PlanMove = channel.unary_unary(
                 '/log.v1.Cluster/PlanMove',
                 request_serializer=log_dot_v1_dot_log__pb2.PlanMoveRequest.SerializeToString,
@@ -974,6 +979,14 @@ class ClusterServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def DiscardStaleCopies(self, request, context):
+        """Deletes the stale copies of a shard: see ShardSummary. The call fails with INVALID_REQUEST
+        unless all other shards are "ok", because a stale copy may be the last one of its partition.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def PlanMove(self, request, context):
         """Returns the plan of a move of partitions to another shard, and changes nothing. It fails with
         INVALID_REQUEST if they cannot move. Send all calls about moves to the controller's leader.
@@ -1177,6 +1190,11 @@ def add_ClusterServicer_to_server(servicer, server):
                     servicer.ReplaceShard,
                     request_deserializer=log_dot_v1_dot_log__pb2.ReplaceShardRequest.FromString,
                     response_serializer=log_dot_v1_dot_log__pb2.ReplaceShardResponse.SerializeToString,
+            ),
+            'DiscardStaleCopies': grpc.unary_unary_rpc_method_handler(
+                    servicer.DiscardStaleCopies,
+                    request_deserializer=log_dot_v1_dot_log__pb2.DiscardStaleCopiesRequest.FromString,
+                    response_serializer=log_dot_v1_dot_log__pb2.DiscardStaleCopiesResponse.SerializeToString,
             ),
             'PlanMove': grpc.unary_unary_rpc_method_handler(
                     servicer.PlanMove,
@@ -2048,6 +2066,33 @@ class Cluster:
             '/log.v1.Cluster/ReplaceShard',
             log_dot_v1_dot_log__pb2.ReplaceShardRequest.SerializeToString,
             log_dot_v1_dot_log__pb2.ReplaceShardResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DiscardStaleCopies(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/log.v1.Cluster/DiscardStaleCopies',
+            log_dot_v1_dot_log__pb2.DiscardStaleCopiesRequest.SerializeToString,
+            log_dot_v1_dot_log__pb2.DiscardStaleCopiesResponse.FromString,
             options,
             channel_credentials,
             insecure,

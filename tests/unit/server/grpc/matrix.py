@@ -115,6 +115,7 @@ PlanMove                        - - - - - - +
 StartMove                       - - - - - - +
 CancelMove                      - - - - - - +
 ResumeMove                      - - - - - - +
+DiscardStaleCopies              - - - - - - +
 SetDraining                     - - - - - - +
 Backup                          - - - - - - +
 AttendGroup group:jobs          - - - - - - +
@@ -229,6 +230,7 @@ REQUESTS: dict[str, Callable[[str], Any]] = {
     "StartMove": lambda topic: log_pb2.StartMoveRequest(move=MOVE),
     "CancelMove": lambda topic: log_pb2.CancelMoveRequest(),
     "ResumeMove": lambda topic: log_pb2.ResumeMoveRequest(),
+    "DiscardStaleCopies": lambda topic: log_pb2.DiscardStaleCopiesRequest(),
     "SetDraining": lambda topic: log_pb2.SetDrainingRequest(),
     "ListTransactions": lambda topic: log_pb2.ListTransactionsRequest(),
     "DescribeTransaction": lambda name: log_pb2.DescribeTransactionRequest(

@@ -44,7 +44,8 @@ ACTIONS = {
         "RemoveMember SetTarget Leave GetPolicy ChangePolicy SetUser RemoveUser ListUsers "
         "DeleteGroup DeleteOffsets ResetOffsets SetOffsetLifetime SetQuota AbortTransaction "
         "Backup ConfigureQueue ResetQueue DeleteQueue RedriveQueue DeleteSchemas ConfigureSchemas "
-        "RemoveShard ReplaceShard PlanMove StartMove CancelMove ResumeMove SetDraining"
+        "RemoveShard ReplaceShard PlanMove StartMove CancelMove ResumeMove SetDraining "
+        "DiscardStaleCopies"
     ),
 }
 
