@@ -9,7 +9,7 @@ from distlog.state.kinds.quotas import ChangeQuota
 from distlog.state.quotas import QuotaEntity
 from distlog.state.shards.records import MovePhase
 from tests.simulation.moves import moving
-from tests.simulation.shards.test_http import MOVING_KEY, ONCE, events, on_site, values
+from tests.simulation.shards.http_site import MOVING_KEY, ONCE, events, on_site, values
 from tests.support.running import run_by
 from tests.support.stories import led
 
