@@ -6,9 +6,9 @@ from distlog.cluster.moves.chunks import Chunk
 from distlog.state.shards.moves import MoveTable
 from distlog.state.shards.table import decode_stored
 from tests.fuzz.parsers.parser import Parser, changed_bytes
+from tests.support.controller_states import controller_at, create
 from tests.support.moved_states import copy_commands, steps_of
 from tests.support.states import Replica
-from tests.unit.state.test_ownership import controller_at, create
 
 
 class Malformed(Exception):

@@ -23,7 +23,7 @@ from distlog.state.shards.records import MovePhase
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.moves.moving import CONSENTS, last_move
 from tests.simulation.schedule import settled
-from tests.simulation.shards.test_transactional_workers import create_topics
+from tests.simulation.shards.worker_topics import create_topics
 from tests.simulation.transactions.transaction_checks import Reader, check_results
 from tests.simulation.transactions.transactional_workers import (
     INPUT,

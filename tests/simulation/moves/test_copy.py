@@ -13,6 +13,7 @@ from distlog.records.partitions import TopicPartition
 from distlog.state.shards import table
 from distlog.state.shards.records import MovePhase
 from tests.simulation.moves.moving import cancel, finish, held, move, reach, start, status
+from tests.simulation.shards.full_disks import fill
 from tests.simulation.shards.python_clients import any_client
 from tests.simulation.shards.queue_jobs import state_of
 from tests.simulation.shards.recoveries import (
@@ -22,7 +23,6 @@ from tests.simulation.shards.recoveries import (
     snapshot,
     write,
 )
-from tests.simulation.shards.test_full_shards import fill
 from tests.support.running import run_by
 from tests.support.simulated_machine import RESERVE_SIZE
 from tests.support.simulated_shards import sharded

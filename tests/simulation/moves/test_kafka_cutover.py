@@ -10,8 +10,8 @@ from tests.compat.kafka_parity.scenarios import fetching, producing
 from tests.simulation.moves.moving import finish, held, move, reach, resume, start, status
 from tests.simulation.shards.kafka_client import Kafka
 from tests.simulation.shards.kafka_producer import Producer, begun
+from tests.simulation.shards.leader_epochs import created_on, end_of, epoch_of, fetched_epoch
 from tests.simulation.shards.recoveries import recover, replace, write
-from tests.simulation.shards.test_leader_epochs import created_on, end_of, epoch_of, fetched_epoch
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
 

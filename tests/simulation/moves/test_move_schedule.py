@@ -7,8 +7,14 @@ from distlog.state.kafka_producers import KafkaProducerTable
 from distlog.state.moves import following, handover
 from distlog.state.producers import ProducerTable
 from distlog.state.transactions.partitions import PartitionTransactions
+from distlog.state.transactions.table import TransactionTable
 from tests.simulation.moves.move_schedule import run_schedule
-from tests.simulation.shards.test_transactional_workers import small_limits  # noqa: F401
+from tests.simulation.shards.worker_topics import SMALL
+
+
+@pytest.fixture(autouse=True)
+def small_limits(monkeypatch):
+    monkeypatch.setattr(TransactionTable.__init__, "__defaults__", (SMALL,))
 
 
 @pytest.mark.seeds(40, sample=1)

@@ -7,10 +7,10 @@ import pytest
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.errors import InvalidRequest
 from tests.simulation.moves.moving import finish, move, operate, start, status
+from tests.simulation.shards.full_disks import REPORT_S, shards_of
 from tests.simulation.shards.kafka_client import Kafka
 from tests.simulation.shards.python_clients import any_client
 from tests.simulation.shards.recoveries import read, write
-from tests.simulation.shards.test_full_shards import REPORT_S, shards_of
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
 

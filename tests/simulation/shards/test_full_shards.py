@@ -7,6 +7,7 @@ import pytest
 from distlog.cli.admin.shard import list_shards
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.errors import StorageFull
+from tests.simulation.shards.full_disks import REPORT_S, fill, shards_of
 from tests.simulation.shards.recoveries import read, write
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
@@ -14,21 +15,7 @@ from tests.support.simulated_machine import RESERVE_SIZE
 from tests.support.simulated_shards import sharded
 from tests.support.stories import followers
 
-# Longer than the pause between two polls, and between two measurements.
-REPORT_S = 4
 EVERYWHERE = ReplicatedLogSettings(default_shards="all")
-
-
-async def fill(*machines, taken=RESERVE_SIZE // 4):
-    """Fill the disks, as if writes had needed `taken` bytes of each reserve."""
-    for machine in machines:
-        machine.node.reserve.give_up(taken)
-        machine.fill_disk(0)
-    await asyncio.sleep(REPORT_S)
-
-
-async def shards_of(client, topic):
-    return [each.shard for each in (await client.describe_topic(topic)).partitions]
 
 
 @run_by(sharded, 1)

@@ -4,10 +4,16 @@ import asyncio
 
 import pytest
 
-from distlog.records.kafka.header import PREFIX
 from distlog.state.tables import TERM_JUMP
-from tests.compat.kafka_parity.scenarios import fetching, nested, producing, reading_offsets
+from tests.compat.kafka_parity.scenarios import nested, producing, reading_offsets
 from tests.simulation.shards.kafka_client import Kafka
+from tests.simulation.shards.leader_epochs import (
+    UPKEEP_S,
+    created_on,
+    end_of,
+    epoch_of,
+    fetched_epoch,
+)
 from tests.simulation.shards.queue_jobs import state_of
 from tests.simulation.shards.recoveries import recover, remove, replace, snapshot, write
 from tests.support.running import run_by
@@ -15,26 +21,6 @@ from tests.support.simulated_shards import sharded
 from tests.support.stories import led
 
 two_shards = run_by(sharded, 2, node_count=1)
-# Longer than the controller takes to note a term.
-UPKEEP_S = 3
-
-
-async def epoch_of(kafka):
-    """Return the leader epoch of partition 0 of `t`, on which all shards must agree."""
-    found = set()
-    await asyncio.sleep(UPKEEP_S)
-    for shard in kafka.shards.by_number:
-        for api, version in ("Metadata", 9), ("DescribeTopicPartitions", 0):
-            answer = await kafka.ask(shard, api, version, topics=[{"name": "t"}])
-            found.add(answer["topics"][0]["partitions"][0]["leader_epoch"])
-    (epoch,) = found
-    return epoch
-
-
-async def created_on(kafka, shard):
-    await asyncio.sleep(UPKEEP_S)
-    await kafka.create("t", shard)
-    return await epoch_of(kafka)
 
 
 async def delete(shards):
@@ -97,19 +83,6 @@ async def test_epoch_outlasts_a_lost_history_of_the_controller(shards):
     await recover(shards[0], saved)
     await replace(shards, 0)
     assert await created_on(kafka, 0) > former
-
-
-async def fetched_epoch(kafka, offset):
-    answer = await kafka.ask(1, "Fetch", 11, **fetching({"t": [0]}, offset))
-    _, _, epoch = PREFIX.unpack_from(answer["responses"][0]["partitions"][0]["records"])
-    return epoch
-
-
-async def end_of(kafka, epoch):
-    topics = nested({"t": [0]}, "topic", "partition", leader_epoch=epoch)
-    answer = await kafka.ask(1, "OffsetForLeaderEpoch", 3, replica_id=-1, topics=topics)
-    (partition,) = answer["topics"][0]["partitions"]
-    return partition["leader_epoch"], partition["end_offset"]
 
 
 async def after_commit(kafka, epoch):

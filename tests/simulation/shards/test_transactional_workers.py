@@ -11,36 +11,25 @@ import asyncio
 import pytest
 
 from distlog.cluster.shards.gate import ShardGate
-from distlog.records.block import Block
-from distlog.records.partitions import TopicPartition
 from distlog.state.kinds import transactions as kinds
 from distlog.state.metadata.transaction_copies import KEY_PREFIX
-from distlog.state.transactions.limits import TransactionLimits
 from distlog.state.transactions.table import TransactionTable
-from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.schedule import settled
+from tests.simulation.shards.worker_topics import INPUT_SHARD, SMALL, create_topics
 from tests.simulation.transactions.transaction_checks import Reader, check_results
 from tests.simulation.transactions.transactional_workers import (
-    INPUT,
-    OUTPUT,
     PARTITIONS,
     Outcomes,
     Ports,
     Worker,
 )
-from tests.support.kafka_batches import kafka_batch
 from tests.support.simulated_shards import SimulatedShards
-from tests.support.stories import led
 from tests.support.virtual_loop import VirtualLoop
 
-INPUT_COUNT = 200
-INPUT_SHARD = 1
 # The shards of the two output partitions, by seed.
 PLACEMENTS = ((1, 2), (0, 1), (1, 1))
 CALM_S = 2.0
 FAULT_COUNT = 6
-# So small that the shards spill ranges, and that ids expire and are evicted.
-SMALL = TransactionLimits(id_count_max=8, open_count_max=7, idle_ms_max=3000, spill_count=2)
 
 
 @pytest.fixture(autouse=True)
@@ -87,17 +76,6 @@ def simulate(seed, *, is_calm=False):
 
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         return runner.run(run())
-
-
-async def create_topics(shards, placement):
-    admin = (await led(shards[0])).admin
-    await admin.create_topic(INPUT, SegmentLimits(), partition_count=2, shards=(INPUT_SHARD,))
-    await admin.create_topic(OUTPUT, SegmentLimits(4096, 16), partition_count=2, shards=placement)
-    writes = (await led(shards[INPUT_SHARD])).writes
-    for partition in PARTITIONS:
-        name = TopicPartition(INPUT, partition)
-        batches = (kafka_batch([b"%d %d" % (partition, each)]) for each in range(INPUT_COUNT))
-        await asyncio.gather(*(writes.propose_append(name, Block.from_kafka(b)) for b in batches))
 
 
 async def load(shards, ports, outcomes, readers, fault_count):

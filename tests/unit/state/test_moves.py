@@ -12,8 +12,8 @@ from distlog.state.moves.transitions import advanced
 from distlog.state.producers import ProducerLimits, ProducerTable
 from distlog.state.results import AppendResult
 from distlog.state.shards.records import MovePhase
+from tests.support.controller_states import append, controller_at, create, restarted
 from tests.support.moved_states import copy_commands, handover_of, steps_of
-from tests.unit.state.test_ownership import append, controller_at, create, restarted
 
 HOUR_MS = 3600_000
 

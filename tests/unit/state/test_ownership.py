@@ -1,46 +1,28 @@
 """The ownership table names the owner of a partition, and a log has an id of its own."""
 
 from dataclasses import replace
-from random import Random
 
 import pytest
 
 from distlog.errors import CorruptCheckpoint, ShardUnavailable, WrongShard
-from distlog.records.block import Block
 from distlog.records.kafka.header import LEADER_EPOCH_MAX, leader_epoch
 from distlog.state.checkpoint import decode_checkpoint, encode_checkpoint
 from distlog.state.commands import (
     AddPartitions,
-    Append,
     ApplyMetadata,
-    CreateTopic,
     DeleteTopic,
     NoteTerms,
     RaiseLevel,
-    RegisterShards,
     RemoveShard,
 )
-from distlog.state.machine import DEFAULT_LIMITS
 from distlog.state.metadata.changes import image_for
 from distlog.state.metadata.leader_epochs import LATE_ELECTION_COUNT, known_term
 from distlog.state.shards.moves import Parking
-from distlog.state.shards.records import Ownership, PutOwnership, ShardInfo, encode_metadata
+from distlog.state.shards.records import Ownership, PutOwnership, encode_metadata
 from distlog.state.tables import OWNERSHIP
 from distlog.state.topics import Parked
-from tests.support.states import Replica, logs_on_disk, topic_id
-
-
-def controller_at(level, term=1):
-    controller = Replica()
-    infos = tuple(ShardInfo(each, f"group{each}", level=level) for each in range(3))
-    controller.apply(RaiseLevel(level), RegisterShards(infos), term=term)
-    return controller
-
-
-def create(controller, *shards, term=1):
-    command = CreateTopic("t", DEFAULT_LIMITS, partition_count=len(shards), shards=shards)
-    controller.apply(command, term=term)
-    return topic_id(controller, "t")
+from tests.support.controller_states import append, controller_at, create, restarted
+from tests.support.states import Replica, logs_on_disk
 
 
 def epochs(controller):
@@ -80,18 +62,6 @@ def detach(replica):
     parked = [Parked(replica.partition("t"), Parking.SEALED, 1)]
     replica.machine.topic_table.park(parked)
     replica.machine.topic_table.delete_parked(parked, replica.machine.last_applied_index)
-
-
-def append(replica, partition_id, value):
-    (result,) = replica.apply(Append(partition_id, Block.from_records([value])))
-    return result
-
-
-def restarted(replica):
-    replica.checkpoint()
-    again = replica.after_crash(Random(1))
-    assert again.state() == replica.state()
-    return again
 
 
 # --- Leader epochs -------------------------------------------------------------------------------
