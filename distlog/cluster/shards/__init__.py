@@ -14,6 +14,7 @@
     trim_limits.py asks the controller which finished records the consumer groups still need
     recovery.py    replaces and removes shards, with registration.py, waiting_groups.py, merging.py
                    and plans.py
+    holdings.py, moved_partitions.py       find the copies of moved partitions for a replacement
     schema_uploads.py, schema_merging.py   give a new controller the data shards' schemas
     links.py       carries all calls, on the peer port
 

@@ -16,6 +16,7 @@ The controller decides each phase, and publishes it in the metadata record `Move
     transitions   the state machine, on the controller
     following     what each phase does to the source and the target
     handover      takes a partition's rows out of the tables, and puts them back
+    repair        what `distlog shard replace` does to moves and moved partitions
     refusals, queue_refusals   what cannot move
 
 A *parked* partition has logs, which checkpoints, snapshots and backups keep like any others.  But
@@ -24,9 +25,9 @@ all code that serves clients sees a `ForeignPartition`, so it needs no rule for 
 Invariants:
 
 - At most one shard serves a partition.  The source never unseals by itself, and the controller
-  never cancels after the commit.
+  cancels after the commit only in a replacement, if the target has lost its copy.
 - One record changes both the phase and the owner.
 - The new owner has every retained record at its offset, and recognizes the same retries.
-- An owner without a complete copy is offline, never empty.
+- An owner without a complete copy is offline.  It starts empty only if the operator agrees.
 - Only DONE deletes the source's logs, and the target serves before that.
 """
