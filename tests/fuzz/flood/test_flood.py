@@ -43,7 +43,7 @@ NEVER_SUCCEED = {
     "StreamsGroupHeartbeat",
     # The flooded cluster has no shards.
     *("log.v1.Cluster.RemoveShard", "log.v1.Cluster.ReplaceShard"),
-    *("log.v1.Cluster.PlanMove", "log.v1.Cluster.StartMove", "log.v1.Cluster.SetDraining"),
+    *("log.v1.Cluster.PlanMove", "log.v1.Cluster.StartMove"),
     *("log.v1.Cluster.CancelMove", "log.v1.Cluster.ResumeMove"),
 }
 # The leader gathers these for a moment, so those of many clients meet in its entries.
