@@ -227,9 +227,13 @@ def unnamed_arguments(call: Callable[..., Any], **valid: Any) -> Iterator[str]:
 def test_wrong_type_names_its_argument(log: SyncClient) -> None:
     valid: dict[str, dict[str, Any]] = {
         "decode": {"record": log.encoder("default", '"int"')(1)},
+        "drain_shard": {"shard": 1},
         "encoder": {"schema": '"int"'},
+        "move_topics": {"to": 1},
+        "resume_move": {"move_id": 1},
         "scan": {"format": "json"},
         "take": {"count_max": 1},
+        "wait_for_move": {"move_id": 1},
     }
     found = list(unnamed_arguments(Client, addresses="127.0.0.1:1"))
     found += unnamed_arguments(log.consume, group="wrong")

@@ -48,7 +48,7 @@ DEFENCES = {
 }
 ELSEWHERE = (
     DEFENCES
-    | {name for name in METRICS if name.startswith("distlog_shard_")}
+    | {name for name in METRICS if name.startswith(("distlog_shard_", "distlog_move_"))}
     | {
         name
         for name in METRICS
