@@ -3,8 +3,8 @@
     python -m benchmarks.moves
 
 Each run writes a new topic with large batches, which gives the baseline of the copy's rate.  The
-topic then moves away without a limit, and back at the default rate.  Meanwhile one Python client
-and confluent-kafka write single records to it, and another client to a topic on each shard.
+topic then moves away without a limit, and the small one moves back with a limit.  Meanwhile the
+Python client and confluent-kafka write single records to it, and Python to a topic on each shard.
 """
 
 from __future__ import annotations
@@ -32,6 +32,8 @@ RECORD_SIZE = 1024
 MIB = 1 << 20
 PROBE_INTERVAL_S = 0.02
 MOVE_TIMEOUT_S = 3600
+# The target and the rate limit of each kind of move.
+KINDS = {"no limit": (1, 0), "10 MiB/s": (0, 10 * MIB)}
 
 # The values of each run, by the name of a quantity.
 Runs = dict[str, list[float]]
@@ -92,14 +94,16 @@ async def probed(
     }
 
 
-async def move(client: Client, target: int, **settings: int) -> None:
-    plan = await client.move_topics(TOPIC, to=target, allow_leaving_first_shard=True, **settings)
+async def move(client: Client, target: int, rate_max: int) -> None:
+    plan = await client.move_topics(
+        TOPIC, to=target, allow_leaving_first_shard=True, rate_max=rate_max
+    )
     status = await client.wait_for_move(plan.move_id, timeout_s=MOVE_TIMEOUT_S)
     assert status.phase == "done", status
 
 
 async def measure(
-    cluster: ShardedCluster, size: int, idle_s: float, runs: Runs, client: Client
+    cluster: ShardedCluster, size: int, kinds: list[str], idle_s: float, runs: Runs, client: Client
 ) -> None:
     for shard, topic in enumerate(OTHERS):
         await client.create_topic(topic, shards=shard, exist_ok=True)
@@ -107,22 +111,20 @@ async def measure(
     settings = {"bootstrap.servers": cluster.first.addresses("kafka"), "enable.idempotence": True}
     kafka = Producer(settings | {"log_level": 0})
     await asyncio.to_thread(write_by_kafka, kafka)
-    for kind, work in {
-        "idle": partial(asyncio.sleep, idle_s),
-        "no limit": partial(move, client, 1, rate_max=0),
-        "default rate": partial(move, client, 0),
-    }.items():
+    works = {"idle": partial(asyncio.sleep, idle_s)}
+    works |= {kind: partial(move, client, *KINDS[kind]) for kind in kinds}
+    for kind, work in works.items():
         await asyncio.to_thread(os.sync)
         for name, value in (await probed(cluster, client, kafka, work)).items():
             runs[f"{kind} {name}"].append(value)
     await client.delete_topic(TOPIC)
 
 
-def figures_of(size: int, runs: Runs) -> list[Figure]:
+def figures_of(size: int, kinds: list[str], runs: Runs) -> list[Figure]:
     rates = [size / MIB / each for each in runs["no limit seconds"]]
     title = f"{size_text(size)}, no limit: rate"
     figures = [Figure(title, "MiB/s", rates, runs["writes"], "large writes", at_least=0.5)]
-    for kind in "no limit", "default rate":
+    for kind in kinds:
         title = f"{size_text(size)}, {kind}"
         for name, client in ("python", "Python"), ("kafka", "confluent-kafka"):
             pauses = runs[f"{kind} {name}"]
@@ -137,7 +139,7 @@ def figures_of(size: int, runs: Runs) -> list[Figure]:
     return figures
 
 
-def section(size: int, bench: Bench) -> list[Figure]:
+def section(size: int, kinds: list[str], bench: Bench) -> list[Figure]:
     size = bench.size(2 * MIB, size)
     # Deleted copies stay until the next checkpoint.
     bench.require_space(10 * size)
@@ -147,11 +149,14 @@ def section(size: int, bench: Bench) -> list[Figure]:
         cluster = ShardedCluster(own, 2)
         for _ in range(bench.runs):
             cluster.first.settle()
-            cluster.first.call(partial(measure, cluster, size, bench.size(0.2, 3.0), runs))
-    return figures_of(size, runs)
+            cluster.first.call(partial(measure, cluster, size, kinds, bench.size(0.2, 3.0), runs))
+    return figures_of(size, kinds, runs)
 
 
-SECTIONS = {"small": partial(section, 200 * MIB), "large": partial(section, 2048 * MIB)}
+SECTIONS = {
+    "small": partial(section, 200 * MIB, list(KINDS)),
+    "large": partial(section, 2048 * MIB, ["no limit"]),
+}
 
 if __name__ == "__main__":
     run(__doc__, SECTIONS)

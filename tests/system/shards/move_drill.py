@@ -116,9 +116,9 @@ async def move_under_kills(cluster, client, target, kills):
     assert (await client.wait_for_move(move.move_id, timeout_s=120)).phase == "done"
 
     async def is_freed():
-        stores = [node.data_dir.glob("groups/0/topics/*/*.log") for node in cluster.shards[source]]
+        logs = [(node.data_dir / "groups/0/topics").iterdir() for node in cluster.shards[source]]
         # Shard 0 keeps the default topic.
-        return all(len(list(each)) <= 1 for each in stores)
+        return all(len(list(each)) == (0 if source else 1) for each in logs)
 
     await until(is_freed, "the source frees its space", timeout_s=90)
 
