@@ -35,8 +35,8 @@ LEAVES_FIRST_SHARD = (
     "that commit offsets cannot write there. Moving back cures both."
 )
 SPLITS = (
-    "The move splits {topics} across shards. A Python transaction or an HTTP batch can then write "
-    "only to the partitions of one shard."
+    "The move splits {topics} across shards. Python's transactions can then no longer write there, "
+    "and an HTTP batch must keep to the partitions of one shard."
 )
 RERUNS_JOBS = "Jobs that run during the switch will run again."
 
