@@ -8,7 +8,7 @@ from distlog.base.display import size_text
 from distlog.base.runtime import Clock
 from distlog.cluster.maintenance.job import Job
 from distlog.cluster.moves.chunks import CHUNK_SIZE_MAX, NEXT_PIECE, PULL, Chunk, Cursor, Pull
-from distlog.cluster.moves.steps import RETRY_DELAY_S, until
+from distlog.cluster.moves.steps import RETRY_DELAY_S, obstacle_of, until
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.shards import Shards
 from distlog.cluster.writes import Writes
@@ -23,7 +23,7 @@ from distlog.storage.log import Log
 
 PULL_TIMEOUT_S = 30.0
 CHUNK_SIZE_MIN = 16 << 10
-# Chunks shrink if they take longer than this, so that a slow link still carries other calls.
+# Chunks shrink if their bytes take longer than this, so that a slow link carries other calls.
 CHUNK_TARGET_S = 0.25
 # The pause of a copy that has caught up, before a cutover and otherwise.
 FOLLOW_DELAY_S = 0.05
@@ -53,6 +53,9 @@ class Copier:
         self._clock = clock
         self._job = Job(clock, interval_s=0.0)
         self._chunk_size = CHUNK_SIZE_MIN
+        # The time of a pull that no smaller chunk would save: the round trip, the source's other
+        # work, and its visit to each partition.
+        self._overhead_s = 0.0
         # Has at most one move, by its id.
         self._progress: dict[int, CopyProgress] = {}
 
@@ -80,7 +83,7 @@ class Copier:
                 pause_s = await self._copy_chunk(move)
                 retry_delay_s = RETRY_DELAY_S
             except DistlogError as error:
-                problem = error.problem if isinstance(error, InvalidRequest) else str(error)
+                problem = obstacle_of(error)
                 failed = self.progress_of(move)._replace(is_caught_up=False, problem=problem)
                 self._progress = {move.move_id: failed}
                 self._chunk_size = max(CHUNK_SIZE_MIN, self._chunk_size // 2)
@@ -102,9 +105,7 @@ class Copier:
         if rate_max:
             size_max = min(size_max, max(CHUNK_SIZE_MIN, int(rate_max * CHUNK_TARGET_S)))
         data = await self._pull(move, size_max)
-        is_quick = self._clock.monotonic() - began_at < CHUNK_TARGET_S
-        wanted = 2 * self._chunk_size if is_quick else self._chunk_size // 2
-        self._chunk_size = min(max(wanted, CHUNK_SIZE_MIN), CHUNK_SIZE_MAX)
+        self._adapt_chunk_size(size_max, self._clock.monotonic() - began_at)
         chunk = _decode(data)
         self._require_space(chunk)
         await self._writes.propose_together(chunk.commands)
@@ -114,6 +115,14 @@ class Copier:
         if chunk.is_last:
             return max(pause_s, FOLLOW_DELAY_S if is_urgent else IDLE_DELAY_S)
         return pause_s
+
+    def _adapt_chunk_size(self, size_max: int, elapsed_s: float) -> None:
+        """Double or halve the chunks, after a pull of up to `size_max` bytes."""
+        if size_max == CHUNK_SIZE_MIN or elapsed_s < self._overhead_s:
+            self._overhead_s = elapsed_s
+        is_quick = elapsed_s - self._overhead_s < CHUNK_TARGET_S
+        wanted = 2 * min(size_max, self._chunk_size) if is_quick else self._chunk_size // 2
+        self._chunk_size = min(max(wanted, CHUNK_SIZE_MIN), CHUNK_SIZE_MAX)
 
     async def _pull(self, move: Move, size_max: int) -> bytes:
         state = self._attachment.state

@@ -11,7 +11,7 @@ from distlog.base.runtime import Clock
 from distlog.cluster.maintenance.job import Job
 from distlog.cluster.moves.copier import CopyProgress
 from distlog.cluster.moves.reports import REPORT, Question, Report
-from distlog.cluster.moves.steps import RETRY_DELAY_S
+from distlog.cluster.moves.steps import RETRY_DELAY_S, obstacle_of
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.shards import Shards
 from distlog.cluster.writes import Writes
@@ -104,7 +104,7 @@ class Mover:
                     log_step(following)
                     continue
             except DistlogError as error:
-                seen.obstacle = str(error)
+                seen.obstacle = obstacle_of(error)
             await asyncio.sleep(RETRY_DELAY_S)
 
     async def _next_step(self, seen: Observation) -> Move | None:

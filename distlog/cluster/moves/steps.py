@@ -1,4 +1,4 @@
-"""Lets the source and the target wait for a step of a move."""
+"""Waits for a step of a move, and says why a step has failed."""
 
 from __future__ import annotations
 
@@ -8,13 +8,20 @@ from contextlib import suppress
 
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.shards import Shards
-from distlog.errors import ShardUnavailable
+from distlog.errors import DistlogError, InvalidRequest, OutcomeUnknown, ShardUnavailable
 from distlog.state.shards.records import Move
 
 # Polling spares every step of the replica a check for waiters.  Only a running move polls.
 POLL_INTERVAL_S = 0.01
 STEP_WAIT_S = 1.0
 RETRY_DELAY_S = 0.1
+
+
+def obstacle_of(error: DistlogError) -> str:
+    """Describe a failed step for the operator, without the error's advice for clients."""
+    if isinstance(error, OutcomeUnknown):
+        return error.cause
+    return error.problem if isinstance(error, InvalidRequest) else str(error)
 
 
 async def until(condition: Callable[[], object], timeout_s: float) -> None:

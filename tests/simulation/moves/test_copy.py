@@ -104,6 +104,25 @@ async def test_copy_keeps_to_its_rate_and_follows_trims(shards):
     assert await read(shards, "t") == values[30:]
 
 
+@three_shards
+async def test_long_round_trip_does_not_shrink_the_chunks(shards):
+    await write(shards, "t", *[bytes(20_000)] * 60)
+    (source,) = shards[1].machines
+    (target,) = shards[2].machines
+    shards.network.set_delay(source, target, 0.3, 0.3)
+    await start(shards, "t", to=2)
+    await reach(shards, MovePhase.DONE, timeout_s=6)
+
+
+@three_shards
+async def test_late_reply_gives_the_operator_no_advice_for_producers(shards):
+    await write(shards, "t", b"a")
+    await start(shards, "t", to=2)
+    shards.call_delay_s = 1000
+    await shards.wait_until(lambda: "did not reply" in status(shards).problem, "a call times out")
+    assert status(shards).problem.endswith("did not reply")
+
+
 @pytest.mark.parametrize("start_offset", [2, 5])
 @three_shards
 async def test_start_within_or_after_a_batch_stays(shards, *, start_offset):
