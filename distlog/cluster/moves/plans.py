@@ -146,6 +146,9 @@ class Planner:
         return [], {}, unmovable
 
     async def _ask(self, shard: int, partitions: Iterable[AnyPartition], target: int) -> Survey:
+        if self._shards.is_silent(shard):
+            # A call could outlast the client's deadline, and the client would then blame shard 0.
+            raise ShardUnavailable("it is silent or stuck", RETRY_DELAY_S, shard)
         request = [each.partition_id for each in partitions], target
         try:
             return await self._shards.links.call(shard, SURVEY, request, SURVEY_TIMEOUT_S)

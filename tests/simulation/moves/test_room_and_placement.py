@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
-from distlog.errors import InvalidRequest
+from distlog.errors import InvalidRequest, ShardUnavailable
 from tests.simulation.moves.moving import finish, move, operate, start, status
 from tests.simulation.shards.full_disks import REPORT_S, shards_of
 from tests.simulation.shards.kafka_client import Kafka
@@ -69,3 +69,14 @@ async def test_new_topics_avoid_a_draining_default_shard(shards):
             assert await shards_of(client, name) == [0, 0]
         with pytest.raises(InvalidRequest, match="drain 1 --undo"):
             await client.create_topic("named", shards=1)
+
+
+@pytest.mark.parametrize("silent", [1, 2])
+@three_shards
+async def test_refusal_names_the_silent_shard(shards, *, silent):
+    await write(shards, "t", b"a")
+    shards.cut(0, silent)
+    await asyncio.sleep(15)
+    async with any_client(shards) as client:
+        with pytest.raises(ShardUnavailable, match=f"shard {silent} .*silent"):
+            await client.move_topics("t", to=2)
