@@ -11,9 +11,11 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
+from datetime import datetime
 from functools import partial
 
 from confluent_kafka import Producer
@@ -32,6 +34,7 @@ RECORD_SIZE = 1024
 MIB = 1 << 20
 PROBE_INTERVAL_S = 0.02
 MOVE_TIMEOUT_S = 3600
+PHASE_LINE = re.compile(r"^(\S+) .* a move has entered a phase phase=(\w+)", re.MULTILINE)
 # The target and the rate limit of each kind of move.
 KINDS = {"no limit": (1, 0), "10 MiB/s": (0, 10 * MIB)}
 
@@ -102,6 +105,14 @@ async def move(client: Client, target: int, rate_max: int) -> None:
     assert status.phase == "done", status
 
 
+def sealed_ms(cluster: ShardedCluster) -> float:
+    """Return the time from the last seal to its release, by the log of the controller."""
+    logs = (each.read_text() for each in cluster.first.root.glob("*.out"))
+    steps = sorted(step for text in logs for step in PHASE_LINE.findall(text))
+    times = {phase: datetime.fromisoformat(when) for when, phase in steps}
+    return 1000 * (times["done"] - times["sealed"]).total_seconds()
+
+
 async def measure(
     cluster: ShardedCluster, size: int, kinds: list[str], idle_s: float, runs: Runs, client: Client
 ) -> None:
@@ -117,6 +128,8 @@ async def measure(
         await asyncio.to_thread(os.sync)
         for name, value in (await probed(cluster, client, kafka, work)).items():
             runs[f"{kind} {name}"].append(value)
+        if kind in KINDS:
+            runs[f"{kind} sealed"].append(sealed_ms(cluster))
     await client.delete_topic(TOPIC)
 
 
@@ -126,6 +139,7 @@ def figures_of(size: int, kinds: list[str], runs: Runs) -> list[Figure]:
     figures = [Figure(title, "MiB/s", rates, runs["writes"], "large writes", at_least=0.5)]
     for kind in kinds:
         title = f"{size_text(size)}, {kind}"
+        figures.append(Figure(f"{title}: from seal to release", "ms", runs[f"{kind} sealed"]))
         for name, client in ("python", "Python"), ("kafka", "confluent-kafka"):
             pauses = runs[f"{kind} {name}"]
             figures.append(Figure(f"{title}: longest write, {client}", "ms", pauses, at_most=1000))
