@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import NamedTuple
 
-from distlog.base.display import names_text
+from distlog.base.display import names_text, size_text
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.moves.copier import no_room
 from distlog.cluster.moves.reports import SURVEY, Survey
@@ -43,6 +44,17 @@ RERUNS_JOBS = "Jobs that run during the switch will run again."
 AnyPartition = Partition | ForeignPartition
 
 
+class Share(NamedTuple):
+    """The requested partitions that can move from one source."""
+
+    partitions: list[AnyPartition]
+    # The bytes of records by partition id, and the bytes of all files.
+    sizes: dict[int, int]
+    files_size: int
+    # By topic: why it stays.
+    unmovable: dict[str, str]
+
+
 class Planner:
     """Plans moves.  It changes nothing."""
 
@@ -68,21 +80,26 @@ class Planner:
         if not sources:
             source = target if request.drained_shard is None else request.drained_shard
             return MovePlan(source=source, target=target), ()
-        on_source = [each for each in requested if each.shard == sources[0]]
-        moving, sizes, unmovable = await self._survey(request, on_source, target)
-        for later in sources[1:]:
-            await self._survey(request, [each for each in requested if each.shard == later], target)
+        shares = [
+            await self._survey(request, [each for each in requested if each.shard == shard], target)
+            for shard in sources
+        ]
+        first, *later = shares
+        # The later moves count too, so that none is refused after the first one has run.
+        if moving := [each for share in shares for each in share.partitions]:
+            _require_room(target, shares, await self._ask(target, (), target))
         losses = list(_losses(request, moving))
+        warnings = [warning for warning, _ in losses]
         plan = MovePlan(
             source=sources[0],
             target=target,
-            topics=by_topic(moving, sizes),
-            warnings=tuple(warning for warning, _ in losses),
+            topics=by_topic(first.partitions, first.sizes),
+            warnings=(*warnings, *map(_later_warning, later)),
             objections=tuple(objection for _, objection in losses if objection),
-            unmovable=tuple(sorted(unmovable.items())),
+            unmovable=tuple(sorted(first.unmovable.items())),
             later_sources=tuple(sources[1:]),
         )
-        return plan, tuple(each.partition_id for each in moving)
+        return plan, tuple(each.partition_id for each in first.partitions)
 
     def _require_moves(self) -> None:
         if not self._shards.is_sharded:
@@ -124,8 +141,8 @@ class Planner:
 
     async def _survey(
         self, request: MoveRequest, partitions: list[AnyPartition], target: int
-    ) -> tuple[list[AnyPartition], dict[int, int], dict[str, str]]:
-        """Return the partitions of one source that can move, their sizes, and the refusals.
+    ) -> Share:
+        """Find the partitions of one source that can move.
 
         Only a drain leaves topics out.  That may hold back further topics, so it asks again.
         """
@@ -135,15 +152,15 @@ class Planner:
             of_target = await self._ask(target, partitions, target)
             refusals = of_target.refusals | of_source.refusals
             if not refusals:
-                _require_room(target, of_source, of_target)
                 sizes = {key: size for key, (size, _) in of_source.sizes.items()}
-                return partitions, sizes, unmovable
+                files_size = sum(size for _, size in of_source.sizes.values())
+                return Share(partitions, sizes, files_size, unmovable)
             rest = [each for each in partitions if each.topic.name not in refusals]
             if request.drained_shard is None or len(rest) == len(partitions):
                 raise InvalidRequest("move", refusal_text(*min(refusals.items())))
             unmovable |= refusals
             partitions = rest
-        return [], {}, unmovable
+        return Share([], {}, 0, unmovable)
 
     async def _ask(self, shard: int, partitions: Iterable[AnyPartition], target: int) -> Survey:
         if self._shards.is_silent(shard):
@@ -156,8 +173,8 @@ class Planner:
             raise ShardUnavailable(error.cause, RETRY_DELAY_S, shard=shard) from None
 
 
-def _require_room(target: int, of_source: Survey, of_target: Survey) -> None:
-    needed_size = sum(files_size for _, files_size in of_source.sizes.values())
+def _require_room(target: int, shares: Sequence[Share], of_target: Survey) -> None:
+    needed_size = sum(each.files_size for each in shares)
     free_size = 0 if of_target.usage.is_full else of_target.usage.free_size
     if free_size is not None and free_size <= needed_size:
         raise InvalidRequest("target", no_room(target, free_size, needed_size))
@@ -203,14 +220,19 @@ def by_topic(
     )
 
 
+def _later_warning(share: Share) -> str:
+    size = size_text(sum(share.sizes.values()))
+    return f"The {size} on shard {share.partitions[0].shard} switch later, in a move of their own."
+
+
 def _losses(request: MoveRequest, moving: Sequence[AnyPartition]) -> Iterator[tuple[str, str]]:
     """Yield each warning, with the consent that the request lacks for it, or ""."""
     if not moving:
         return
     moving_ids = {each.partition_id for each in moving}
     topics = sorted({each.topic for each in moving}, key=lambda topic: topic.name)
-    if moving[0].shard == CONTROLLER:
-        names = names_text([each.name for each in topics])
+    if leaving := sorted({each.topic.name for each in moving if each.shard == CONTROLLER}):
+        names = names_text(leaving)
         objection = f"{names} would leave shard 0: pass --allow-leaving-first-shard to accept that"
         is_allowed = request.allows_leaving_first_shard
         yield LEAVES_FIRST_SHARD.format(topics=names), "" if is_allowed else objection

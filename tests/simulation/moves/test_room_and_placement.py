@@ -80,3 +80,19 @@ async def test_refusal_names_the_silent_shard(shards, *, silent):
     async with any_client(shards) as client:
         with pytest.raises(ShardUnavailable, match=f"shard {silent} .*silent"):
             await client.move_topics("t", to=2)
+
+
+@three_shards
+async def test_plan_covers_the_later_sources(shards):
+    await write(shards, "first", *VALUES[:30], on=0)
+    await write(shards, "second", *VALUES[30:], on=1, partition_count=2)
+    with pytest.raises(InvalidRequest, match="would split 'second'"):
+        await start(shards, "first", "second", to=2, partitions=(0,), allows_split=False)
+    shards[2].leader().fill_disk(2 << 20)
+    await asyncio.sleep(REPORT_S)
+    with pytest.raises(InvalidRequest, match=r"the copy needs 2\.9 MiB"):
+        await start(shards, "first", "second", to=2)
+    shards[2].leader().free_disk()
+    await asyncio.sleep(REPORT_S)
+    plan = await start(shards, "first", "second", to=2)
+    assert "1.4 MiB on shard 1" in plan.warnings[-1]
