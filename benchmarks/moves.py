@@ -10,8 +10,8 @@ Python client and confluent-kafka write single records to it, and Python to a to
 from __future__ import annotations
 
 import asyncio
+import json
 import os
-import re
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
@@ -34,7 +34,6 @@ RECORD_SIZE = 1024
 MIB = 1 << 20
 PROBE_INTERVAL_S = 0.02
 MOVE_TIMEOUT_S = 3600
-PHASE_LINE = re.compile(r"^(\S+) .* a move has entered a phase phase=(\w+)", re.MULTILINE)
 # The target and the rate limit of each kind of move.
 KINDS = {"no limit": (1, 0), "10 MiB/s": (0, 10 * MIB)}
 
@@ -108,7 +107,8 @@ async def move(client: Client, target: int, rate_max: int) -> None:
 def sealed_ms(cluster: ShardedCluster) -> float:
     """Return the time from the last seal to its release, by the log of the controller."""
     logs = (each.read_text() for each in cluster.first.root.glob("*.out"))
-    steps = sorted(step for text in logs for step in PHASE_LINE.findall(text))
+    lines = [line for text in logs for line in text.splitlines() if "entered a phase" in line]
+    steps = sorted((each["time"], each["phase"]) for each in map(json.loads, lines))
     times = {phase: datetime.fromisoformat(when) for when, phase in steps}
     return 1000 * (times["done"] - times["sealed"]).total_seconds()
 
