@@ -1,3 +1,3 @@
-# By Helm from the chart with the digest f604ba2bc2b2edb958ab5ef292df7f56a0093c10920da7160669153fd3b04f86
+# By Helm from the chart with the digest cdfc886b0a7de1ff319b66e9ae79db44c4638eb294239de58e6e3232bf16e7c6
 # Error: execution error at (distlog/templates/statefulset.yaml:2:4): replicas must be at least expect: fewer nodes can never form a cluster
 # Use --debug flag to render out invalid YAML

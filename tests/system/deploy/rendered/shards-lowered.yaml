@@ -1,4 +1,4 @@
-# By Helm from the chart with the digest f604ba2bc2b2edb958ab5ef292df7f56a0093c10920da7160669153fd3b04f86
+# By Helm from the chart with the digest cdfc886b0a7de1ff319b66e9ae79db44c4638eb294239de58e6e3232bf16e7c6
 ---
 # Source: distlog/templates/disruption-budget.yaml
 apiVersion: policy/v1
