@@ -51,7 +51,7 @@ async def test_node_keeps_the_guard_for_compaction(shards):
 async def test_force_prints_the_guards_that_it_lifts(shards, *, policy, flags, guards, capsys):
     async with any_client(shards) as client:
         await client.create_topic("t", cleanup_policy=policy)
-        assert "existing partitions stay" in await configure(client, f"--partitions 2 {flags}")
+        assert "only new partitions" in await configure(client, f"--partitions 2 {flags}")
     for guard, line in zip(guards, capsys.readouterr().err.splitlines(), strict=True):
         assert "--force lifted the guard" in line
         assert guard in line
