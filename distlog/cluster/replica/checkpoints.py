@@ -209,6 +209,8 @@ class Checkpoints:
             or elapsed >= self._interval_s
             or self._journal.size - self._journal_size_at_checkpoint >= self._journal_size
             or self._is_journal_near_limit()
+            # The journal keeps the last two entries of a checkpoint, and they can fill it.
+            or self.is_awaited
             or (self._state_machine.has_access_control and not self._has_access_control)
             or self.index < self._requested_index <= self._raft.last_applied
             or (elapsed >= RELIEF_INTERVAL_S and self._keeps_moved_logs())

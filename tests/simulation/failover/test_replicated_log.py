@@ -192,6 +192,17 @@ async def test_entry_above_journal_limit_blocks_no_others(cluster: SimulatedClus
     await settled(cluster, 4)
 
 
+@run_by(
+    simulated,
+    replicated_log=ReplicatedLogSettings(journal_size_max=200 << 10),
+    checkpoint_interval_s=60.0,
+)
+async def test_full_journal_does_not_wait_for_the_timer(cluster: SimulatedCluster) -> None:
+    log = await led(cluster)
+    for size in [300 << 10, 10, 10, 10] * 3:
+        await append_in_the_end(log, block(b"x" * size))
+
+
 # --- Exactly once --------------------------------------------------------------------------------
 
 
