@@ -11,6 +11,7 @@ from distlog.cluster.moves.copier import no_room
 from distlog.cluster.moves.reports import SURVEY, Survey
 from distlog.cluster.moves.steps import RETRY_DELAY_S
 from distlog.cluster.moves.values import MovedTopic, MovePlan, MoveRequest
+from distlog.cluster.queues.capacity import ALL_DELAYED_COUNT_MAX
 from distlog.cluster.replica.attachment import Attachment, not_found
 from distlog.cluster.shards.shards import Shards
 from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable, UpgradeNeeded
@@ -51,6 +52,7 @@ class Share(NamedTuple):
     # The bytes of records by partition id, and the bytes of all files.
     sizes: dict[int, int]
     files_size: int
+    delayed_count: int
     # By topic: why it stays.
     unmovable: dict[str, str]
 
@@ -154,13 +156,13 @@ class Planner:
             if not refusals:
                 sizes = {key: size for key, (size, _) in of_source.sizes.items()}
                 files_size = sum(size for _, size in of_source.sizes.values())
-                return Share(partitions, sizes, files_size, unmovable)
+                return Share(partitions, sizes, files_size, of_source.delayed_count, unmovable)
             rest = [each for each in partitions if each.topic.name not in refusals]
             if request.drained_shard is None or len(rest) == len(partitions):
                 raise InvalidRequest("move", refusal_text(*min(refusals.items())))
             unmovable |= refusals
             partitions = rest
-        return Share([], {}, 0, unmovable)
+        return Share([], {}, 0, 0, unmovable)
 
     async def _ask(self, shard: int, partitions: Iterable[AnyPartition], target: int) -> Survey:
         if self._shards.is_silent(shard):
@@ -178,6 +180,14 @@ def _require_room(target: int, shares: Sequence[Share], of_target: Survey) -> No
     free_size = 0 if of_target.usage.is_full else of_target.usage.free_size
     if free_size is not None and free_size <= needed_size:
         raise InvalidRequest("target", no_room(target, free_size, needed_size))
+    arriving_count = sum(each.delayed_count for each in shares)
+    delayed_count = of_target.all_delayed_count + arriving_count
+    if arriving_count and delayed_count > ALL_DELAYED_COUNT_MAX:
+        problem = (
+            f"shard {target} would have {delayed_count:,} delayed jobs, and the limit is "
+            f"{ALL_DELAYED_COUNT_MAX:,}: choose another shard, or move fewer queues to it"
+        )
+        raise InvalidRequest("target", problem)
 
 
 def _is_part_of(move: Move, request: MoveRequest, requested: Sequence[AnyPartition]) -> bool:

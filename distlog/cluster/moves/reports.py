@@ -33,6 +33,9 @@ class Survey(msgspec.Struct, frozen=True):
     # By topic: why it cannot move.
     refusals: dict[str, str]
     usage: Usage
+    # The delayed jobs in these partitions, and those on the whole shard.
+    delayed_count: Count
+    all_delayed_count: Count
 
 
 class Question(NamedTuple):
@@ -87,7 +90,13 @@ class Reporter:
             each.partition_id: (each.size, sum(log.files_size for log in each.logs))
             for each in filter(None, map(state.partition_by_id, partition_ids))
         }
-        return Survey(sizes, refusals, self._shards.meter.usage())
+        delayed_count = sum(
+            queue.positions[partition_id].rows.usage.delayed_count
+            for queue in state.queues.by_name.values()
+            for partition_id in queue.positions.keys() & sizes.keys()
+        )
+        usage = self._shards.meter.usage()
+        return Survey(sizes, refusals, usage, delayed_count, state.queues.usage.delayed_count)
 
     async def _answer_report(self, _origin: Origin, question: Question) -> Report:
         move = await confirmed_move(self._attachment, self._shards, question.move_id, question.step)

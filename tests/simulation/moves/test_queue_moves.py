@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from distlog.cluster.moves import plans
 from distlog.cluster.queues.redrive import Rights
 from distlog.errors import InvalidRequest, JobLockLost, ShardUnavailable
 from distlog.state.commands import SettleRecords
@@ -242,3 +243,21 @@ async def test_drain_divides_too_many_retries(shards, *, monkeypatch):
     for topic in "ab":
         plan = await moving.move(shards, to=0, drained_shard=1)
         assert [each.name for each in plan.topics] == [topic, f"{topic}.dead"]
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_target_needs_room_for_delayed_jobs(shards, *, monkeypatch):
+    clock = set_clocks(shards)
+    async with client_of(shards[0]) as client:
+        for topic, shard, delayed_count in ("resident", 0, 2), ("one", 1, 1), ("two", 1, 2):
+            await create(shards, (shard,), topic)
+            for _ in range(delayed_count):
+                await client.produce(topic, b"later", deliver_at_ms=clock.wall_ms() + 600_000)
+            await client.produce(topic, b"now")
+            async with client.queue(topic, group=topic) as jobs:
+                await (await anext(jobs)).accept()
+    monkeypatch.setattr(plans, "ALL_DELAYED_COUNT_MAX", 3)
+    with pytest.raises(InvalidRequest, match="shard 0 would have 4 delayed jobs"):
+        await moving.start(shards, "two", "two.dead", to=0)
+    await moving.move(shards, "one", "one.dead", to=0)
+    assert state_of(shards[0]).queues.usage.delayed_count == 3
