@@ -60,6 +60,7 @@ class MovedPartitions:
             self._checked.add(CONTROLLER)
             if any(each.controller_epoch > own.controller_epoch for each in self._copies):
                 self._forked.add(CONTROLLER)
+        self._has_forks = bool(self._forked) or _hides_replacement(state, groups)
         # The new rows of the ownership table.
         self._rows: dict[int, Ownership] = {}
         # By shard: the partitions whose parked copies it serves, and those that it starts empty.
@@ -156,7 +157,7 @@ class MovedPartitions:
         """Let a shard serve its copy, and lower the offsets that have counted other records."""
         # Shard 0 has forgotten the moves, so it cannot tell which shards the records have passed.
         is_forgotten = self._own.ownership.of(partition_id).epoch != row.epoch
-        may_differ = not _is_recent(row, copy) or (is_forgotten and bool(self._forked))
+        may_differ = not _is_recent(row, copy) or (is_forgotten and self._has_forks)
         if copy.parking is not None:
             self._kept[shard].append(partition_id)
         elif shard == row.shard and not may_differ:
@@ -172,6 +173,17 @@ class MovedPartitions:
         term = self._holdings[shard].term
         offset = max(0, row.leader_epoch_offset + lost_term - term)
         return Ownership(shard, row.epoch, offset, first_term=term)
+
+
+def _hides_replacement(state: State, groups: Sequence[WaitingGroup]) -> bool:
+    """Tell whether shard 0's lost history may have replaced a shard that it also added or removed.
+
+    No epochs can be compared then.  But each replacement and each removal retires one group.
+    """
+    retired_ids = {each for group in groups for each in group.request.identity.retired_ids}
+    retired_ids.difference_update(state.shards.identity.retired_ids)
+    removed = state.shards.by_number.keys() - {CONTROLLER, *(each.number for each in groups)}
+    return len(retired_ids) > len(removed)
 
 
 def _best_holder(row: Ownership, held: Mapping[int, HeldCopy], *, is_cancelled: bool) -> int | None:

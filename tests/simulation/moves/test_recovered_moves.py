@@ -270,6 +270,30 @@ async def test_topics_outlast_their_first_shard(shards, *, knows_removal):
     assert not state_of(shards[0]).moves.draining
 
 
+@pytest.mark.parametrize("is_removed", [False, True])
+@pytest.mark.parametrize("lost", [1, 3], ids=["known shard", "later shard"])
+@three_shards
+async def test_group_skips_nothing_after_a_forgotten_loss(shards, *, lost, is_removed):
+    await begin(shards, 1)
+    saved = snapshot(shards[0])
+    if lost == 3:
+        await shards.add()
+        await enter(shards, DONE, lost)
+    shards[lost].kill_all()
+    await recoveries.start_empty(shards, lost)
+    await replace(shards, lost, allows_empty=True)
+    others = [b"w", b"x", b"y", b"z"]
+    await write(shards, "t", *others)
+    await enter(shards, DONE, 2)
+    if is_removed:
+        assert await recoveries.remove(shards, lost)
+        shards.by_number.pop(lost).kill_all()
+    await asyncio.sleep(2)
+    await recover(shards[0], saved)
+    await replace(shards, 0)
+    assert await read(shards, "t", group="g") == others
+
+
 @each_phase
 @each_route
 @three_shards
