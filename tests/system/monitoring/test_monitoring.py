@@ -162,7 +162,11 @@ async def test_every_panel_of_the_dashboard_has_data(
     await cluster.leader()
     prometheus.start(RULES.read_text("utf-8"))
     # shards/test_monitoring.py covers the other queries.
-    missing = {name: each for name, each in queries().items() if "distlog_shard_" not in each}
+    missing = {
+        name: each
+        for name, each in queries().items()
+        if "distlog_shard_" not in each and "distlog_move_" not in each
+    }
     if is_captured:
         # Wait for enough scrapes that the rates cover all nodes.
         missing["asked often"] = "min(count_over_time(up[5m])) >= 20"
