@@ -5,6 +5,9 @@
 Each run writes a new topic with large batches, which gives the baseline of the copy's rate.  The
 topic then moves away without a limit, and the small one moves back with a limit.  Meanwhile the
 Python client and confluent-kafka write single records to it, and Python to a topic on each shard.
+
+delayed: a queue moves back and forth with almost as many delayed jobs as it may have.  Their state
+    travels during the seal.
 """
 
 from __future__ import annotations
@@ -17,6 +20,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from datetime import datetime
 from functools import partial
+from random import Random
 
 from confluent_kafka import Producer
 
@@ -34,6 +38,8 @@ RECORD_SIZE = 1024
 MIB = 1 << 20
 PROBE_INTERVAL_S = 0.02
 MOVE_TIMEOUT_S = 3600
+DELAYED_COUNT = 950_000
+WEEK_S = 7 * 86_400
 # The target and the rate limit of each kind of move.
 KINDS = {"no limit": (1, 0), "10 MiB/s": (0, 10 * MIB)}
 
@@ -96,9 +102,9 @@ async def probed(
     }
 
 
-async def move(client: Client, target: int, rate_max: int) -> None:
+async def move(client: Client, target: int, rate_max: int, *others: str) -> None:
     plan = await client.move_topics(
-        TOPIC, to=target, allow_leaving_first_shard=True, rate_max=rate_max
+        [TOPIC, *others], to=target, allow_leaving_first_shard=True, rate_max=rate_max
     )
     status = await client.wait_for_move(plan.move_id, timeout_s=MOVE_TIMEOUT_S)
     assert status.phase == "done", status
@@ -167,9 +173,40 @@ def section(size: int, kinds: list[str], bench: Bench) -> list[Figure]:
     return figures_of(size, kinds, runs)
 
 
+async def fill_queue(delayed_count: int, client: Client) -> None:
+    await client.create_topic(TOPIC, shards=0)
+    random = Random(1)
+    async with client.producer(TOPIC) as producer:
+        for _ in range(delayed_count):
+            await producer.produce(b"later", delay_s=WEEK_S * (1 + random.random()))
+        await producer.produce(b"now")
+    # The last job comes when the leader has read all delayed ones.
+    async with client.queue(TOPIC, group="workers") as jobs:
+        await (await anext(jobs)).accept()
+
+
+async def move_queue(target: int, client: Client) -> None:
+    await move(client, target, 0, f"{TOPIC}.dead")
+
+
+def delayed(bench: Bench) -> list[Figure]:
+    delayed_count = bench.size(20, DELAYED_COUNT)
+    pauses_ms = []
+    with Bench(bench.directory, bench.scale, bench.runs) as own:
+        cluster = ShardedCluster(own, 2)
+        cluster.first.call(partial(fill_queue, delayed_count))
+        for target in [1, 0] * bench.runs:
+            cluster.first.settle()
+            cluster.first.call(partial(move_queue, target))
+            pauses_ms.append(sealed_ms(cluster))
+    title = f"{delayed_count:,} delayed jobs: from seal to release"
+    return [Figure(title, "ms", pauses_ms, at_most=1000)]
+
+
 SECTIONS = {
     "small": partial(section, 200 * MIB, list(KINDS)),
     "large": partial(section, 2048 * MIB, ["no limit"]),
+    "delayed": delayed,
 }
 
 if __name__ == "__main__":
