@@ -1,4 +1,4 @@
-"""A topic of 2 GiB moves there and back while leaders are killed.  Only `make torture` runs it."""
+"""Topics move while real nodes are killed, frozen and lost.  Only `make torture` runs these."""
 
 from __future__ import annotations
 
@@ -10,13 +10,16 @@ import time
 from collections import Counter
 from random import Random
 
+import pytest
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
 from distlog import Client
 from tests.support.process_cluster import until
 from tests.system.kafka_tools import needs_java
+from tests.system.member_changes import all_vote
 from tests.system.shards.counting_writers import PARTITION_COUNT, TOPIC, CountingWriters
-from tests.system.shards.drills import started, values_of
+from tests.system.shards.drill_clients import running_clients
+from tests.system.shards.drills import Runbook, lose, started, values_of
 
 RESULTS = "results"
 RECORD_SIZE = 16 << 10
@@ -174,3 +177,75 @@ async def drill(make_cluster, figure):
 def in_partitions(values):
     """Sort values by their partitions, and keep the order within each."""
     return sorted(values, key=lambda each: int(each.split()[1]) % PARTITION_COUNT)
+
+
+@needs_java
+def test_leaders_freeze_in_the_cutover(make_cluster, figure):
+    asyncio.run(freezing_drill(make_cluster, figure))
+
+
+async def freezing_drill(make_cluster, figure):
+    """Let a leader wake after the move, with the requests that it has accepted before."""
+    cluster = await started(make_cluster)
+    addresses = ",".join(node.kafka_address for node in cluster)
+    writers = CountingWriters(cluster, addresses, ("confluent", "java", "python"))
+    freezes = Counter()
+    async with Client(cluster.addresses) as client, asyncio.TaskGroup() as tasks:
+        await client.create_topic(TOPIC, partition_count=PARTITION_COUNT, shards=0)
+        writing = tasks.create_task(writers.run())
+        phases = ("quiescing", *CUTOVER, "done")
+        for first, shard, target in itertools.product(range(3), cluster.shards, (1, 0)):
+            await writers.go_on()
+            leader = shard[await shard.leader()]
+            await client.move_topics(TOPIC, to=target, allow_leaving_first_shard=True)
+            async with asyncio.timeout(60):
+                while (move := await client.describe_move()).phase not in phases[first:]:
+                    pass
+            leader.pause()
+            freezes[move.phase] += 1
+            assert (await client.wait_for_move(move.move_id, timeout_s=120)).phase == "done"
+            leader.resume()
+        await writers.go_on()
+        writers.ended.set()
+        await writing
+        async with client.consume(TOPIC, end="latest") as records:
+            stored = [each async for each in records]
+    writers.check(stored)
+    figure(f"{len(stored)} records, freezes {dict(freezes)}")
+
+
+@pytest.mark.parametrize(
+    ("number", "section"),
+    [(0, "Shard 0 is lost"), (1, "A shard is lost")],
+    ids=["source", "target"],
+)
+async def test_recovery_cancels_the_copy(make_cluster, number, section):
+    cluster = await started(make_cluster)
+    shard = cluster.shards[number]
+    values = [Random(each).randbytes(RECORD_SIZE) for each in range(500)]
+    request = {"topics": ["large", TOPIC, f"{TOPIC}.dead"], "allow_leaving_first_shard": True}
+    async with running_clients(cluster) as clients:
+        async with Client(cluster.addresses) as client:
+            await client.create_topic("large", shards=0)
+            async with client.producer("large") as producer:
+                await producer.produce_many(values)
+            await client.move_topics(**request, to=1, rate_max=4 * RECORD_SIZE)
+        await clients.go_on()
+        # The leader has all acknowledged records, so this recovery must lose none.
+        survivor = shard[await shard.leader()]
+        others = [node for node in shard if node is not survivor]
+        lose(*others)
+        survivor.kill()
+        book = Runbook(cluster, number, section)
+        await book.run(survivor, typed=survivor.node_id)
+        book.serve(survivor)
+        await shard.all_answer()
+        assert "Cancels the move" in await book.run(survivor, typed=str(number))
+        book.serve(*others, address=survivor.address)
+        await all_vote(shard, *shard.nodes)
+        await clients.go_on()
+        async with Client(cluster.addresses) as client:
+            plan = await client.move_topics(**request, to=1)
+            assert (await client.wait_for_move(plan.move_id, timeout_s=60)).phase == "done"
+        assert await clients.check() == 0
+    assert await values_of(cluster, "large") == values
