@@ -11,7 +11,6 @@ from distlog.cluster.moves.copier import no_room
 from distlog.cluster.moves.reports import SURVEY, Survey
 from distlog.cluster.moves.steps import RETRY_DELAY_S
 from distlog.cluster.moves.values import MovedTopic, MovePlan, MoveRequest
-from distlog.cluster.queues.capacity import ALL_DELAYED_COUNT_MAX
 from distlog.cluster.replica.attachment import Attachment, not_found
 from distlog.cluster.shards.shards import Shards
 from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable, UpgradeNeeded
@@ -20,6 +19,7 @@ from distlog.state.commands import DrainShard
 from distlog.state.kinds.moves import MOVING, check_drain
 from distlog.state.moves.refusals import refusal_text
 from distlog.state.moves.transitions import check_idle, check_target
+from distlog.state.queues.table import ALL_DELAYED_COUNT_MAX
 from distlog.state.shards.records import Move
 from distlog.state.tables import State
 from distlog.state.topics import ForeignPartition, Partition

@@ -15,16 +15,13 @@ from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.errors import InvalidRequest, TooManyDelayedJobs
 from distlog.records.block import Block
 from distlog.records.delays import DELAY_MS_MAX
-from distlog.state.queues.table import StoredQueue
+from distlog.state.queues.table import ALL_DELAYED_COUNT_MAX, StoredQueue
 from distlog.state.topics import Partition, Topic
 
 # At this number of rows for retried, failed and overtaken jobs, a queue begins no new jobs.
 RETRY_ROW_COUNT_MAX = 100_000
 # gRPC and HTTP refuse further delayed jobs once a queue has this many.
 DELAYED_COUNT_MAX = 1_000_000
-# The same limit for all queues together.
-# Every checkpoint has the rows of all delayed jobs, and must stay far below `CHECKPOINT_SIZE_MAX`.
-ALL_DELAYED_COUNT_MAX = 5_000_000
 # The limit for all queues does not apply to a queue with fewer delayed jobs than this.
 SPARED_DELAYED_COUNT = 10_000
 # From this share of the limit on, further delayed jobs are surplus (folding.py).

@@ -29,6 +29,9 @@ from distlog.state.shards.table import decode_stored
 QUEUE_COUNT_MAX = 10_000
 # The partitions that all queues read, each counted once for each queue.
 POSITION_COUNT_MAX = 100_000
+# The delayed jobs of all queues, which the leader checks.
+# Every checkpoint has the rows of all delayed jobs, and must stay far below `CHECKPOINT_SIZE_MAX`.
+ALL_DELAYED_COUNT_MAX = 5_000_000
 
 # Partition id, version, cursor, number of dead letters.
 POSITION_HEAD = struct.Struct("<QQQQ")
