@@ -5,6 +5,7 @@
 
     large_field, record_size   large records in messages
     login                      passwords in the metadata of a call
+    route                      the header that asks a node to relay a call
     wake_ups                   batches gRPC's wake-ups of an event loop
 
 The server and the client share this package.  `server` executes calls, and `client` retries them.

@@ -49,6 +49,7 @@ CODES: dict[type[DistlogError], grpc.StatusCode] = {
     errors.TokenKeyMissing: grpc.StatusCode.UNAVAILABLE,
     errors.LeadershipNotTransferred: grpc.StatusCode.FAILED_PRECONDITION,
     errors.ShuttingDown: grpc.StatusCode.UNAVAILABLE,
+    errors.NotRelayed: grpc.StatusCode.UNAVAILABLE,
     errors.TooManyDelayedJobs: grpc.StatusCode.RESOURCE_EXHAUSTED,
     errors.QuotaExceeded: grpc.StatusCode.RESOURCE_EXHAUSTED,
     errors.Overloaded: grpc.StatusCode.RESOURCE_EXHAUSTED,

@@ -288,6 +288,21 @@ class ShuttingDown(DistlogError):
 
 
 @dataclass(eq=False)
+class NotRelayed(DistlogError):
+    """The node could not relay the call to the node that its header `distlog-route` names.
+
+    Nothing was read or written. Repeat the call on a new connection, or at another node.
+
+    Attributes:
+        problem: What is wrong, in words.
+    """
+
+    reason = "NOT_RELAYED"
+    text = "the call was not relayed ({problem}): try again, or at another node"
+    problem: str
+
+
+@dataclass(eq=False)
 class Overloaded(DistlogError):
     """A queue is full. Nothing was written. Slow down and repeat the request.
 

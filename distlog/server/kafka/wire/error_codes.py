@@ -154,6 +154,7 @@ CODES: dict[type[DistlogError], ErrorRow] = {
         Code.GROUP_AUTHORIZATION_FAILED,
     ),
     errors.PortReadOnly: NEVER,
+    errors.NotRelayed: NEVER,
     errors.NotAuthenticated: ErrorRow(Code.SASL_AUTHENTICATION_FAILED),
     errors.LoginExpired: ErrorRow(Code.SASL_AUTHENTICATION_FAILED),
     errors.OffsetOutOfRange: ErrorRow(Code.OFFSET_OUT_OF_RANGE),
