@@ -7,13 +7,14 @@ import pytest
 
 from distlog import SyncClient
 from distlog.cli.main import main
-from tests.compat.write_cluster import VALUES, archive_of, cluster_in, project_of
+from tests.compat.write_cluster import MOVES_LEVEL, VALUES, archive_of, cluster_in, project_of
 from tests.support.paths import ROOT
 from tests.support.released import RELEASES, variables
 from tests.system.celery.project import TIMEOUT_S
 
 # Shards came with level 6.
 VERSIONS = [version for version, release in RELEASES.items() if release.level >= 6]
+WITH_MOVES = [version for version in VERSIONS if RELEASES[version].level >= MOVES_LEVEL]
 
 
 @pytest.fixture(params=VERSIONS)
@@ -60,6 +61,28 @@ def test_worker_runs_only_the_unfinished_tasks(cluster, tmp_path):
         assert project.await_notes(5)[4:] == ["dead"]
 
 
+@pytest.mark.parametrize("cluster", WITH_MOVES, indirect=True)
+def test_moved_partitions_keep_records_and_move_back(cluster):
+    topics = ["moved-early", "moved-late"]
+    with SyncClient(cluster["n1"].address) as log:
+        for topic in topics:
+            assert log.describe_topic(topic).shards == (1,)
+            assert log.produce(topic, b"new") == len(VALUES[0])
+        plan = log.move_topics(topics, to=0)
+        assert log.wait_for_move(plan.move_id, timeout_s=TIMEOUT_S).phase == "done"
+        for topic in topics:
+            records = log.consume(topic, end="latest")
+            assert [record.value for record in records] == [*VALUES[0], b"new"]
+
+
+@pytest.mark.parametrize("cluster", WITH_MOVES, indirect=True)
+def test_worker_runs_the_tasks_of_each_priority(cluster, tmp_path):
+    with project_of(cluster, tmp_path) as project:
+        project.worker("--queues=ranked", "--concurrency=1", "--prefetch-multiplier=1")
+        assert sorted(project.await_notes(3)) == [0, 3, 9]
+
+
+@pytest.mark.parametrize("cluster", ["0.5.0"], indirect=True)
 def test_older_worker_gets_all_tasks_of_its_prefix(cluster, tmp_path):
     older = variables(RELEASES["0.5.0"].source)
     older["PYTHONPATH"] += f":{ROOT}"

@@ -23,6 +23,8 @@ from tests.system.celery.project import TIMEOUT_S, Project, wait
 
 # The values of the topic `spread`, by partition.
 VALUES = [[b"%d of %d" % (number, partition) for number in range(20)] for partition in range(2)]
+# Moves and Celery's priorities came with the release of this level.
+MOVES_LEVEL = 7
 
 
 def archive_of(version: str) -> Path:
@@ -63,7 +65,24 @@ def write_tasks(log: distlog.SyncClient, project: Project) -> None:
         Queue("celery", Exchange("shop", "topic"), "orders.*")(connection).declare()
 
 
-def write(cluster: ProcessCluster, directory: Path) -> None:
+def write_priorities(project: Project) -> None:
+    """Leave waiting tasks in the queue `ranked`.  Each notes its priority."""
+    for priority in (0, 9, 3):
+        project.send("note", priority, queue="ranked", priority=priority)
+
+
+def write_moved(log: distlog.SyncClient, topic: str) -> None:
+    """Write half of a topic's records on shard 0, and the others after a move to shard 1."""
+    log.create_topic(topic, shards=[0])
+    for value in VALUES[0][:10]:
+        log.produce(topic, value)
+    plan = log.move_topics(topic, to=1, allow_leaving_first_shard=True)
+    assert log.wait_for_move(plan.move_id, timeout_s=TIMEOUT_S).phase == "done"
+    for value in VALUES[0][10:]:
+        log.produce(topic, value)
+
+
+def write(cluster: ProcessCluster, directory: Path, level: int) -> None:
     """Write one half of the records before a checkpoint, and the other half before a kill."""
     cluster.start()
     asyncio.run(cluster.all_ready())
@@ -71,10 +90,15 @@ def write(cluster: ProcessCluster, directory: Path) -> None:
         log.create_topic("spread", partition_count=2, shards=[0, 1])
         write_records(log, slice(10))
         write_tasks(log, project)
+        if level >= MOVES_LEVEL:
+            write_priorities(project)
+            write_moved(log, "moved-early")
         asyncio.run(cluster.terminate())
         cluster.start()
         asyncio.run(cluster.all_ready())
         write_records(log, slice(10, None))
+        if level >= MOVES_LEVEL:
+            write_moved(log, "moved-late")
 
 
 def main(version: str) -> None:
@@ -89,7 +113,7 @@ def main(version: str) -> None:
         for node in cluster:
             node.variables = variables
         try:
-            write(cluster, Path(directory))
+            write(cluster, Path(directory), released.RELEASES[version].level)
         finally:
             cluster.close()
         with tarfile.open(archive_of(version), "x:xz") as archive:

@@ -1,4 +1,4 @@
-# By Helm from the chart with the digest cdfc886b0a7de1ff319b66e9ae79db44c4638eb294239de58e6e3232bf16e7c6
+# By Helm from the chart with the digest 9663eed963d7981e42dbd75c709bbe753e4667b1747272877e55c54307a9f3fc
 ---
 # Source: distlog/templates/disruption-budget.yaml
 apiVersion: policy/v1
@@ -9,9 +9,9 @@ metadata:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
 spec:
   maxUnavailable: 1
   selector:
@@ -29,9 +29,9 @@ metadata:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
 spec:
   clusterIP: None
   # Nodes must find each other before they can become ready.
@@ -61,9 +61,9 @@ metadata:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
     app.kubernetes.io/component: client
 spec:
   selector:
@@ -87,9 +87,9 @@ metadata:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
     app.kubernetes.io/component: http
 spec:
   clusterIP: None
@@ -111,9 +111,9 @@ metadata:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
 spec:
   serviceName: distlog-nodes
   replicas: 3
@@ -133,9 +133,9 @@ spec:
         app.kubernetes.io/name: distlog
         app.kubernetes.io/instance: distlog
         distlog/cluster: distlog
-        app.kubernetes.io/version: "0.6.0"
+        app.kubernetes.io/version: "0.7.0"
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: distlog-0.6.0
+        helm.sh/chart: distlog-0.7.0
     spec:
       automountServiceAccountToken: false
       # Service variables would begin with DISTLOG_, and a node could mistake them for its settings.
@@ -161,7 +161,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
       initContainers:
         - name: move-journal
-          image: "distlog:0.6.0"
+          image: "distlog:0.7.0"
           imagePullPolicy: IfNotPresent
           args:
             - move-journal
@@ -185,7 +185,7 @@ spec:
               mountPath: /var/lib/distlog-journal
       containers:
         - name: distlog
-          image: "distlog:0.6.0"
+          image: "distlog:0.7.0"
           imagePullPolicy: IfNotPresent
           args:
             - serve

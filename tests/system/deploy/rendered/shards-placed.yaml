@@ -1,4 +1,4 @@
-# By Helm from the chart with the digest cdfc886b0a7de1ff319b66e9ae79db44c4638eb294239de58e6e3232bf16e7c6
+# By Helm from the chart with the digest 9663eed963d7981e42dbd75c709bbe753e4667b1747272877e55c54307a9f3fc
 ---
 # Source: distlog/templates/disruption-budget.yaml
 apiVersion: policy/v1
@@ -9,9 +9,9 @@ metadata:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
 spec:
   maxUnavailable: 1
   selector:
@@ -28,9 +28,9 @@ metadata:
     app.kubernetes.io/name: distlog-s1
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
 spec:
   maxUnavailable: 1
   selector:
@@ -48,9 +48,9 @@ metadata:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
 spec:
   clusterIP: None
   # Nodes must find each other before they can become ready.
@@ -80,9 +80,9 @@ metadata:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
     app.kubernetes.io/component: client
 spec:
   selector:
@@ -109,9 +109,9 @@ metadata:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
     app.kubernetes.io/component: http
 spec:
   clusterIP: None
@@ -134,9 +134,9 @@ metadata:
     app.kubernetes.io/name: distlog-s1
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
 spec:
   clusterIP: None
   # Nodes must find each other before they can become ready.
@@ -166,9 +166,9 @@ metadata:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
     app.kubernetes.io/component: http
 spec:
   clusterIP: None
@@ -190,9 +190,9 @@ metadata:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
 spec:
   serviceName: distlog-nodes
   replicas: 3
@@ -212,9 +212,9 @@ spec:
         app.kubernetes.io/name: distlog
         app.kubernetes.io/instance: distlog
         distlog/cluster: distlog
-        app.kubernetes.io/version: "0.6.0"
+        app.kubernetes.io/version: "0.7.0"
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: distlog-0.6.0
+        helm.sh/chart: distlog-0.7.0
     spec:
       automountServiceAccountToken: false
       # Service variables would begin with DISTLOG_, and a node could mistake them for its settings.
@@ -270,7 +270,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: distlog
-          image: "distlog:0.6.0"
+          image: "distlog:0.7.0"
           imagePullPolicy: IfNotPresent
           args:
             - serve
@@ -368,9 +368,9 @@ metadata:
     app.kubernetes.io/name: distlog-s1
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
 spec:
   serviceName: distlog-s1-nodes
   replicas: 3
@@ -390,9 +390,9 @@ spec:
         app.kubernetes.io/name: distlog-s1
         app.kubernetes.io/instance: distlog
         distlog/cluster: distlog
-        app.kubernetes.io/version: "0.6.0"
+        app.kubernetes.io/version: "0.7.0"
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: distlog-0.6.0
+        helm.sh/chart: distlog-0.7.0
     spec:
       automountServiceAccountToken: false
       # Service variables would begin with DISTLOG_, and a node could mistake them for its settings.
@@ -448,7 +448,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: distlog
-          image: "distlog:0.6.0"
+          image: "distlog:0.7.0"
           imagePullPolicy: IfNotPresent
           args:
             - serve

@@ -1,4 +1,4 @@
-# By Helm from the chart with the digest cdfc886b0a7de1ff319b66e9ae79db44c4638eb294239de58e6e3232bf16e7c6
+# By Helm from the chart with the digest 9663eed963d7981e42dbd75c709bbe753e4667b1747272877e55c54307a9f3fc
 ---
 # Source: distlog/templates/disruption-budget.yaml
 apiVersion: policy/v1
@@ -9,9 +9,9 @@ metadata:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
 spec:
   maxUnavailable: 1
   selector:
@@ -28,9 +28,9 @@ metadata:
     app.kubernetes.io/name: distlog-s1
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
 spec:
   maxUnavailable: 1
   selector:
@@ -47,9 +47,9 @@ metadata:
     app.kubernetes.io/name: distlog-s2
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
 spec:
   maxUnavailable: 1
   selector:
@@ -67,9 +67,9 @@ metadata:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
 spec:
   clusterIP: None
   # Nodes must find each other before they can become ready.
@@ -99,9 +99,9 @@ metadata:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
     app.kubernetes.io/component: client
 spec:
   selector:
@@ -125,9 +125,9 @@ metadata:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
     app.kubernetes.io/component: http
 spec:
   clusterIP: None
@@ -150,9 +150,9 @@ metadata:
     app.kubernetes.io/name: distlog-s1
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
 spec:
   clusterIP: None
   # Nodes must find each other before they can become ready.
@@ -182,9 +182,9 @@ metadata:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
     app.kubernetes.io/component: http
 spec:
   clusterIP: None
@@ -207,9 +207,9 @@ metadata:
     app.kubernetes.io/name: distlog-s2
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
 spec:
   clusterIP: None
   # Nodes must find each other before they can become ready.
@@ -239,9 +239,9 @@ metadata:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
     app.kubernetes.io/component: http
 spec:
   clusterIP: None
@@ -263,9 +263,9 @@ metadata:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
 spec:
   serviceName: distlog-nodes
   replicas: 3
@@ -285,9 +285,9 @@ spec:
         app.kubernetes.io/name: distlog
         app.kubernetes.io/instance: distlog
         distlog/cluster: distlog
-        app.kubernetes.io/version: "0.6.0"
+        app.kubernetes.io/version: "0.7.0"
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: distlog-0.6.0
+        helm.sh/chart: distlog-0.7.0
     spec:
       automountServiceAccountToken: false
       # Service variables would begin with DISTLOG_, and a node could mistake them for its settings.
@@ -314,7 +314,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: distlog
-          image: "distlog:0.6.0"
+          image: "distlog:0.7.0"
           imagePullPolicy: IfNotPresent
           args:
             - serve
@@ -418,9 +418,9 @@ metadata:
     app.kubernetes.io/name: distlog-s1
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
 spec:
   serviceName: distlog-s1-nodes
   replicas: 3
@@ -440,9 +440,9 @@ spec:
         app.kubernetes.io/name: distlog-s1
         app.kubernetes.io/instance: distlog
         distlog/cluster: distlog
-        app.kubernetes.io/version: "0.6.0"
+        app.kubernetes.io/version: "0.7.0"
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: distlog-0.6.0
+        helm.sh/chart: distlog-0.7.0
     spec:
       automountServiceAccountToken: false
       # Service variables would begin with DISTLOG_, and a node could mistake them for its settings.
@@ -469,7 +469,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: distlog
-          image: "distlog:0.6.0"
+          image: "distlog:0.7.0"
           imagePullPolicy: IfNotPresent
           args:
             - serve
@@ -577,9 +577,9 @@ metadata:
     app.kubernetes.io/name: distlog-s2
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
 spec:
   serviceName: distlog-s2-nodes
   replicas: 3
@@ -599,9 +599,9 @@ spec:
         app.kubernetes.io/name: distlog-s2
         app.kubernetes.io/instance: distlog
         distlog/cluster: distlog
-        app.kubernetes.io/version: "0.6.0"
+        app.kubernetes.io/version: "0.7.0"
         app.kubernetes.io/managed-by: Helm
-        helm.sh/chart: distlog-0.6.0
+        helm.sh/chart: distlog-0.7.0
     spec:
       automountServiceAccountToken: false
       # Service variables would begin with DISTLOG_, and a node could mistake them for its settings.
@@ -628,7 +628,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: distlog
-          image: "distlog:0.6.0"
+          image: "distlog:0.7.0"
           imagePullPolicy: IfNotPresent
           args:
             - serve
@@ -737,9 +737,9 @@ metadata:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
 spec:
   schedule: "17 3 * * *"
   concurrencyPolicy: Forbid
@@ -776,7 +776,7 @@ spec:
                 - --tls-cert=/etc/distlog/tls/tls.crt
                 - --tls-key=/etc/distlog/tls/tls.key
                 - --tls-ca=/etc/distlog/tls/ca.crt
-              image: "distlog:0.6.0"
+              image: "distlog:0.7.0"
               imagePullPolicy: IfNotPresent
               envFrom:
                 - secretRef:
@@ -799,7 +799,7 @@ spec:
           containers:
             - name: prune
               args: [backup, prune, "s3://logs/backups?endpoint=https://s3.example.com&region=eu", --keep=30]
-              image: "distlog:0.6.0"
+              image: "distlog:0.7.0"
               imagePullPolicy: IfNotPresent
               envFrom:
                 - secretRef:
@@ -845,9 +845,9 @@ metadata:
     app.kubernetes.io/name: distlog
     app.kubernetes.io/instance: distlog
     distlog/cluster: distlog
-    app.kubernetes.io/version: "0.6.0"
+    app.kubernetes.io/version: "0.7.0"
     app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: distlog-0.6.0
+    helm.sh/chart: distlog-0.7.0
 spec:
   # The alert rules select job="distlog".  By default the job would be the name of the service.
   jobLabel: app.kubernetes.io/name
