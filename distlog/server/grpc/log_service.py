@@ -77,6 +77,7 @@ class LogService:
         status = self._log.status(with_topics=False)
         readiness = self._log.readiness()
         response = log_pb2.GetServersResponse(
+            node_id=status.node_id,
             cluster_id=status.cluster_id,
             problem="" if readiness.is_ready else readiness.problem,
             record_size_max=self._limits.record_size_max,

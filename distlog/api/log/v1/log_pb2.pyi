@@ -182,7 +182,7 @@ class GetServersRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class GetServersResponse(_message.Message):
-    __slots__ = ("servers", "cluster_id", "problem", "record_size_max", "level_max", "shards", "shard")
+    __slots__ = ("servers", "cluster_id", "problem", "record_size_max", "level_max", "shards", "shard", "node_id")
     SERVERS_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
@@ -190,6 +190,7 @@ class GetServersResponse(_message.Message):
     LEVEL_MAX_FIELD_NUMBER: _ClassVar[int]
     SHARDS_FIELD_NUMBER: _ClassVar[int]
     SHARD_FIELD_NUMBER: _ClassVar[int]
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
     servers: _containers.RepeatedCompositeFieldContainer[Server]
     cluster_id: str
     problem: str
@@ -197,7 +198,8 @@ class GetServersResponse(_message.Message):
     level_max: int
     shards: _containers.RepeatedCompositeFieldContainer[ShardServers]
     shard: int
-    def __init__(self, servers: _Optional[_Iterable[_Union[Server, _Mapping]]] = ..., cluster_id: _Optional[str] = ..., problem: _Optional[str] = ..., record_size_max: _Optional[int] = ..., level_max: _Optional[int] = ..., shards: _Optional[_Iterable[_Union[ShardServers, _Mapping]]] = ..., shard: _Optional[int] = ...) -> None: ...
+    node_id: str
+    def __init__(self, servers: _Optional[_Iterable[_Union[Server, _Mapping]]] = ..., cluster_id: _Optional[str] = ..., problem: _Optional[str] = ..., record_size_max: _Optional[int] = ..., level_max: _Optional[int] = ..., shards: _Optional[_Iterable[_Union[ShardServers, _Mapping]]] = ..., shard: _Optional[int] = ..., node_id: _Optional[str] = ...) -> None: ...
 
 class ShardServers(_message.Message):
     __slots__ = ("shard", "cluster_id", "servers")
