@@ -12,8 +12,12 @@ from distlog.security.certificates import CertificateSet
 
 
 def client_context(identity: CertificateSet) -> ssl.SSLContext:
-    """Return a context that verifies the certificate and the host name.  Raises OSError."""
+    """Return a context that verifies the certificate's chain.  Raises OSError.
+
+    The caller must check that the certificate names the host (`client/transport/host_names.py`).
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     # Like grpcio, trust an intermediate authority without its root.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN

@@ -15,11 +15,8 @@ import logging
 import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import cache, partial
-from typing import Any
 
 import grpc
-from cryptography.x509 import ObjectIdentifier
 
 from distlog.base.runtime import Clock
 from distlog.base.throttle import Throttle
@@ -32,7 +29,6 @@ from distlog.security.certificates import (
     TlsPaths,
     read_identity,
 )
-from distlog.security.client_context import client_context
 from distlog.security.files import FileReader, FileStamp
 
 logger = logging.getLogger(__name__)
@@ -332,20 +328,3 @@ def server_configuration(identity: CertificateSet) -> grpc.ServerCertificateConf
     return grpc.ssl_server_certificate_configuration(
         [(identity.key, identity.chain)], identity.authorities
     )
-
-
-def client_credentials(
-    paths: TlsPaths, files: FileReader, now_s: float, uses: Sequence[ObjectIdentifier] = (CLIENT,)
-) -> grpc.ChannelCredentials:
-    """Return the credentials for a client.
-
-    Raises ConfigurationInvalid, which names the file and the problem.
-    """
-    identity = read_identity(paths, files, now_s, uses)
-    own: dict[str, Any] = {}
-    if paths.cert:
-        own = {"private_key": identity.key, "certificate_chain": identity.chain}
-    credentials = grpc.ssl_channel_credentials(identity.authorities, **own)
-    # For the channel on h2.  The result stays grpcio's type, so programs can use it with grpcio.
-    credentials.tls_context = cache(partial(client_context, identity))
-    return credentials

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
+from functools import lru_cache
+from typing import Any
 
 from distlog.celery import protocol
 from distlog.celery.bridge.broker import Broker
@@ -20,6 +22,8 @@ logger = logging.getLogger("distlog.client.celery")
 REPLACED = "another cluster has replaced the broker"
 # How often the bridge looks for such a cluster.  This needs no call while the old one answers.
 WATCH_INTERVAL_S = 1.0
+# The sets of TLS files that a process remembers.
+CREDENTIALS_COUNT_MAX = 16
 
 
 class Brokers:
@@ -108,14 +112,18 @@ async def _close(brokers: list[Broker], client: Client) -> None:
     await client.close()
 
 
-def _client_of(settings: protocol.ClientSettings) -> Client:
-    credentials = None
-    if (tls := settings.tls) is not None:
-        # Imported here, because the code for certificates slows the start.
-        with FORKS.lock:
-            from distlog.client.tls import tls_credentials
+@lru_cache(maxsize=CREDENTIALS_COUNT_MAX)
+def _credentials_of(tls: protocol.TlsFiles) -> Any:
+    """Return credentials whose last good files also serve later clients, and forked children."""
+    # Imported here, because the code for certificates slows the start.
+    with FORKS.lock:
+        from distlog.client.tls import tls_credentials
 
-        credentials = tls_credentials(tls.ca, tls.cert, tls.key)
+    return tls_credentials(tls.ca, tls.cert, tls.key)
+
+
+def _client_of(settings: protocol.ClientSettings) -> Client:
+    credentials = None if settings.tls is None else _credentials_of(settings.tls)
     # The bridge does not know the span of a send, so it adds nothing to the program's traces.
     trace = sys.modules.get("opentelemetry.trace")
     client = Client(

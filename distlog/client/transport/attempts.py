@@ -79,6 +79,10 @@ NEVER_SENT = re.compile(
 )
 # gRPC's text before the reason, with every address that it tried.
 CONNECT_FAILED = re.compile(r".*Failed to connect to remote host: ")
+# Each channel's text for a connection that the node closed before the first call.
+CLOSED_EARLY = re.compile(
+    "failed to connect to all addresses; last error: .*Socket closed|^closed before"
+)
 
 # A channel's text for a failed connection, and the explanation for users.  The first match counts.
 CONNECT_PROBLEMS = (
@@ -122,9 +126,7 @@ CONNECT_PROBLEMS = (
         "its certificate is not signed by an authority of --tls-ca: compare the two",
     ),
     (
-        re.compile(
-            "failed to connect to all addresses; last error: .*Socket closed|^closed before"
-        ),
+        CLOSED_EARLY,
         "it closed the connection before the first call: it has as many connections as it takes "
         "(its log names the limit), or it speaks TLS, and wants a certificate that it trusts "
         "(--tls-ca, --tls-cert, --tls-key), or it is not the port for clients",
@@ -181,6 +183,16 @@ def _refusal(error: grpc.aio.AioRpcError, address: str) -> DistlogError | None:
 
 
 def _problem(error: grpc.aio.AioRpcError) -> str:
+    # `Connections` adds a note if the client's certificate has expired.
+    notes: list[str] = getattr(error, "__notes__", [])
+    if not notes:
+        return _channel_problem(error)
+    if CLOSED_EARLY.search(error.details() or ""):
+        return notes[0]
+    return f"{_channel_problem(error)}; {notes[0]}"
+
+
+def _channel_problem(error: grpc.aio.AioRpcError) -> str:
     code = str(error.code().name).lower().replace("_", " ")
     for pattern, problem in CONNECT_PROBLEMS:
         if pattern.search(error.details() or ""):

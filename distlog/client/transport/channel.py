@@ -37,6 +37,24 @@ class Timeouts(NamedTuple):
     ping_s: float
 
 
+class CertificateSource(Protocol):
+    """The files behind the credentials from `distlog.client.tls`, which is slow to import."""
+
+    def newest(self) -> object:
+        """Return the last good content of the files, after reading them if they have changed."""
+
+    def credentials(self) -> grpc.ChannelCredentials:
+        """Return credentials with the newest content."""
+
+    def expiry_problem(self) -> str:
+        """Return a text for errors if the client's certificate has expired; otherwise ""."""
+
+
+def source_of(credentials: grpc.ChannelCredentials | None) -> CertificateSource | None:
+    """Return the files behind the credentials; None if the program has made these with grpcio."""
+    return getattr(credentials, "source", None)
+
+
 class Stream(Protocol):
     """A streaming call."""
 

@@ -37,6 +37,7 @@ from distlog.client.transport.attempts import read_error
 from distlog.client.transport.channel import (
     PING_TIMEOUT_MAX_S,
     CallFailed,
+    CertificateSource,
     Channel,
     Stream,
     Timeouts,
@@ -99,6 +100,8 @@ class ClientConnection:
     search_count: int = 0
     # None if the node is in this process.
     line: Line | None = None
+    # The content of the TLS files when the channel was made.
+    certificates: object = None
     call_count: int = 0
     # When the node answered last, on the loop's clock.
     heard_at: float = float("-inf")
@@ -158,6 +161,7 @@ class Connections:
         open_channel: Callable[[Timeouts], Channel],
         login: Login = NO_LOGIN,
         lines: Lines | None = None,
+        tls: CertificateSource | None = None,
     ) -> None:
         """Begin without a connection.
 
@@ -165,7 +169,9 @@ class Connections:
             open_channel: Returns a new channel to the node.
             login: The metadata that goes with each call.
             lines: The lines of the client; None if no network leads to the node.
+            tls: The files of the channels' certificates, if they have any.
         """
+        self._tls = tls
         self._lines = lines
         # Until these times on the loop's clock, new calls expect a slow line, and new connections
         # assume that bytes move unseen.
@@ -333,6 +339,9 @@ class Connections:
         if is_refusal or not (is_unavailable or is_late):
             connection.heard_at = now
         elif not is_late:
+            if self._tls is not None and (problem := self._tls.expiry_problem()):
+                # A node closes the connection without naming a reason.
+                failure.add_note(problem)
             if "ping timeout" in (failure.details() or ""):
                 self._note_timeout(connection)
             self._doubt(connection, began_at)
@@ -358,13 +367,23 @@ class Connections:
             self._given_up.add(connection)
             self._close_unused(connection)
 
+    def _give_up_outdated(self, tls: CertificateSource) -> None:
+        """Keep channels from connecting again with certificates that have been renewed since."""
+        for connection in tuple(self._connections):
+            if not connection.is_ready and connection.certificates != tls.newest():
+                self._doubt(connection, math.inf)
+
     def _take(self, *, is_side: bool = False) -> ClientConnection:
+        if self._tls is not None:
+            self._give_up_outdated(self._tls)
         for connection in self._connections:
             if connection.call_count < CALL_COUNT_MAX and connection.is_side == is_side:
                 break
         else:
             FORKS.opened(self)
+            certificates = None if self._tls is None else self._tls.newest()
             connection = self._connect(is_side=is_side)
+            connection.certificates = certificates
             self._connections.append(connection)
         connection.call_count += 1
         return connection

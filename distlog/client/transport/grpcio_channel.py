@@ -9,7 +9,14 @@ import grpc.aio
 
 from distlog.api.wake_ups import all_wake_ups_read
 from distlog.client.forks import FORKS
-from distlog.client.transport.channel import MESSAGE_SIZE_MAX, PING_TIMEOUT_MAX_S, Channel, Timeouts
+from distlog.client.transport.channel import (
+    MESSAGE_SIZE_MAX,
+    PING_TIMEOUT_MAX_S,
+    Channel,
+    Timeouts,
+    source_of,
+)
+from distlog.client.transport.host_names import canonical_host
 
 
 def grpcio_channel(
@@ -17,8 +24,14 @@ def grpcio_channel(
 ) -> Channel:
     """Return a new channel.  Raises ClientForked where grpcio would hang."""
     options = channel_options(timeouts)
+    host = (known_as or address.rpartition(":")[0]).strip("[]")
+    if credentials is not None and canonical_host(host) != host:
+        # grpcio compares addresses as texts.
+        known_as = f"[{canonical_host(host)}]"
     if known_as:
         options.append(("grpc.ssl_target_name_override", known_as))
+    if source := source_of(credentials):
+        credentials = source.credentials()
     with FORKS.beginning(), all_wake_ups_read():
         if credentials is None:
             return cast(Channel, grpc.aio.insecure_channel(address, options=options))

@@ -27,6 +27,7 @@ from h2.settings import SettingCodes, Settings
 
 from distlog.base.dialing import dial
 from distlog.client.transport.channel import Timeouts
+from distlog.client.transport.host_names import names_host
 
 FRAME_SIZE_MAX = 128 << 10
 READ_SIZE = 256 << 10
@@ -54,6 +55,14 @@ class Target(NamedTuple):
     tls_context: Callable[[], Any] | None = None
     # The host that the certificate must name; "" for the host of the address.
     known_as: str = ""
+
+    @property
+    def host(self) -> str:
+        return self.address.rpartition(":")[0].strip("[]")
+
+    @property
+    def certified_host(self) -> str:
+        return self.known_as.strip("[]") or self.host
 
 
 class Http2Stream(Protocol):
@@ -88,6 +97,7 @@ class Http2Connection(asyncio.BufferedProtocol):
     """Connects at once.  After a failure it stays ended."""
 
     def __init__(self, target: Target, timeouts: Timeouts) -> None:
+        self._target = target
         self._timeouts = timeouts
         self._loop = asyncio.get_running_loop()
         self._pid = os.getpid()
@@ -124,12 +134,13 @@ class Http2Connection(asyncio.BufferedProtocol):
         return max(WINDOW_SIZE_MIN, min(WINDOW_SIZE_MAX, share))
 
     async def _connect(self, target: Target) -> None:
-        host, _, port = target.address.rpartition(":")
-        host = host.strip("[]")
+        _, _, port = target.address.rpartition(":")
         tls = {}
         if target.tls_context is not None:
-            tls = {"ssl": target.tls_context(), "server_hostname": target.known_as or host}
-        await dial(self, host, int(port), send_timeout_ms=self._timeouts.send_ms, **tls)
+            # The server name of TLS has no final dot (RFC 6066).
+            server_name = target.certified_host.removesuffix(".")
+            tls = {"ssl": target.tls_context(), "server_hostname": server_name}
+        await dial(self, target.host, int(port), send_timeout_ms=self._timeouts.send_ms, **tls)
 
     def _connected(self, task: asyncio.Task[None]) -> None:
         if task.cancelled():
@@ -199,6 +210,11 @@ class Http2Connection(asyncio.BufferedProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
+        if self._target.tls_context is not None:
+            certificate = transport.get_extra_info("peercert") or {}
+            if not names_host(certificate, self._target.certified_host):
+                self._end("hostname mismatch")
+                return
         ours = {
             SettingCodes.ENABLE_PUSH: 0,
             SettingCodes.INITIAL_WINDOW_SIZE: WINDOW_SIZE_MIN,

@@ -15,7 +15,7 @@ from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.base.addresses import host_and_port, split_address
 from distlog.client.forks import FORKS
 from distlog.client.monkey_patches import check_threads, check_timers
-from distlog.client.transport.channel import Channel, Stream, Timeouts
+from distlog.client.transport.channel import Channel, Stream, Timeouts, source_of
 from distlog.client.transport.connections import Connections
 from distlog.client.transport.grpcio_channel import grpcio_channel
 from distlog.client.transport.lines import Lines
@@ -105,7 +105,7 @@ class RemoteNode:
             return grpcio_channel(address, credentials, known_as, timeouts)
 
         observed = (lines or Lines()) if in_process is None else None
-        self.connections = Connections(open_channel, login, observed)
+        self.connections = Connections(open_channel, login, observed, source_of(credentials))
         # By open stream of records: the function that makes its reader leave this node.
         self.readers: dict[Any, Callable[[], None]] = {}
         self.log: Any = log_pb2_grpc.LogStub(self.connections)
