@@ -100,9 +100,9 @@ def distlog(request: pytest.FixtureRequest, distlog_node: Cluster) -> Cluster:
 
 @pytest.fixture
 def distlog_cluster(request: pytest.FixtureRequest, distlog_nodes: Cluster) -> Cluster:
-    """Return three real nodes to `kill`, `restart` and `pause`.
+    """Return three real nodes to `kill`, `pause`, `isolate` and `wipe`.
 
-    All of them run when a test begins.
+    All of them run, vote and can reach each other when a test begins.
     """
     return _prepared(distlog_nodes, request)
 
@@ -137,6 +137,7 @@ def _prepared(cluster: Cluster, request: pytest.FixtureRequest) -> Cluster:
         )
     cluster.renew_topic(request.node.name)
     # Undo what the last test has changed.
+    cluster.heal()
     cluster.resume()
     cluster.restart()
     return cluster

@@ -5,7 +5,7 @@
 
     test process: Cluster --- requests ---> supervisor: imports once, then forks every node
                      ^                        |
-                     +------ ready -----------+--> n1, n2, n3
+                     +------ ready -----------+--> n1, n2, n3, and the relays between them
 
 distlog/testing_plugin.py offers the same as pytest fixtures.
 
@@ -15,7 +15,7 @@ Invariants
 - The operating system chooses the ports, and on Linux they stay reserved while a node is down.  So
   parallel tests do not conflict.
 
-Deliberately absent: fakes, and a dependency on pytest.
+Deliberately absent: fakes, switches for faults in the node, and a dependency on pytest.
 """
 
 from distlog.testing.cluster import Cluster, cluster, node

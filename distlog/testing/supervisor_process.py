@@ -14,6 +14,7 @@ import ctypes
 import gc
 import json
 import os
+import shutil
 import signal
 import socket
 import sys
@@ -26,9 +27,11 @@ from contextlib import suppress
 from typing import Any
 
 from distlog.client import Client
-from distlog.errors import DistlogError
+from distlog.client.admin import at_shard
+from distlog.errors import DistlogError, MemberNotFound
 from distlog.node.config import load
 from distlog.node.serve import run_node
+from distlog.testing.peer_relays import PeerRelays
 
 # How often a process checks that its parent still runs.
 PARENT_INTERVAL_S = 0.1
@@ -36,23 +39,51 @@ PARENT_INTERVAL_S = 0.1
 READY = b"ready"
 # For prctl(2): the signal that a process gets when its parent ends.
 PR_SET_PDEATHSIG = 1
+# The limit for a question to the nodes.  The test process waits longer for the response.
+QUESTION_TIMEOUT_S = 50.0
+POLL_INTERVAL_S = 0.05
 
 
-async def create_topic(addresses: str, name: str) -> int:
-    async with Client(addresses) as client:
+async def create_topic(addresses: str, name: str, timeout_s: float | None) -> int:
+    async with asyncio.timeout(timeout_s), Client(addresses) as client:
         return await client.create_topic(name)
 
 
-async def leader(addresses: str) -> str:
-    """Return the id of the leader.  Wait if there is none."""
+async def leader(addresses: str, deposed: list[str]) -> str:
+    """Return the id of the leader.  Wait if there is none, or if it is one of `deposed`."""
     async with Client(addresses) as client:
-        return next(each.node_id for each in await client.members() if each.is_leader)
+        while True:
+            found = next(each.node_id for each in await client.members() if each.is_leader)
+            if found not in deposed:
+                return found
+            await asyncio.sleep(POLL_INTERVAL_S)
+
+
+async def remove_member(addresses: str, shard: int, name: str) -> None:
+    async with Client(addresses) as client:
+        with suppress(MemberNotFound):
+            await at_shard(client, shard).remove_member(name)
+
+
+async def await_vote(address: str) -> None:
+    """Return when the node at this address is a voter, and has committed its promotion."""
+    async with Client(address) as client:
+        status = await client.node_status(address)
+        while status.role not in ("follower", "leader"):
+            await asyncio.sleep(POLL_INTERVAL_S)
+            status = await client.node_status(address)
+        promotion_index = status.last_index
+        while status.commit_index < promotion_index:
+            await asyncio.sleep(POLL_INTERVAL_S)
+            status = await client.node_status(address)
 
 
 # Questions to the nodes.  A forked child asks them, because gRPC starts threads.
-QUESTIONS: dict[str, Callable[..., Coroutine[Any, Any, str | int]]] = {
+QUESTIONS: dict[str, Callable[..., Coroutine[Any, Any, str | int | None]]] = {
     "create_topic": create_topic,
     "leader": leader,
+    "remove_member": remove_member,
+    "await_vote": await_vote,
 }
 
 
@@ -63,6 +94,8 @@ class ForkedNodes:
         self._connection = connection
         self._directory = directory
         self._pids: dict[str, int] = {}
+        # The connection to the process of the relays, if the nodes have relays.
+        self._relays: socket.socket | None = None
 
     def answer(self, request: dict[str, Any], descriptors: list[int]) -> Any:
         """Handle a request.
@@ -81,6 +114,18 @@ class ForkedNodes:
                 os.waitpid(pid, 0)
             case {"signal": number, "node": name}:
                 os.kill(self._pids[name], number)
+            case {"wipe": name}:
+                with suppress(FileNotFoundError):
+                    shutil.rmtree(f"{self._directory}/{name}")
+            case {"relay": ports}:
+                self._relays, control = socket.socketpair()
+                with control:
+                    self._pids["relays"] = self._fork(lambda: self._run_relays(ports, control))
+                self._relays.settimeout(QUESTION_TIMEOUT_S)
+                # The confirmation shows that the relays listen.
+                self._isolate([])
+            case {"isolate": names}:
+                self._isolate(names)
             case {"ask": question, "arguments": arguments}:
                 pid = self._fork(lambda: self._ask(question, arguments))
                 os.waitpid(pid, 0)
@@ -89,7 +134,7 @@ class ForkedNodes:
         return {}
 
     def end(self) -> None:
-        """Kill every node."""
+        """Kill every node, and the relays."""
         for name in list(self._pids):
             self.answer({"kill": name}, [])
 
@@ -133,10 +178,23 @@ class ForkedNodes:
         except DistlogError as error:
             sys.stderr.write(f"{error}\n")
 
+    def _run_relays(self, ports: dict[str, tuple[int, int]], control: socket.socket) -> None:
+        self._connection.close()
+        asyncio.run(PeerRelays().serve(ports, control))
+
+    def _isolate(self, names: list[str]) -> None:
+        assert self._relays is not None, "only nodes with relays are isolated"
+        _send(self._relays, names)
+        if not self._relays.recv(1):
+            raise ConnectionResetError("the relays have ended")
+
     def _ask(self, question: str, arguments: list[Any]) -> None:
-        answer: dict[str, str | int]
+        answer: dict[str, str | int | None]
         try:
-            answer = {"answer": asyncio.run(QUESTIONS[question](*arguments))}
+            asking = asyncio.wait_for(QUESTIONS[question](*arguments), QUESTION_TIMEOUT_S)
+            answer = {"answer": asyncio.run(asking)}
+        except TimeoutError:
+            answer = {"error": f"the request {question} timed out"}
         except Exception as error:
             # The test waits for a response, whatever the error is.
             answer = {"error": str(error) or repr(error)}

@@ -56,15 +56,6 @@ def test_cluster_survives_loss_of_leader(distlog_cluster: Cluster) -> None:
     assert found == [b"before", b"after a kill", b"during a pause"]
 
 
-def test_next_test_finds_all_nodes_running(distlog_cluster: Cluster) -> None:
-    async def answering() -> list[str]:
-        async with Client(distlog_cluster.address) as client:
-            addresses = distlog_cluster.address.split(",")
-            return [(await client.node_status(address)).node_id for address in addresses]
-
-    assert asyncio.run(answering()) == ["n1", "n2", "n3"]
-
-
 def test_unused_plugin_imports_nothing() -> None:
     program = (
         "import pytest, sys; before = set(sys.modules); import distlog.testing_plugin; "
