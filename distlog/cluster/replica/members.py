@@ -249,8 +249,16 @@ def _failed(cluster_view: ClusterView, policy: ReplacementPolicy) -> Iterator[Me
         if node_id in configuration.learners:
             yield MemberChange(Change.KEEP, node_id, why, "it to come back: it has no vote")
             continue
-        waits_for = _not_dead_yet(cluster_view, policy, node_id, failed_s)
         voters_needed = _voters_needed(cluster_view, node_id)
+        spares = [
+            each
+            for each in configuration.learners
+            if _seen(cluster_view, each, Liveness.FAILED) is None
+        ]
+        if len(configuration.voters) - 1 + len(spares) < voters_needed:
+            yield MemberChange(Change.KEEP, node_id, why, "it to come back: there is no spare")
+            continue
+        waits_for = _not_dead_yet(cluster_view, policy, node_id, failed_s)
         if not waits_for and len(configuration.voters) - 1 < voters_needed:
             waits_for = f"a replacement: fewer than {voters_needed} voters would be left"
         if not waits_for:

@@ -79,8 +79,8 @@ async def test_unreplaced_dead_node_stays_with_reason(cluster: SimulatedCluster)
     await asyncio.sleep(60.0)
     assert voters(cluster) == ["n1", "n2", "n3"]
     (planned,) = (await led(cluster)).status().planned
-    assert (planned.change, planned.node_id) == ("remove", dead.name)
-    assert planned.waits_for == "a replacement: fewer than 3 voters would be left"
+    assert (planned.change, planned.node_id) == ("keep", dead.name)
+    assert planned.waits_for == "it to come back: there is no spare"
     await dead.start()
     await asyncio.sleep(10.0)
     assert (await led(cluster)).status().planned == ()

@@ -251,8 +251,14 @@ def test_failed_voter_stays_without_replacement() -> None:
     for target in (0, 3):
         made = cluster_view(cluster_of("abc", target=target), "c", view=view)
         assert action(made) is None
-        expected = "a replacement: fewer than 3 voters would be left"
-        assert intention(made, "c").waits_for == expected
+        assert intention(made, "c").waits_for == "it to come back: there is no spare"
+
+
+def test_removal_is_announced_only_with_a_live_spare() -> None:
+    for learners, failed, change in (("", "c", "keep"), ("d", "cd", "keep"), ("d", "c", "remove")):
+        view = {each: seen(each, FAILED, 5) for each in failed}
+        made = cluster_view(cluster_of("abc", learners, target=3), failed, view=view)
+        assert intention(made, "c").change == change
 
 
 def test_failed_voter_is_replaced_then_removed() -> None:
