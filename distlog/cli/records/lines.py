@@ -47,11 +47,14 @@ async def read_lines(
             size = len(others[-1])
             yield lines if conversion is None else conversion.lines(lines)
         if size > LINE_SIZE_MAX:
-            raise RecordTooLarge(size=size, size_max=LINE_SIZE_MAX)
+            break
+    last = b"".join(parts)
     if conversion is not None:
-        conversion.end()
-    if size:
-        yield [b"".join(parts)]
+        conversion.end(last)
+    if size > LINE_SIZE_MAX:
+        raise RecordTooLarge(size=size, size_max=LINE_SIZE_MAX)
+    if last:
+        yield [last]
 
 
 async def read_text(
@@ -104,6 +107,10 @@ async def wait_until_readable(file: int) -> None:
 
 
 KEEP_ALL = "--exact keeps every byte"
+ONLY_RETURNS = (
+    "warning: the lines of the input end only in \\r, so they count as one line. "
+    "To split them, convert the input with: tr '\\r' '\\n'"
+)
 
 
 class TextConversion:
@@ -160,10 +167,16 @@ class TextConversion:
             self._has_windows_ends = lines[0].endswith(b"\r") and not self._keeps_returns
             if self._has_windows_ends:
                 self._unreported.append("removing the \\r of Windows line ends")
-            self.end()
+            self._report()
         return [line.removesuffix(b"\r") for line in lines] if self._has_windows_ends else lines
 
-    def end(self) -> None:
+    def end(self, last: bytes) -> None:
+        """Report the remaining warnings.  `last` is the text after the last newline."""
+        self._report()
+        if not self._has_ended_line and not self._keeps_returns and b"\r" in last[:-1]:
+            self._warn(ONLY_RETURNS)
+
+    def _report(self) -> None:
         """Report the conversions, unless they were already reported."""
         if self._unreported:
             self._warn(f"{' and '.join(self._unreported)}; {KEEP_ALL}")

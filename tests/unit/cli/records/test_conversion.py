@@ -20,7 +20,7 @@ def converted(chunks: list[bytes]) -> tuple[list[bytes], list[str]]:
     text = b"".join([*map(conversion.text, chunks), conversion.text(b"", is_last=True)])
     *lines, last = text.split(b"\n")
     records = conversion.lines(lines)
-    conversion.end()
+    conversion.end(last)
     return [*records, *([last] if last else [])], told
 
 
@@ -53,6 +53,13 @@ def test_input_without_bom_is_unchanged(chunks: list[bytes]) -> None:
     records, told = converted([b"plain\n", *chunks])
     assert records == (expected if expected[-1] else expected[:-1])
     assert told == []
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+def test_only_returns_stay_one_record_with_a_warning(encoding) -> None:
+    records, told = converted(["one\rtwo\r".encode(encoding)])
+    assert records == [b"one\rtwo\r"]
+    assert "end only in \\r" in told[-1]
 
 
 def test_wrong_bom_is_refused() -> None:
