@@ -100,6 +100,34 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
 
 
+def is_bare(config: pytest.Config) -> bool:
+    """Tell whether the user has typed only `pytest`."""
+    return not config.invocation_params.args and not os.environ.get("PYTEST_ADDOPTS")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_cmdline_main(config: pytest.Config) -> Generator[None, object, object]:
+    """Let a bare `pytest` run the quick tests, with the workers of `make test`."""
+    if is_bare(config):
+        config.option.markexpr = "quick"
+    if is_bare(config) and not hasattr(config, "workerinput"):
+        config.option.numprocesses = 2 * (os.cpu_count() or 1) + 1
+        config.option.maxprocesses = 6
+        config.option.dist = "loadfile"
+        config.option.loadscopereorder = False
+    return (yield)
+
+
+def pytest_terminal_summary(
+    terminalreporter: pytest.TerminalReporter, config: pytest.Config
+) -> None:
+    if is_bare(config):
+        terminalreporter.write_line(
+            "These were the quick tests.  `make test-rest` runs the others, "
+            "and `pytest PATH` all tests of a folder or file."
+        )
+
+
 def pytest_configure(config: pytest.Config) -> None:
     # A shell's background jobs ignore SIGINT, and so would the commands that the tests interrupt.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
