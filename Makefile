@@ -1,7 +1,8 @@
 # `make up` starts three nodes, `make test` runs the tests, and `make help` lists all targets.
 # They need only Python 3.11 or newer with pip.  Each target installs its dependencies into .venv.
 
-PYTHON ?= $(shell command -v python3.11 || command -v python3)
+# Prefer the system's Python if it has pip: distributions optimize their build, and pyenv does not.
+PYTHON ?= $(shell /usr/bin/python3.11 -c 'import pip' 2>/dev/null && echo /usr/bin/python3.11 || command -v python3.11 || command -v python3)
 VENV := .venv
 BIN := $(VENV)/bin
 # Exact versions and hashes for development and CI.  Users get the version ranges in pyproject.toml.
@@ -10,6 +11,8 @@ LOCK := requirements.lock
 # PYTHONWARNINGS hides the warning that setuptools prints for editable installations.
 INSTALL := PYTHONWARNINGS=ignore $(BIN)/python -m pip install --quiet --disable-pip-version-check \
     --only-binary :all: --no-binary pysyncobj --no-build-isolation
+# The stamp of an installation lists the packages, so that deploy/prepare_venv.py notices when some are removed.
+LIST_PACKAGES := ls $(VENV)/lib/*/site-packages | grep dist-info
 # RESOLVE writes one lock file for Python 3.11 and newer.  Without --upgrade, it keeps the locked versions.
 UV := $(VENV)/uv/bin/uv
 RESOLVE := UV_PYTHON_DOWNLOADS=never $(UV) --quiet pip compile pyproject.toml --extra dev --universal --python-version 3.11 \
@@ -45,7 +48,7 @@ export PYTHONUNBUFFERED := 1
 # Always cache bytecode.  Without it, test collection takes three times as long, and every process starts more slowly.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: help up up-serf up-tls up-shards s1n1 s1n2 s1n3 n1 n2 n3 n1-tls n2-tls n3-tls test test-replication test-fast test-rest test-all soak test-full test-clients test-applications test-s3 test-deploy test-newest check check-page fix lock upgrade metrics reference examples api docs proto chart kafka-tools java-avro kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
+.PHONY: FORCE help up down up-serf up-tls up-shards s1n1 s1n2 s1n3 n1 n2 n3 n1-tls n2-tls n3-tls test test-replication test-fast test-rest test-all soak test-full test-clients test-applications test-s3 test-deploy test-newest check check-page fix lock upgrade metrics reference examples api docs proto chart kafka-tools java-avro kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
 
 help:
 	@awk -F ':.*## ' '/^##@/ { print gap substr($$0, 5); gap = "\n" } /^[a-z].*:.*## / { printf "  %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -53,12 +56,17 @@ help:
 ##@ Run a cluster
 
 up: $(VENV)/installed ## start the three nodes of the Procfile on loopback; Ctrl-C stops them
+	@python3 deploy/local_cluster.py check
 	@exec honcho -f $(PROCFILE) start
+
+down: ## stop the nodes of this clone, from any terminal; they keep their data
+	@python3 deploy/local_cluster.py down
 
 up-serf: ## start three nodes that use Serf for discovery; needs serf
 	@exec $(MAKE) --no-print-directory up PROCFILE=deploy/Procfile.serf
 
 up-tls: $(VENV)/installed data/pki/ca.pem ## start three nodes with mutual TLS; creates certificates in data/pki
+	@python3 deploy/local_cluster.py check
 	@exec honcho start -f deploy/Procfile.tls
 
 up-shards: ## start the three nodes of `make up`, and three more as shard 1
@@ -137,7 +145,7 @@ test-applications: $(VENV)/installed-dev kafka-broker ## install Streams, Flink,
 test-s3: $(VENV)/installed-dev ## run the tests of backups and archives against a real S3 server; needs SeaweedFS, and says how to install it
 	@exec python -m tests.support.s3_server $(TESTS)
 
-test-deploy: $(BIN)/python ## run the manual's commands on Docker, systemd and Kubernetes; SCENARIOS=compose selects; needs root, and names what else
+test-deploy: $(VENV)/usable ## run the manual's commands on Docker, systemd and Kubernetes; SCENARIOS=compose selects; needs root, and names what else
 	@PYTHON=$(CURDIR)/$(BIN)/python exec tests/system/deploy/engines/run.sh $(VENV)/engines $(SCENARIOS)
 
 kafka-parity: $(VENV)/installed-dev kafka-broker ## record the answers of Kafka 4 and 3.9 again, and compare distlog's; APIS=Fetch selects; needs Java and Maven
@@ -146,15 +154,15 @@ kafka-parity: $(VENV)/installed-dev kafka-broker ## record the answers of Kafka 
 	python -m tests.compat.kafka_parity.record $(APIS)
 	python -m pytest tests/compat/kafka_parity
 
-kafka-tools: $(BIN)/python ## fetch Kafka's own command line tools for the tests; needs Java and Maven
+kafka-tools: $(VENV)/usable ## fetch Kafka's own command line tools for the tests; needs Java and Maven
 	mvn --quiet --batch-mode --file tests/system/java/pom.xml dependency:copy-dependencies \
 	    -DoutputDirectory=$(CURDIR)/$(VENV)/kafka-tools
 
-java-avro: $(BIN)/python ## fetch Java's Avro, which the tests compare with the registry's rules; needs Java and Maven
+java-avro: $(VENV)/usable ## fetch Java's Avro, which the tests compare with the registry's rules; needs Java and Maven
 	mvn --quiet --batch-mode --file tests/unit/schemas/java/pom.xml dependency:copy-dependencies \
 	    -DoutputDirectory=$(CURDIR)/$(VENV)/java-avro
 
-kafka-broker: $(BIN)/python ## fetch the Kafka broker that `make bench` compares distlog with; needs Java and Maven
+kafka-broker: $(VENV)/usable ## fetch the Kafka broker that `make bench` compares distlog with; needs Java and Maven
 	mvn --quiet --batch-mode --file benchmarks/kafka_broker/pom.xml dependency:copy-dependencies \
 	    -DoutputDirectory=$(CURDIR)/$(VENV)/kafka-broker
 
@@ -252,41 +260,37 @@ bench: $(VENV)/installed-dev ## run all benchmarks, and write the tables of docs
 release: $(VENV)/installed-dev ## build wheel, source archive and image context in dist/, and try the wheel in an empty environment
 	@exec python deploy/release.py
 
-clean: ## delete .venv, build output, caches, and the data of the three nodes
+clean: down ## delete .venv, build output, caches, and the data of the three nodes
 	rm -rf $(VENV) build dist *.egg-info data .pytest_cache .mypy_cache .ruff_cache .hypothesis
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
-# If Python has no ensurepip (Debian without python3-venv), the system's pip installs pip into the environment.
-$(BIN)/python:
+# The recipe always runs, but it touches its target only after a change.
+$(VENV)/usable: FORCE
 	@test -n "$(PYTHON)" || { echo "there is no python3 here: install Python 3.11 or newer"; exit 1; }
-	@$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit("distlog needs Python 3.11 or newer: make PYTHON=python3.x")'
-	@echo "creating $(VENV)"
-	@if $(PYTHON) -c 'import ensurepip' 2>/dev/null; then $(PYTHON) -m venv $(VENV); else \
-	    $(PYTHON) -m venv --without-pip $(VENV) && \
-	    $(PYTHON) -m pip --python $@ install --quiet --only-binary :all: pip; fi
+	@$(PYTHON) deploy/prepare_venv.py $(VENV)
 
-$(VENV)/setuptools: $(LOCK) | $(BIN)/python
+$(VENV)/setuptools: $(LOCK) $(VENV)/usable
 	@sed -n '/^setuptools==/,/[^\\]$$/p' $(LOCK) >$@.txt
 	@$(INSTALL) --require-hashes --requirement $@.txt
-	@touch $@
+	@$(LIST_PACKAGES) >$@
 
 # Install the locked versions without the test dependencies.  pip checks no hashes here, because distlog itself has none.
 $(VENV)/installed: pyproject.toml $(LOCK) $(VENV)/setuptools
 	@echo "installing distlog into $(VENV)"
 	@sed -n 's/^\([^ #].*==.*\) \\$$/\1/p' $(LOCK) >$(VENV)/versions.txt
 	@$(INSTALL) --constraint $(VENV)/versions.txt --editable '.[up]'
-	@touch $@
+	@$(LIST_PACKAGES) >$@
 
 $(VENV)/installed-dev: pyproject.toml $(LOCK) $(VENV)/setuptools
 	@echo "installing distlog and what its tests need into $(VENV)"
 	@$(INSTALL) --require-hashes --requirement $(LOCK)
 	@$(INSTALL) --no-deps --editable .
-	@touch $(VENV)/installed $@
+	@$(LIST_PACKAGES) | tee $(VENV)/installed >$@
 
-$(PAGE_TOOLS): tests/page/package.json | $(BIN)/python
+$(PAGE_TOOLS): tests/page/package.json | $(VENV)/usable
 	@mkdir -p $(VENV)/page && cp $< $(VENV)/page
 	@npm install --prefix $(VENV)/page --silent --ignore-scripts --no-audit --no-fund
 	@touch $@
 
-$(UV): | $(BIN)/python
+$(UV): | $(VENV)/usable
 	@$(INSTALL) --target $(VENV)/uv 'uv>=0.13,<0.14'

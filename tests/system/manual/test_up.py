@@ -22,6 +22,7 @@ from tests.support.paths import ROOT
 from tests.support.real_serf_agents import needs_serf
 
 NODES = ("n1", "n2", "n3")
+needs_foreman = pytest.mark.skipif(not shutil.which("foreman"), reason="needs foreman on the PATH")
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,19 +33,20 @@ class Up:
     procfile: str = "Procfile"
 
     @contextmanager
-    def start(self, *names: str) -> Iterator[subprocess.Popen[str]]:
-        """Run honcho.  At the end, stop it and all its children."""
+    def start(self, *names: str, runner: str = "honcho") -> Iterator[subprocess.Popen[str]]:
+        """Run the Procfile.  At the end, stop the runner and all its children."""
         scripts = sysconfig.get_path("scripts")
         kept = {
             name: value for name, value in os.environ.items() if not name.startswith("DISTLOG_")
         }
         process = subprocess.Popen(
-            [sys.executable, "-m", "honcho", "-f", self.procfile, "start", *names],
+            [runner, "start", "-f", self.procfile, *names],
             cwd=self.directory,
             env={**kept, "PATH": f"{scripts}:{os.environ['PATH']}", "PYTHONUNBUFFERED": "1"},
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
+            process_group=0,
         )
         try:
             yield process
@@ -52,6 +54,11 @@ class Up:
             if process.poll() is None:
                 process.terminate()
                 process.communicate()
+
+    def make(self, target: str) -> subprocess.CompletedProcess[str]:
+        """Run a target, without its installation."""
+        command = ["make", "-f", ROOT / "Makefile", "--old-file=.venv/installed", target]
+        return subprocess.run(command, cwd=self.directory, capture_output=True, text=True)
 
     def pid(self, node: str) -> int:
         """Return the process id of a node of this directory."""
@@ -164,6 +171,42 @@ def test_stop_ends_every_node_cleanly(up: Up) -> None:
     assert up.pids() == []
     assert "SIGKILL" not in printed
     assert "Traceback" not in printed
+
+
+@pytest.mark.parametrize("ending", ["closed terminal", "SIGTERM"])
+@pytest.mark.parametrize("runner", ["honcho", pytest.param("foreman", marks=needs_foreman)])
+def test_nodes_end_with_their_runner(up: Up, runner: str, ending: str) -> None:
+    with up.start("n1", runner=runner) as process:
+        lines_until(process, "looking for the other nodes")
+        ends = [os.pidfd_open(pid) for pid in (up.pid("n1"), parent_of(up.pid("n1")))]
+        if ending == "SIGTERM":
+            process.terminate()
+        else:
+            os.killpg(process.pid, signal.SIGHUP)
+        assert all(has_ended(end) for end in ends)
+    assert not (up.directory / "data" / "n1.pid").exists()
+
+
+def test_second_start_harms_nothing_and_down_stops_all(up: Up, tmp_path_factory) -> None:
+    other = Up(tmp_path_factory.mktemp("other-clone"))
+    shutil.copytree(up.directory / "deploy", other.directory / "deploy")
+    with up.start() as process:
+        lines_until(process, "Next, in another shell")
+        pids = {node: up.pid(node) for node in NODES}
+        assert re.search("runs already, with n1, n2, n3.*make down", up.make("up").stderr)
+        with up.start("n1") as again:
+            lines_until(again, "n1 runs already")
+
+        # A stale file of another clone has the id of one of these nodes.
+        (other.directory / "data").mkdir()
+        shutil.copy(up.directory / "data" / "n1.pid", other.directory / "data")
+        assert "no node runs" in other.make("down").stdout
+        for node, pid in pids.items():
+            assert int((up.directory / "data" / f"{node}.pid").read_text()) == pid == up.pid(node)
+
+        assert "stopped n1, n2, n3" in up.make("down").stdout
+        assert up.pids() == []
+        process.communicate()
 
 
 def test_killed_node_restarts_and_never_splits(
