@@ -1367,7 +1367,8 @@ class WriteHeldBack(DistlogError):
 class ProducerStopped(DistlogError):
     """The producer was closed, or had stopped at an earlier record.
 
-    This record was not written. Open a new producer.
+    This record was not written. Earlier records may be in the log, even those of the same call of
+    `produce_many`. Open a new producer.
 
     Attributes:
         cause: Why the producer stopped.
@@ -1375,8 +1376,8 @@ class ProducerStopped(DistlogError):
 
     reason = "PRODUCER_STOPPED"
     text = (
-        "nothing was written: the producer had stopped ({cause}); open a new one and continue "
-        "with the records that are not in the log"
+        "the producer had stopped ({cause}); earlier records may be in the log: open a new "
+        "producer, and continue with the records that are not"
     )
     cause: str
 

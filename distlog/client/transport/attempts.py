@@ -83,6 +83,8 @@ CONNECT_FAILED = re.compile(r".*Failed to connect to remote host: ")
 CLOSED_EARLY = re.compile(
     "failed to connect to all addresses; last error: .*Socket closed|^closed before"
 )
+# The two channels' texts before the status of a response that is not gRPC.
+HTTP_STATUS = "(HTTP status|http2 header with status:) "
 
 # A channel's text for a failed connection, and the explanation for users.  The first match counts.
 CONNECT_PROBLEMS = (
@@ -94,6 +96,21 @@ CONNECT_PROBLEMS = (
         re.compile("Trying to connect an http1.x server|it speaks HTTP/1"),
         "it speaks HTTP/1, like the port for monitoring: take the one for clients (--listen of "
         "the node)",
+    ),
+    (
+        re.compile(HTTP_STATUS + "413"),
+        "a proxy ended the call at its size limit (HTTP status 413), which counts all records of a "
+        "stream together: for nginx, set `client_max_body_size 0`",
+    ),
+    (
+        re.compile(HTTP_STATUS + "(408|504)"),
+        "a proxy ended the call at its time limit (HTTP status 408 or 504): check that it reaches "
+        "the nodes, and for nginx, raise grpc_read_timeout, grpc_send_timeout and "
+        "client_body_timeout",
+    ),
+    (
+        re.compile(HTTP_STATUS + "(502|503)"),
+        "a proxy got no answer from a node (HTTP status 502 or 503): the proxy's log says why",
     ),
     (
         re.compile("errors resolving|DNS resolution failed|empty address list"),
