@@ -3,7 +3,8 @@
     DistlogError  <->  code, text, and the trailer `grpc-status-details-bin`
 
 The trailer is a google.rpc.Status.  It has an ErrorInfo with the reason, the domain "distlog" and
-every field as metadata.  If the error has a delay, it also has a RetryInfo.
+every field as metadata.  If the error has a delay, it also has a RetryInfo.  Generated stubs need
+another library to decode it, so text trailers repeat the reason and the fields.
 
 The code tells the caller what to do.  A status without an ErrorInfo of this domain comes from the
 transport: after that, the outcome of a write is unknown.
@@ -12,7 +13,9 @@ transport: after that, the outcome of a write is unknown.
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Iterator
 from dataclasses import dataclass
+from urllib.parse import quote
 
 import grpc
 from google.protobuf.duration_pb2 import Duration
@@ -26,6 +29,15 @@ from distlog.errors import DistlogError
 
 DOMAIN = "distlog"
 DETAILS_KEY = "grpc-status-details-bin"
+REASON_KEY = "distlog-reason"
+FIELD_KEY_PREFIX = "distlog-error-"
+# The size of all trailers with fields.  HTTP/2 counts ENTRY_SIZE bytes beside each name and value.
+FIELDS_SIZE_MAX = 1024
+ENTRY_SIZE = 32
+# After a long text, the fields get only the rest of this size.
+TRAILERS_SIZE_MAX = 7 << 10
+# These characters are not percent-encoded, so that an address needs no decoding.
+ADDRESS_CHARACTERS = ":[]"
 # The most characters of a text or a field.  Clients accept trailers up to 8 KiB, and report another
 # status for larger ones.  A character may take 12 bytes in the text and 5 in a field.
 TEXT_LENGTH_MAX = 300
@@ -95,16 +107,19 @@ CLASSES: dict[str, type[DistlogError]] = {error.reason: error for error in CODES
 
 @dataclass(frozen=True, slots=True)
 class ErrorStatus:
-    """A gRPC status with its trailer."""
+    """A gRPC status with its trailers."""
 
     code: grpc.StatusCode
     text: str
     # A serialized google.rpc.Status, the value of the trailer DETAILS_KEY.
     details: bytes
+    # The reason and the fields, for clients that do not decode `details`.
+    text_trailers: tuple[tuple[str, str], ...] = ()
 
     @property
-    def trailers(self) -> tuple[tuple[str, bytes], ...]:
-        return ((DETAILS_KEY, self.details),)
+    def trailers(self) -> tuple[tuple[str, str | bytes], ...]:
+        """All trailers.  DETAILS_KEY is the first."""
+        return ((DETAILS_KEY, self.details), *self.text_trailers)
 
 
 def status_of(error: DistlogError) -> ErrorStatus:
@@ -121,7 +136,23 @@ def status_of(error: DistlogError) -> ErrorStatus:
     status = Status(code=code.value[0], message=text)
     for detail in details:
         status.details.add().Pack(detail)
-    return ErrorStatus(code, text, status.SerializeToString())
+    serialized = status.SerializeToString()
+    # gRPC sends the text percent-encoded, and the details in base64.
+    used_size = 3 * len(text.encode()) + 4 * len(serialized) // 3
+    fields = _field_trailers(metadata, min(FIELDS_SIZE_MAX, TRAILERS_SIZE_MAX - used_size))
+    return ErrorStatus(code, text, serialized, ((REASON_KEY, error.reason), *fields))
+
+
+def _field_trailers(metadata: dict[str, str], size_max: int) -> Iterator[tuple[str, str]]:
+    """Yield a trailer for each field that fits, the shortest first."""
+    encoded = {name: quote(value, safe=ADDRESS_CHARACTERS) for name, value in metadata.items()}
+    size = 0
+    for name, value in sorted(encoded.items(), key=lambda field: len(field[1])):
+        key = FIELD_KEY_PREFIX + name
+        size += len(key) + len(value) + ENTRY_SIZE
+        if size > size_max:
+            return
+        yield key, value
 
 
 def error_from_status(details: bytes | None) -> DistlogError | None:

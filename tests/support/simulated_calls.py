@@ -38,7 +38,8 @@ from tests.support.simulated_network import Address, SimulatedHost, SimulatedNet
 
 SERVICE = log_pb2.DESCRIPTOR.services_by_name["Log"]
 ANSWERS = {method.name: method.output_type.name for method in SERVICE.methods}
-NEWER_CALLS = ("Transact",)
+# For each call that not all releases have: the level of the first release with it.
+NEWER_CALLS = {"Transact": 4, "ConsumeRecords": 8}
 FRAME = Struct("<BI")
 CALL, MESSAGE, STATUS = range(3)
 CODES = {code.value[0]: code for code in grpc.StatusCode}
@@ -126,7 +127,7 @@ class _Context:
         raise grpc.aio.AbortError
 
 
-def released_server(kind: type, log: Any, random: Random) -> Any:
+def released_server(kind: type, level: int, log: Any, random: Random) -> Any:
     """Return a release's `SimulatedServer`.
 
     It shares today's declaration of the service, but must not know the newer calls.
@@ -135,7 +136,7 @@ def released_server(kind: type, log: Any, random: Random) -> Any:
     async def refuse(_request: bytes, context: _Context) -> None:
         await context.abort(grpc.StatusCode.UNIMPLEMENTED, "", [(DETAILS_KEY, b"")])
 
-    older = [method for method in SERVICE.methods if method.name not in NEWER_CALLS]
+    older = [method for method in SERVICE.methods if NEWER_CALLS.get(method.name, 0) <= level]
     module: Any = sys.modules[kind.__module__]
     module.SERVICE = SimpleNamespace(full_name=SERVICE.full_name, methods=older)
     server = kind(log, random)

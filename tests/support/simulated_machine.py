@@ -186,9 +186,7 @@ class Machine:
         if release := self.release:
             make_ports = release.find("NodeInterfaces")
             make_node = release.find("Node")
-            make_server = release.find("SimulatedServer")
-            if release.is_early:
-                make_server = partial(released_server, make_server)
+            make_server = partial(released_server, release.find("SimulatedServer"), release.level)
             settings = release.translated(settings)
             assert rules is complete_rules, "a release has its own rules"
             rules = release.find("complete_rules")

@@ -47,7 +47,7 @@ class ServerLimits:
     connection_count_max: int = 10_000
     # Open calls of one connection.  HTTP/2 makes the client wait.
     connection_stream_count_max: int = 100
-    # Open ConsumeStream and ConsumeBatch calls.  Overloaded.
+    # Open ConsumeStream, ConsumeRecords and ConsumeBatch calls.  Overloaded.
     tail_count_max: int = 10_000
     # Open WatchTopic calls.  Overloaded, after which a table polls.
     watch_count_max: int = 5_000

@@ -14,7 +14,7 @@
         produce         Produce, ProduceStream and ProduceBatch
         blocks          checks the records of writes
         stream_budget   limits the memory for writes
-        consume         Consume, ConsumeStream and ConsumeBatch
+        consume         Consume, ConsumeStream, ConsumeRecords and ConsumeBatch
         read_budget     limits the memory for clients that read slowly
       cluster_service   the service log.v1.Cluster
         topic_descriptions  DescribeTopic and ListTopics

@@ -1,7 +1,8 @@
-"""Reading by gRPC: the calls Consume, ConsumeStream and ConsumeBatch.
+"""Reading by gRPC: the calls Consume, ConsumeStream, ConsumeRecords and ConsumeBatch.
 
     Consume         the record at one offset
     ConsumeStream   all records from an offset on, then new records as they are appended
+    ConsumeRecords  the same with several records in each message
     ConsumeBatch    the same in whole batches, as they are stored
 
 A stream is a *tail* of one log:
@@ -18,8 +19,9 @@ Kafka clients write Kafka batches.
 Clients that read single records, or do not know Kafka batches, get the unpacked records.
 
 Compaction and aborted transactions leave *gaps*: offsets of a Kafka batch that have no record.
-ConsumeStream skips them.  Consume fails there, because a loop that adds 1 to its offset would get
-the next record again and again.  ConsumeBatch sends gaps only to clients that understand them.
+ConsumeStream and ConsumeRecords skip them.  Consume fails there, because a loop that adds 1 to its
+offset would get the next record again and again.  ConsumeBatch sends gaps only to clients that
+understand them.
 """
 
 from __future__ import annotations
@@ -45,6 +47,7 @@ from distlog.cluster.reads.status import Consistency
 from distlog.cluster.replica.attachment import not_found
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import (
+    CorruptBatch,
     DistlogError,
     InvalidRequest,
     NoLeader,
@@ -70,7 +73,7 @@ from distlog.server.common.quotas import ReadTurn, charged
 from distlog.server.grpc.calls import OpenStreams
 from distlog.server.grpc.read_budget import ReadBudget, Reader
 from distlog.server.grpc.requests import partition_of
-from distlog.server.grpc.throttling import MESSAGE_S, NOTE_INTERVAL_S, stream_meter
+from distlog.server.grpc.throttling import MESSAGE_S, NOTE_INTERVAL_S, RECORD_S, stream_meter
 from distlog.storage.stored_batch import StoredBatch, StoredFrame
 
 CONSISTENCIES = {
@@ -85,6 +88,11 @@ READ_SIZE = 256 << 10
 UNPACKED_AT_ONCE_SIZE_MAX = 32 << 10
 # The size of the blocks that Kafka batches become, unless a single record is larger.
 BLOCK_SIZE_MAX = 1 << 20
+# The limits of a response of ConsumeRecords.  A larger record is sent alone.
+GROUPED_COUNT_MAX = 500
+GROUPED_SIZE_MAX = 1 << 20
+# The tag and the length before a record in such a response take at most this.
+ELEMENT_PREFIX_SIZE = 4
 # Unpacked Kafka batches that are kept for clients that read record by record.
 KEPT_COUNT_MAX = 8
 KEPT_SIZE_MAX = 4 << 20
@@ -98,7 +106,7 @@ THROTTLED = log_pb2.ConsumeBatchResponse(is_throttled=True).SerializeToString()
 
 
 class ConsumeCalls:
-    """Serves Consume, ConsumeStream and ConsumeBatch."""
+    """Serves Consume, ConsumeStream, ConsumeRecords and ConsumeBatch."""
 
     def __init__(
         self,
@@ -159,7 +167,16 @@ class ConsumeCalls:
         return offset
 
     async def consume_stream(self, request: log_pb2.ConsumeRequest, context: Any) -> None:
-        """Send all records from an offset on."""
+        """Send all records from an offset on, one in each message."""
+        await self._send_records(request, context, iter)
+
+    async def consume_records(self, request: log_pb2.ConsumeRequest, context: Any) -> None:
+        """Send all records from an offset on, several in each message."""
+        await self._send_records(request, context, grouped)
+
+    async def _send_records(
+        self, request: log_pb2.ConsumeRequest, context: Any, pack: Pack
+    ) -> None:
         name = partition_of(request)
         offset = request.offset
         consistency = consistency_of(request)
@@ -172,7 +189,7 @@ class ConsumeCalls:
             await context.send_initial_metadata(())
             with self.read_budget.reader(context.peer()) as reader:
                 await tail_records(
-                    self._log, name, offset, consistency, context.write, reader, self._kafka
+                    self._log, name, offset, consistency, context.write, reader, self._kafka, pack
                 )
 
     async def consume_batch(self, request: log_pb2.ConsumeBatchRequest, context: Any) -> None:
@@ -187,7 +204,7 @@ class ConsumeCalls:
                 await self._starts.check(name, request.offset, consistency)
                 if not self._has_id(name, request.topic_id):
                     await self._log.reads.confirm()
-            # As in `consume_stream`.
+            # As in `_send_records`.
             await context.send_initial_metadata(())
             if not self._has_id(name, request.topic_id):
                 raise not_found(name)
@@ -281,6 +298,8 @@ class Rendered(NamedTuple):
 # render(batches, offset) returns the messages for one or more offsets from `offset` on.  The first
 # batch contains `offset`.
 Render = Callable[[Sequence[StoredBatch], int], Awaitable[Rendered]]
+# pack(records) returns the messages that carry the records of one read.
+Pack = Callable[[Iterable[log_pb2.ConsumeResponse]], Iterable[Any]]
 
 
 async def tail_rendered(
@@ -380,27 +399,27 @@ async def tail_records(
     name: TopicPartition,
     offset: int,
     consistency: Consistency,
-    write: Callable[[log_pb2.ConsumeResponse], Awaitable[None]],
+    write: Callable[[Any], Awaitable[None]],
     reader: Reader,
     kafka: KafkaRecords,
+    pack: Pack,
 ) -> NoReturn:
     """Write a partition's records from `offset` on, for ever.  Raises like `tail_rendered`."""
     partition = name.partition
 
     async def render(batches: Sequence[StoredBatch], offset: int) -> Rendered:
-        first = batches[0]
-        if first.attributes & ATTRIBUTE_KAFKA:
-            records, size, next_offset = await kafka.read(first, offset)
+        if batches[0].attributes & ATTRIBUTE_KAFKA:
+            records, size, next_offset = await kafka.read_several(batches, offset)
             if not records:
                 # Nothing is written in a gap, so nothing else lets other tasks run.
                 await asyncio.sleep(0)
-            messages = (kafka_response(record, partition) for record in records)
+            messages = pack(kafka_response(record, partition) for record in records)
             return Rendered(messages, size, next_offset)
         batches = before_kafka(batches)
         responses = (
             responses_from(each, max(offset, each.base_offset), partition) for each in batches
         )
-        return Rendered(chain.from_iterable(responses), frames_size(batches), end_of(batches))
+        return Rendered(pack(chain.from_iterable(responses)), frames_size(batches), end_of(batches))
 
     wait = partial(log.reads.wait_for, name, consistency=consistency)
     await tail_rendered(log, name, offset, READ_SIZE, render, write, reader, wait)
@@ -612,6 +631,37 @@ def responses_from(
         offset += 1
 
 
+def grouped(records: Iterable[log_pb2.ConsumeResponse]) -> Iterator[log_pb2.ConsumeRecordsResponse]:
+    """Yield the records in as few responses as their limits allow."""
+    group: list[log_pb2.ConsumeResponse] = []
+    size = 0
+    try:
+        for record in records:
+            record_size = ELEMENT_PREFIX_SIZE + record.ByteSize()
+            is_full = len(group) == GROUPED_COUNT_MAX or size + record_size > GROUPED_SIZE_MAX
+            if group and is_full:
+                yield _take_response(group)
+                size = 0
+            group.append(record)
+            size += record_size
+    except CorruptBatch:
+        # The records before a malformed batch must stay readable.
+        if group:
+            yield _take_response(group)
+        raise
+    if group:
+        yield _take_response(group)
+
+
+def _take_response(group: list[log_pb2.ConsumeResponse]) -> log_pb2.ConsumeRecordsResponse:
+    """Move the records of `group` into a response, and charge them to the client's quota."""
+    if (meter := stream_meter()) is not None:
+        meter.worked(len(group) * RECORD_S)
+    response = log_pb2.ConsumeRecordsResponse(records=group)
+    group.clear()
+    return response
+
+
 def structured_response(data: bytes, offset: int, timestamp_ms: int) -> log_pb2.ConsumeResponse:
     """Return the response for a record that is stored as a `Record` message."""
     try:
@@ -650,6 +700,20 @@ class KafkaRecords:
                 return records_from(batch, offset, READ_SIZE)
             job = partial(records_from, batch, offset, READ_SIZE)
             return await self._worker.submit(charged(stream_meter(), job))
+
+    async def read_several(self, batches: Sequence[StoredBatch], offset: int) -> ReadRecords:
+        """As `read` for the first batch, and continue with the small Kafka batches behind it."""
+        records, size, offset = await self.read(batches[0], offset)
+        # A malformed batch fails the next read, which begins with it.
+        with contextlib.suppress(CorruptBatch):
+            for batch in batches[1:GROUPED_COUNT_MAX]:
+                continues = batch.attributes & ATTRIBUTE_KAFKA and batch.base_offset == offset
+                if not continues or size + len(batch.frames) > UNPACKED_AT_ONCE_SIZE_MAX:
+                    break
+                more, more_size, offset = await self.read(batch, offset)
+                records += more
+                size += more_size
+        return ReadRecords(records, size, offset)
 
     async def first_from(
         self, name: TopicPartition, batch: StoredBatch, offset: int

@@ -62,6 +62,7 @@ class LogService:
         consume = ConsumeCalls(log, limits, streams, worker)
         self.consume = consume.consume
         self.consume_stream = consume.consume_stream
+        self.consume_records = consume.consume_records
         self.consume_batch = consume.consume_batch
         self.read_budget = consume.read_budget
 

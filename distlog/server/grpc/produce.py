@@ -62,11 +62,13 @@ from distlog.server.grpc.blocks import (
 )
 from distlog.server.grpc.calls import OpenStreams
 from distlog.server.grpc.requests import (
+    BY_KEY,
     FIELD_COUNT_MAX,
     check_field_count,
     check_partition_count,
     not_a_message,
     parse,
+    partition_by_key,
     partition_of,
     record_size_max_of,
     several_partitions,
@@ -130,10 +132,10 @@ class ProduceCalls:
         stamp = stamp_of(request)
         if self.tracer.is_on:
             note_topic(request.topic, 1)
-        proposed = await self.propose(partition, request, block, stamp)
-        result = await self.acknowledged(proposed)
+        write = await self.propose(partition, request, block, stamp)
+        result = await self.acknowledged(write.result)
         return log_pb2.ProduceResponse(
-            offset=result.base_offset, duplicate=result.duplicate, partition=request.partition
+            offset=result.base_offset, duplicate=result.duplicate, partition=write.partition
         )
 
     async def produce_stream(self, access: Access, context: Any) -> None:
@@ -185,18 +187,21 @@ class ProduceCalls:
         request: log_pb2.ProduceRequest,
         block: Block,
         stamp: ProducerStamp | None,
-    ) -> asyncio.Future[AppendResult]:
+    ) -> ProposedWrite:
         """Propose a record, without letting any other task run first.
 
         Raises DistlogError if the record is refused at once.
         """
         try:
+            if partition.partition == BY_KEY:
+                partition = partition_by_key(self.log, partition.topic, request)
             if request.partition_count:
                 check_partition_count(self.log, request)
             expected = request.expected_offset if request.HasField("expected_offset") else None
-            return self.log.writes.propose_append(partition, block, stamp, expected)
+            result = self.log.writes.propose_append(partition, block, stamp, expected)
         except DistlogError as error:
             raise await confirmed_refusal(self.log, error, self.limits.read_timeout_s) from None
+        return ProposedWrite(result, request.topic, partition.partition)
 
     async def acknowledged(self, future: asyncio.Future[AppendResult]) -> AppendResult:
         """Wait for one append.
@@ -400,8 +405,7 @@ class ProduceStreamCall:
             self._stream.spans.begin(request.topic, 1)
         if self._calls.log.shards.is_sharded:
             await self._stream.check_route(partition, block, stamp)
-        result = await self._calls.propose(partition, request, block, stamp)
-        return ProposedWrite(result, request.topic, request.partition)
+        return await self._calls.propose(partition, request, block, stamp)
 
     async def _answer(self, write: ProposedWrite) -> str:
         result = await self._calls.acknowledged(write.result)

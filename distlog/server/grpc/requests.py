@@ -11,13 +11,14 @@ from google.protobuf.message import DecodeError, Message
 
 from distlog.api.large_field import SIZED, read_field
 from distlog.api.log.v1 import log_pb2
+from distlog.base.shard_roles import data_shards_in
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import (
     InvalidRequest,
     PartitionCountChanged,
     TopicNotFound,
 )
-from distlog.records.partitions import SEPARATOR, TopicPartition
+from distlog.records.partitions import SEPARATOR, TopicPartition, partition_of_key
 from distlog.server.common.gate import DEFAULT_TOPIC
 from distlog.server.common.limits import ServerLimits
 from distlog.state.groups.limits import SESSIONS
@@ -27,6 +28,10 @@ TOPIC_NAME_LENGTH_MAX = 249
 # Limit of the fields in a request.  A field can be as small as two bytes, so the largest message
 # could have six million, which would hold up the event loop for many seconds.
 FIELD_COUNT_MAX = 32_768
+# As `ProduceRequest.partition`: the node chooses the partition by the record's key.
+BY_KEY = 0xFFFF_FFFF
+# The event loop hashes the key, which takes several milliseconds at this size.
+HASHED_KEY_SIZE_MAX = 64 << 10
 
 
 class NamesPartition(Protocol):
@@ -131,6 +136,38 @@ def partition_of(request: NamesPartition) -> TopicPartition:
 def _checked_partition(topic: str, partition: int) -> TopicPartition:
     check_topic(topic)
     return TopicPartition(topic or DEFAULT_TOPIC, partition)
+
+
+def partition_by_key(
+    log: ReplicatedLog, topic: str, request: log_pb2.ProduceRequest
+) -> TopicPartition:
+    """Return the partition for a request with BY_KEY.  Raises InvalidRequest.
+
+    For an unknown topic that is partition 0, so that the write fails like any other.
+    """
+    if not request.HasField("key"):
+        raise InvalidRequest("key", f"is missing, but partition {BY_KEY} means 'by key'")
+    if len(request.key) > HASHED_KEY_SIZE_MAX:
+        raise _not_by_key(f"a key above {HASHED_KEY_SIZE_MAX} bytes")
+    if request.producer_id:
+        raise _not_by_key("producer_id, because each partition has its own sequences")
+    if request.HasField("expected_offset"):
+        raise _not_by_key("expected_offset, because each partition has its own offsets")
+    if data_shards_in(log.reads.shards(topic)):
+        raise _not_by_key("a topic that has partitions on data shards")
+    partition_count = several_partitions(log, topic)
+    if not partition_count:
+        return TopicPartition(topic, 0)
+    # Bypass the cache, which would keep large keys alive.
+    return TopicPartition(topic, partition_of_key.__wrapped__(request.key, partition_count))
+
+
+def _not_by_key(obstacle: str) -> InvalidRequest:
+    problem = (
+        f"'by key' does not work with {obstacle}: hash the key with murmur2 yourself, and send "
+        "partition and partition_count"
+    )
+    return InvalidRequest("partition", problem)
 
 
 def check_partition_count(

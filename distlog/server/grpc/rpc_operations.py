@@ -29,6 +29,7 @@ OPERATIONS: dict[str, Operation] = {
     "log.v1.Log.OpenProducer": Operation.OPEN_PRODUCER,
     "log.v1.Log.Consume": Operation.READ_RECORDS,
     "log.v1.Log.ConsumeStream": Operation.READ_RECORDS,
+    "log.v1.Log.ConsumeRecords": Operation.READ_RECORDS,
     "log.v1.Log.ConsumeBatch": Operation.READ_RECORDS,
     "log.v1.Log.OffsetForTime": Operation.DESCRIBE_TOPIC,
     "log.v1.Log.GetServers": Operation.DISCOVER,

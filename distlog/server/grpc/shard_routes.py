@@ -40,6 +40,7 @@ SCOPES = {
     "log.v1.Log.Produce": Scope.PARTITION,
     "log.v1.Log.Consume": Scope.PARTITION,
     "log.v1.Log.ConsumeStream": Scope.PARTITION,
+    "log.v1.Log.ConsumeRecords": Scope.PARTITION,
     "log.v1.Log.ConsumeBatch": Scope.PARTITION,
     "log.v1.Log.OffsetForTime": Scope.PARTITION,
     "log.v1.Cluster.TrimTopic": Scope.PARTITION,

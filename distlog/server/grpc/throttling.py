@@ -23,6 +23,8 @@ PAUSE_MAX_S = 4.0
 NOTE_INTERVAL_S = 2.0
 # The cost of each message of a stream.
 MESSAGE_S = 50e-6
+# The cost of each record in a message of ConsumeRecords.
+RECORD_S = 5e-6
 # The cost of each byte of a request or a response without records.
 FIELD_BYTE_S = 30e-9
 # The cost of each byte of a list, whose rows are short and built one by one.

@@ -57,7 +57,7 @@ class TopicWatches:
         self._count += 1
         try:
             async with self._streams.open():
-                # As in `ConsumeCalls.consume_stream`.
+                # As in `ConsumeCalls._send_records`.
                 await context.send_initial_metadata(())
                 await self._respond_for_ever(request.topic, context)
         finally:

@@ -131,7 +131,7 @@ class WorkCall:
                 raise InvalidRequest("join", "the first request must have it")
             held = _named(request.join.held)
             topics = await self._check(request.join, producing)
-            # As in `ConsumeCalls.consume_stream`.
+            # As in `ConsumeCalls._send_records`.
             await self._context.send_initial_metadata(())
             async with write_deadline(self._limits.write_timeout_s):
                 self._member = await self._join(request.join, topics)

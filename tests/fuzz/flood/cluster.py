@@ -56,7 +56,15 @@ CREDENTIALS = (credential_of(_SHA_256, 4096, _SALT, salted(PASSWORD, _SHA_256, _
 RESPONSE_TIMEOUT_S = 900.0
 # A client cancels a call that waits for news after this time.
 WAITING_CALL_S = 0.5
-WAITING = ("Consume", "ConsumeStream", "ConsumeBatch", "Watch", "WatchTopic", "AttendGroup")
+WAITING = (
+    "Consume",
+    "ConsumeStream",
+    "ConsumeRecords",
+    "ConsumeBatch",
+    "Watch",
+    "WatchTopic",
+    "AttendGroup",
+)
 # A client joins a group before these requests.
 OF_MEMBERS = ("SyncGroup", "Heartbeat", "LeaveGroup", "log.v1.Groups.LeaveGroup")
 OF_MEMBERS_OR_OTHERS = ("OffsetCommit", "log.v1.Groups.CommitOffsets", "log.v1.Groups.FetchOffsets")

@@ -242,6 +242,7 @@ GRPC: dict[str, Callable[[Draw], Fields | list[Fields]]] = {
     "log.v1.Log.Transact": transact,
     "log.v1.Log.Consume": consume,
     "log.v1.Log.ConsumeStream": consume,
+    "log.v1.Log.ConsumeRecords": consume,
     "log.v1.Log.ConsumeBatch": lambda draw: (
         consume(draw) | {"attributes_known": draw.unsigned(0), "counts_partitions": draw.flag()}
     ),

@@ -12,6 +12,7 @@ from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.cluster.writes import Writes
 from distlog.errors import InvalidRequest, NoLeader, NotLeader
 from distlog.server.grpc.produce import ProduceBatchCall
+from distlog.server.grpc.requests import BY_KEY
 from distlog.server.grpc.rpc_operations import OPERATIONS
 from distlog.server.grpc.shard_routes import SCOPES
 from tests.simulation.shards.python_clients import any_client, released_client, values_in
@@ -39,6 +40,19 @@ async def test_other_calls_name_the_first_leader(shards):
         commit = {"group": "g", "offsets": [{"topic": "default"}]}
         with pytest.raises(grpc.aio.AioRpcError, match="only a transaction on shard 0"):
             await node.log.Transact(log_pb2.TransactRequest(commit=commit))
+
+
+@two_shards
+async def test_by_key_needs_a_topic_on_the_controller(shards):
+    async with any_client(shards) as client:
+        await client.create_topic("spread", partition_count=2)
+        request = log_pb2.ProduceRequest(key=b"k", partition=BY_KEY)
+        stubs = [routing_of(client).node(shards[each].leader().address).log for each in (0, 1)]
+        assert (await stubs[0].Produce(request)).partition == 0
+        request.topic = "spread"
+        for stub in stubs:
+            with pytest.raises(grpc.aio.AioRpcError, match="partitions on data shards"):
+                await stub.Produce(request)
 
 
 @pytest.mark.parametrize("shard", [0, 1])

@@ -348,6 +348,18 @@ def _(t: Topic) -> Iterator[Any]:
             stream.cancel()
 
 
+@way("ConsumeRecords")
+def _(t: Topic) -> Iterator[Any]:
+    with grpc.insecure_channel(t.cluster.address) as channel:
+        for partition, offset in t.offsets():
+            request = log_pb2.ConsumeRequest(topic=t.name, partition=partition, offset=offset)
+            stream = log_pb2_grpc.LogStub(channel).ConsumeRecords(request, timeout=TIMEOUT_S)
+            records = (record for response in stream for record in response.records)
+            wanted = [(x.offset, x.time_ms) for x in t.records(partition, offset)]
+            yield [(x.offset, x.timestamp_ms) for x in islice(records, len(wanted))], wanted
+            stream.cancel()
+
+
 @way("distlog consume --json")
 def _(t: Topic) -> Iterator[Any]:
     lines = map(json.loads, t.command("consume", t.name, "--json"))

@@ -164,11 +164,27 @@ def test_status_without_error_info_is_transport(details: Any) -> None:
     assert error_from_status(details) is None
 
 
+def test_text_trailers_follow_the_binary_one() -> None:
+    status = status_of(errors.NotLeader(leader_id="é 5%+\n", leader_address="[::1]:8400"))
+    assert status.trailers == (
+        ("grpc-status-details-bin", status.details),
+        ("distlog-reason", "NOT_LEADER"),
+        ("distlog-error-leader_address", "[::1]:8400"),
+        ("distlog-error-leader_id", "%C3%A9%205%25%2B%0A"),
+    )
+
+
+def test_long_field_leaves_room_for_short_ones() -> None:
+    trailers = dict(status_of(errors.NoLeader("é" * 200, 1.5)).text_trailers)
+    assert trailers == {"distlog-reason": "NO_LEADER", "distlog-error-retry_delay_s": "1.5"}
+
+
 def test_error_always_fits_into_trailers() -> None:
     error = errors.InvalidRequest(field="\N{GRINNING FACE}" * 10_000, problem="x" * 10_000)
     status = status_of(error)
     # As gRPC sends them: the text percent-encoded, the details in base64.
     size = 3 * len(status.text.encode()) + 4 * len(status.details) // 3
+    size += sum(len(key) + len(value) + 32 for key, value in status.text_trailers)
     assert size < 8192 - 512
     assert isinstance(error_from_status(status.details), errors.InvalidRequest)
 

@@ -149,6 +149,12 @@ class ConsumeResponse(_message.Message):
     is_null: bool
     def __init__(self, record: _Optional[bytes] = ..., offset: _Optional[int] = ..., key: _Optional[bytes] = ..., headers: _Optional[_Iterable[_Union[Header, _Mapping]]] = ..., timestamp_ms: _Optional[int] = ..., partition: _Optional[int] = ..., is_null: _Optional[bool] = ...) -> None: ...
 
+class ConsumeRecordsResponse(_message.Message):
+    __slots__ = ("records",)
+    RECORDS_FIELD_NUMBER: _ClassVar[int]
+    records: _containers.RepeatedCompositeFieldContainer[ConsumeResponse]
+    def __init__(self, records: _Optional[_Iterable[_Union[ConsumeResponse, _Mapping]]] = ...) -> None: ...
+
 class OpenProducerRequest(_message.Message):
     __slots__ = ("producer_id", "topic", "epoch")
     PRODUCER_ID_FIELD_NUMBER: _ClassVar[int]

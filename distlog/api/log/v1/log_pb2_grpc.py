@@ -39,6 +39,11 @@ class LogStub:
                 request_serializer=log_dot_v1_dot_log__pb2.ConsumeRequest.SerializeToString,
                 response_deserializer=log_dot_v1_dot_log__pb2.ConsumeResponse.FromString,
                 _registered_method=True)
+        self.ConsumeRecords = channel.unary_stream(
+                '/log.v1.Log/ConsumeRecords',
+                request_serializer=log_dot_v1_dot_log__pb2.ConsumeRequest.SerializeToString,
+                response_deserializer=log_dot_v1_dot_log__pb2.ConsumeRecordsResponse.FromString,
+                _registered_method=True)
         self.ProduceBatch = channel.stream_stream(
                 '/log.v1.Log/ProduceBatch',
                 request_serializer=log_dot_v1_dot_log__pb2.ProduceBatchRequest.SerializeToString,
@@ -119,6 +124,14 @@ class LogServicer:
         above the high watermark. It fails with TOPIC_NOT_FOUND when the topic is deleted. A node that
         has had no leader for 3 s ends the stream at the end of the log with NO_LEADER: continue at
         another node.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ConsumeRecords(self, request, context):
+        """Works like ConsumeStream, but sends several records in each response, which is much faster.
+        The node never waits to fill a response. Nodes before 0.7.0 lack this call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -206,6 +219,11 @@ def add_LogServicer_to_server(servicer, server):
                     servicer.ConsumeStream,
                     request_deserializer=log_dot_v1_dot_log__pb2.ConsumeRequest.FromString,
                     response_serializer=log_dot_v1_dot_log__pb2.ConsumeResponse.SerializeToString,
+            ),
+            'ConsumeRecords': grpc.unary_stream_rpc_method_handler(
+                    servicer.ConsumeRecords,
+                    request_deserializer=log_dot_v1_dot_log__pb2.ConsumeRequest.FromString,
+                    response_serializer=log_dot_v1_dot_log__pb2.ConsumeRecordsResponse.SerializeToString,
             ),
             'ProduceBatch': grpc.stream_stream_rpc_method_handler(
                     servicer.ProduceBatch,
@@ -347,6 +365,33 @@ class Log:
             '/log.v1.Log/ConsumeStream',
             log_dot_v1_dot_log__pb2.ConsumeRequest.SerializeToString,
             log_dot_v1_dot_log__pb2.ConsumeResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ConsumeRecords(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/log.v1.Log/ConsumeRecords',
+            log_dot_v1_dot_log__pb2.ConsumeRequest.SerializeToString,
+            log_dot_v1_dot_log__pb2.ConsumeRecordsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -59,6 +59,9 @@ ConsumeStream orders-1          - - + - - - +
 ConsumeStream orders-2          - - + - - - +
 ConsumeStream bills             - - - - - - +
 ConsumeStream nowhere           - - - - - - +
+ConsumeRecords orders-1         - - + - - - +
+ConsumeRecords bills            - - - - - - +
+ConsumeRecords nowhere          - - - - - - +
 ConsumeBatch orders-1           - - + - - - +
 ConsumeBatch orders-2           - - + - - - +
 ConsumeBatch bills              - - - - - - +
@@ -283,6 +286,7 @@ REQUESTS: dict[str, Callable[[str], Any]] = {
     "Check": lambda topic: health_pb2.HealthCheckRequest(service="log.v1.Log"),
     "List": lambda topic: health_pb2.HealthListRequest(),
     "ConsumeStream": lambda topic: log_pb2.ConsumeRequest(topic=topic),
+    "ConsumeRecords": lambda topic: log_pb2.ConsumeRequest(topic=topic),
     "ConsumeBatch": lambda topic: log_pb2.ConsumeBatchRequest(topic=topic),
     "Watch": lambda topic: health_pb2.HealthCheckRequest(),
     "ProduceStream": lambda topic: log_pb2.ProduceRequest(topic=topic, record=b"y"),
@@ -297,7 +301,7 @@ def named(resource: str) -> str:
     return resource.removeprefix("group:")
 
 
-ANSWER_STREAMS = ("ConsumeStream", "ConsumeBatch", "Watch", "WatchTopic")
+ANSWER_STREAMS = ("ConsumeStream", "ConsumeRecords", "ConsumeBatch", "Watch", "WatchTopic")
 BOTH_STREAMS = ("ProduceStream", "ProduceBatch", "Backup", "Work", "ServerReflectionInfo")
 STUBS = (
     log_pb2_grpc.LogStub,

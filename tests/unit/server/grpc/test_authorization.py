@@ -64,11 +64,12 @@ async def end_of(call: Any) -> Any:
         return (await refusal(read_all())).error
 
 
-@pytest.mark.parametrize("method", ["ConsumeStream", "ConsumeBatch"])
+@pytest.mark.parametrize("method", ["ConsumeStream", "ConsumeRecords", "ConsumeBatch"])
 def test_tail_ends_when_its_rule_is_revoked(method: str) -> None:
     async def body(server: Secured, log: Any, cluster: Any) -> None:
         request = {
             "ConsumeStream": log_pb2.ConsumeRequest(topic="orders-1"),
+            "ConsumeRecords": log_pb2.ConsumeRequest(topic="orders-1"),
             "ConsumeBatch": log_pb2.ConsumeBatchRequest(topic="orders-1"),
         }[method]
         call = getattr(log, method)(request)

@@ -29,8 +29,8 @@ from tests.unit.server.grpc.matrix import (
 ACTIONS = {
     "produce": "Produce ProduceStream ProduceBatch Transact OpenProducer RegisterSchema",
     "consume": (
-        "Consume ConsumeStream ConsumeBatch AttendGroup LeaveGroup CommitOffsets Work TakeJobs "
-        "SettleJobs"
+        "Consume ConsumeStream ConsumeRecords ConsumeBatch AttendGroup LeaveGroup CommitOffsets "
+        "Work TakeJobs SettleJobs"
     ),
     "describe": (
         "OffsetForTime DescribeTopic WatchTopic "

@@ -240,6 +240,7 @@ async def test_reflection_lists_services_and_proto_file(server: Serving) -> None
         "Consume",
         "ProduceStream",
         "ConsumeStream",
+        "ConsumeRecords",
         "ProduceBatch",
         "ConsumeBatch",
         "GetServers",
