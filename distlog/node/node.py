@@ -24,6 +24,7 @@ from distlog.base.reserve import Reserve, ReservedDisk, ReservePair, Reserves, S
 from distlog.base.runtime import Worker
 from distlog.cluster.maintenance.archiver import PROBE, ArchiveInterfaces
 from distlog.cluster.maintenance.compaction import CompactionInterfaces, LocalCleaner
+from distlog.cluster.pipes import PipeHub
 from distlog.cluster.raft.messages import Message
 from distlog.cluster.raft.rules import Rules, complete_rules
 from distlog.cluster.relay import Relay
@@ -50,6 +51,7 @@ from distlog.node.membership.joining import JoinProcess, make_agreement
 from distlog.node.membership.known_peers import KnownPeers
 from distlog.node.membership.leaving import LeaveProcess
 from distlog.node.membership.node_discovery import NodeDiscovery
+from distlog.node.relay_routes import RelayRoutes
 from distlog.node.settings import NodeInterfaces, NodeSettings, stored_configuration
 from distlog.state.configuration import Configuration
 from distlog.storage.data_directory import DataDirectory
@@ -123,7 +125,9 @@ class Node:
         )
         self.peers = self._known_peers.peers
         self.relay = Relay(self._send_call, self._known_peers.takes_calls)
+        self.pipes = PipeHub()
         self.links = self._make_links()
+        self.routes = RelayRoutes(settings, self.pipes, self.peers, self.links, self._configuration)
         # See `Host.shared_settings`.  The process sets it, because the settings are its ports'.
         self.shared_settings: Callable[[], dict[str, str]] = dict
         self.discovery = NodeDiscovery(
@@ -172,6 +176,7 @@ class Node:
             random=self._interfaces.random,
             own_view=self._shard_view,
             relay_handlers=self.relay.handlers,
+            hub=self.pipes,
         )
         self.peers.accept_link = links.accept
         return links
@@ -218,6 +223,9 @@ class Node:
         log.on_role_change(self.links.refresh)
         return log
 
+    def _configuration(self) -> Configuration | None:
+        return self._formation.configuration if self.replica is None else self.replica.configuration
+
     def _members(self) -> tuple[Configuration, Configuration] | None:
         if self.replica is None:
             return None
@@ -256,6 +264,7 @@ class Node:
         self._known_peers.client_address = client_address
         self._known_peers.kafka_address = kafka_address
         self._known_peers.console_url = console_url
+        self._known_peers.relays_calls = self.pipes.accept is not None
         settings = self.settings
         configuration = self._formation.known()
         if configuration is not None:
@@ -317,6 +326,7 @@ class Node:
             self.replica.abandon()
         self.discovery.abandon()
         self.peers.abandon()
+        self.routes.close()
         self.links.close()
         self.replicated_log.close()
 
@@ -556,6 +566,7 @@ class Node:
         if not self.failed.done():
             self.failed.set_exception(error)
         self.peers.abandon()
+        self.routes.close()
         self.links.close()
         self.replicated_log.close()
 
@@ -596,6 +607,7 @@ class Node:
         self.peers.restart_connections()
 
     def peer_connected(self, node_id: str) -> None:
+        self.routes.peer_connected(node_id)
         if self.replica is not None:
             hello = self.peers.connected_hello(node_id)
             self.replica.peer_connected(
@@ -606,6 +618,7 @@ class Node:
         self.links.refresh()
 
     def peer_disconnected(self, node_id: str) -> None:
+        self.routes.peer_disconnected(node_id)
         self._known_peers.peer_disconnected(node_id)
         self.relay.peer_disconnected(node_id)
         self.links.refresh()
@@ -626,6 +639,8 @@ class Node:
         elif is_known and channel is Channel.FILES:
             assert self.files is not None
             self.files.frame_received(node_id, payload)
+        elif is_known and channel is Channel.PIPES:
+            self.routes.frame_received(node_id, payload)
         elif is_known and channel is Channel.CALLS:
             try:
                 self.relay.frame_received(node_id, payload)

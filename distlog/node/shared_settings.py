@@ -1,4 +1,4 @@
-"""The settings that must be equal on all shards.
+"""The settings that must be equal on all shards, and at both ends of a relayed call.
 
 Otherwise one shard would let in clients that the others refuse, or could not serve all clients.
 The console's flags are absent, because only shard 0 serves HTTP.
@@ -6,16 +6,24 @@ The console's flags are absent, because only shard 0 serves HTTP.
 
 from __future__ import annotations
 
+from functools import lru_cache, partial
 from hashlib import sha256
 
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.node.config import ServeConfig
+from distlog.node.config.table import REQUIRED
+from distlog.security.certificates import is_signed_by
 from distlog.security.tls import Credentials
 from distlog.server.common.authorization import Authorization
+from distlog.server.grpc.relaying.rights import RelayTerms
 
 DIGEST_LENGTH = 16
 NONE = "none"
 END_OF_CERTIFICATE = "-----END CERTIFICATE-----"
+# A node takes relayed calls only from nodes that agree in the flags with these beginnings.
+ACCESS_FLAGS = ("--acl-", "--oidc-", "--allow-anonymous")
+# The most client certificates whose check a node remembers.
+CHAIN_COUNT_MAX = 256
 
 
 def shared_settings(
@@ -63,6 +71,58 @@ def shared_settings(
     }
 
 
+class CurrentTerms:
+    """A node's terms for relayed calls.  They are computed again when it has reloaded a file."""
+
+    def __init__(
+        self,
+        config: ServeConfig,
+        authorization: Authorization,
+        credentials: Credentials | None,
+        log: ReplicatedLog,
+    ) -> None:
+        self._config = config
+        self._authorization = authorization
+        self._credentials = credentials
+        self._log = log
+        self._contents = self._file_contents()
+        self._terms = self._compute()
+
+    def get(self) -> RelayTerms:
+        contents = self._file_contents()
+        if contents != self._contents:
+            self._contents = contents
+            self._terms = self._compute()
+        return self._terms
+
+    def _file_contents(self) -> tuple[object, ...]:
+        tokens = self._authorization.gate.tokens
+        return (
+            self._authorization.file_content,
+            self._credentials and self._credentials.renewed_count,
+            tokens and tokens.keys.keys,
+        )
+
+    def _compute(self) -> RelayTerms:
+        config = self._config
+        credentials = self._credentials
+        texts = shared_settings(config, self._authorization, credentials, self._log)
+        authorities = _certificates(credentials.identity.authorities if credentials else b"")
+        still_trusts = None
+        if credentials is not None and credentials.has_dropped_authority:
+            check = partial(is_signed_by, credentials.identity.authorities)
+            still_trusts = lru_cache(CHAIN_COUNT_MAX)(check)
+        return RelayTerms(
+            node_id=config.node_id,
+            is_on=config.relay_calls,
+            needs_certificates=credentials is not None and config.client_certificates == REQUIRED,
+            takes_open_passwords=config.insecure_passwords,
+            authorities=frozenset(sha256(each.encode()).hexdigest() for each in authorities),
+            still_trusts=still_trusts,
+            access_settings={flag: texts[flag] for flag in texts if flag.startswith(ACCESS_FLAGS)},
+        )
+
+
 def _word(is_on: bool) -> str:
     return str(is_on).lower()
 
@@ -73,8 +133,11 @@ def _presence(value: str | None) -> str:
 
 def _authorities(pem: bytes) -> str:
     """Return a digest of certificates that ignores their order."""
-    certificates = {each.strip() for each in pem.decode().split(END_OF_CERTIFICATE)}
-    return _digest("".join(sorted(certificates)))
+    return _digest("".join(sorted(_certificates(pem))))
+
+
+def _certificates(pem: bytes) -> set[str]:
+    return {each.strip() for each in pem.decode().split(END_OF_CERTIFICATE)} - {""}
 
 
 def _digest(text: str) -> str:

@@ -8,7 +8,7 @@ The subject "" is an unknown caller, and the topic "*" is the cluster.  The outc
 CANCELLED (the caller had gone), or the reason of the error.  If a token was refused, the line also
 has "problem", which says why.  If a call with a token was denied, the line has its "groups".  The
 log contains nothing from requests except names of topics and subjects, and claims that the issuer
-has signed.
+has signed.  The line of a relayed gRPC call has "entry": the node that the client has reached.
 
     note -> a rate limit for each kind -> a queue with a limit -> worker -> file
                  |

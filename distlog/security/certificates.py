@@ -334,20 +334,37 @@ def _check_signed(
     paths: TlsPaths, chain: Sequence[x509.Certificate], authorities: Sequence[x509.Certificate]
 ) -> None:
     """Raise ConfigurationInvalid unless the chain ends at one of the authorities."""
-    current = chain[0]
-    for _ in range(CHAIN_LENGTH_MAX):
-        if any(each == current or _has_signed(each, current) for each in authorities):
-            return
-        above = next((each for each in chain[1:] if _has_signed(each, current)), None)
-        if above is None or above == current:
-            break
-        current = above
+    if _ends_at(chain, authorities):
+        return
     flag = f"{CA} or {PEER_CA}" if paths.peer_ca else f"{CA} ({paths.ca})"
     problem = (
         f"{paths.cert} is not signed by an authority of {flag}, so others with these authorities "
         "would not trust this process"
     )
     raise ConfigurationInvalid(CERT, problem)
+
+
+def is_signed_by(authorities: bytes, chain: bytes) -> bool:
+    """Tell whether a chain that TLS has accepted ends at one of the authorities.  Both are PEM."""
+    try:
+        own, *others = x509.load_pem_x509_certificates(chain)
+        # A client may send any certificates after its own.
+        signers = [each for each in others if _is_authority(each)]
+    except (ValueError, x509.InvalidVersion, x509.DuplicateExtension):
+        return False
+    return _ends_at([own, *signers], x509.load_pem_x509_certificates(authorities))
+
+
+def _ends_at(chain: Sequence[x509.Certificate], authorities: Sequence[x509.Certificate]) -> bool:
+    current = chain[0]
+    for _ in range(CHAIN_LENGTH_MAX):
+        if any(each == current or _has_signed(each, current) for each in authorities):
+            return True
+        above = next((each for each in chain[1:] if _has_signed(each, current)), None)
+        if above is None or above == current:
+            break
+        current = above
+    return False
 
 
 def _has_signed(authority: x509.Certificate, certificate: x509.Certificate) -> bool:

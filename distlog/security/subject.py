@@ -21,6 +21,7 @@ ALTERNATIVE_NAMES = "x509_subject_alternative_name"
 ADDRESSES = "peer_ip"
 COMMON_NAME = "x509_common_name"
 CERTIFICATE = "x509_pem_cert"
+CHAIN = "x509_pem_cert_chain"
 TRANSPORT = "transport_security_type"
 # The properties for each kind of name in a certificate.
 KINDS = {

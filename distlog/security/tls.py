@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 import grpc
+from cryptography.x509 import load_pem_x509_certificates
 
 from distlog.base.runtime import Clock
 from distlog.base.throttle import Throttle
@@ -95,6 +96,8 @@ class Credentials:
         # How many times new files were applied, and refused.
         self.renewed_count = 0
         self.refused_count = 0
+        # Whether open connections may rest on an authority that the node no longer trusts.
+        self.has_dropped_authority = False
 
     # --- Reload ---
 
@@ -137,6 +140,9 @@ class Credentials:
         if loaded.identity != self._loaded.identity:
             self.renewed_count += 1
             self._throttle.forget()
+            kept = load_pem_x509_certificates(loaded.identity.authorities)
+            if not set(load_pem_x509_certificates(self.identity.authorities)) <= set(kept):
+                self.has_dropped_authority = True
             self._loaded = loaded
             logger.info(
                 "certificates renewed names=%s valid_s=%d",

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
+from functools import partial
 
 import grpc
 import grpc.aio
@@ -26,10 +27,13 @@ from tests.support.grpc_server import (
     keeping_statuses,
 )
 from tests.support.one_node import OneNode, one_node
+from tests.support.relayed import Wire, routed
 
 NOW = datetime.now(UTC)
 END = NOW + timedelta(days=1)
 AUTHORITY = Authority.new("an authority of the tests", NOW, END)
+# Whether the clients reach the listener through another one.  The fixture `both_ways` sets it.
+IS_RELAYED = False
 
 
 @dataclass
@@ -71,6 +75,8 @@ class Secured:
             self.channels[subject] = keeping_statuses(
                 grpc.aio.secure_channel(f"localhost:{self.port}", credentials, CHANNEL_OPTIONS)
             )
+            if IS_RELAYED:
+                routed(self.channels[subject])
         return self.channels[subject]
 
     async def fill(self, topic: str) -> None:
@@ -103,14 +109,14 @@ async def _listening(
         lambda certificate, node_id: f"URI:{NODE_SUBJECT}{node_id}" in names_in_pem(certificate),
     )
     issued = AUTHORITY.node("n1", ["localhost", "127.0.0.1"], NOW, END)
-    listener = Listener(
+    listener_with = partial(
+        Listener,
         node.log,
         host="127.0.0.1",
         port=0,
         insecure=False,
         random_bytes=lambda size: INCIDENT_BYTES[:size],
         now=asyncio.get_running_loop().time,
-        gate=gate,
         limits=ONE_SERVER,
         credentials=lambda: grpc.ssl_server_credentials(
             [(issued.key, issued.certificate)],
@@ -118,12 +124,20 @@ async def _listening(
             require_client_auth=True,
         ),
     )
+    wire = Wire(needs_certificates=True)
+    listener = listener_with(gate=gate, relaying=wire.at_target)
     port = await listener.start()
+    # The entry has no gate, so only the target can deny a call.
+    entry = listener_with(relaying=wire.at_entry) if IS_RELAYED else None
+    if entry is not None:
+        port = await entry.start()
     server = Secured(node, gate, audit, listener, port)
     try:
         yield server
     finally:
         for channel in server.channels.values():
             await channel.close()
+        if entry is not None:
+            await entry.stop(timeout_s=0)
         await listener.stop(timeout_s=0)
         await drain_calls()

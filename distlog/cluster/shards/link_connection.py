@@ -15,6 +15,7 @@ from typing import cast
 import msgspec
 
 from distlog.base.runtime import Network
+from distlog.cluster.pipes import Multiplexer
 from distlog.cluster.relay import COUNT_MAX, Reply, error_of
 from distlog.cluster.shards.link_messages import (
     OPENING,
@@ -39,7 +40,7 @@ from distlog.cluster.transport.handshake import (
     decode_message,
     printable,
 )
-from distlog.cluster.transport.limits import CALL_SIZE_MAX, CONTROL, KIB, Channel
+from distlog.cluster.transport.limits import CALL_SIZE_MAX, CONTROL, KIB, PIPES_SIZE_MAX, Channel
 from distlog.errors import DistlogError, InternalError, OutcomeUnknown, Overloaded
 
 logger = logging.getLogger("distlog.peer.links")
@@ -51,6 +52,11 @@ SILENT_BEAT_COUNT_MAX = 3
 FIRST_FRAME_SIZE_MAX = 64 * KIB
 # The bytes that may wait for the remote end.
 UNSENT_SIZE_MAX = 2 * CALL_SIZE_MAX
+PAYLOAD_SIZES_MAX = {
+    CONTROL: FIRST_FRAME_SIZE_MAX,
+    Channel.CALLS: CALL_SIZE_MAX,
+    Channel.PIPES: PIPES_SIZE_MAX,
+}
 TOO_OLD = "it runs a version of distlog without shards: upgrade all nodes of that shard"
 NO_PEER_PORT = "it does not answer like a peer port: name the node's --peer-listen"
 CLOSED_AT_ONCE = (
@@ -67,7 +73,7 @@ class Link(asyncio.Protocol, ABC):
         self._network = network
         self._changed = changed
         self._transport: asyncio.Transport | None = None
-        self._decoder = FrameDecoder({CONTROL: FIRST_FRAME_SIZE_MAX, Channel.CALLS: CALL_SIZE_MAX})
+        self._decoder = FrameDecoder(PAYLOAD_SIZES_MAX)
         self._decoder.payload_size_limit = FIRST_FRAME_SIZE_MAX
         # The beats since the link has opened, and since its last received byte.
         self.beat_count = 0
@@ -80,6 +86,8 @@ class Link(asyncio.Protocol, ABC):
         self.closed_because = ""
         # Whether the remote end's certificate belongs to another node than it claims to be.
         self.is_impostor = False
+        # The relayed gRPC calls; None until the first one.
+        self.pipes: Multiplexer | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -110,6 +118,9 @@ class Link(asyncio.Protocol, ABC):
             is_old = f"version {LINK_VERSION}" in refusal.problem
             self.close(TOO_OLD if is_old else f"it refuses this node: {refusal.problem}")
             return
+        if frame.channel == Channel.PIPES:
+            self._pipes_frame_received(frame.payload)
+            return
         message = decode_link_message(frame.payload)
         if isinstance(message, Heartbeat):
             self._heartbeat_received(message)
@@ -117,6 +128,11 @@ class Link(asyncio.Protocol, ABC):
             raise MalformedMessage("a call before the sender's identity")
         else:
             self._message_received(self.remote.origin, message)
+
+    def _pipes_frame_received(self, payload: bytes) -> None:
+        if self.pipes is None:
+            raise MalformedMessage("a relayed call out of place")
+        self.pipes.frame_received(payload)
 
     def _heartbeat_received(self, heartbeat: Heartbeat) -> None:
         assert self._transport is not None
@@ -162,6 +178,15 @@ class Link(asyncio.Protocol, ABC):
         transport.write(encode_frame(Channel.CALLS, 0, payload))
         return True
 
+    def send_pipes_frame(self, payload: bytes) -> None:
+        """Send a frame of `pipes`, or else close: a call must not continue after a gap."""
+        assert self._transport is not None
+        # These frames need room even if other calls have used up UNSENT_SIZE_MAX.
+        if self._transport.get_write_buffer_size() > 2 * UNSENT_SIZE_MAX:
+            self._transport.abort()
+        elif not self._transport.is_closing():
+            self._transport.write(encode_frame(Channel.PIPES, 0, payload))
+
     def refuse(self, problem: str) -> None:
         """Tell the remote end why it is not welcome, and close."""
         assert self._transport is not None
@@ -180,6 +205,8 @@ class Link(asyncio.Protocol, ABC):
             else:
                 self._transport.close()
         self.end_calls()
+        if self.pipes is not None:
+            self.pipes.close()
         self._changed()
 
     @abstractmethod
@@ -249,10 +276,12 @@ class IncomingLink(Link):
         network: Network,
         changed: Callable[[], None],
         run: Callable[[Origin, Request], Awaitable[bytes]],
+        add_pipes: Callable[[Link], None],
     ) -> None:
-        """Prepare a link whose calls `run` checks and executes."""
+        """Prepare a link whose calls `run` checks and executes.  `add_pipes` sets `pipes`."""
         super().__init__(network, changed)
         self._run = run
+        self._add_pipes = add_pipes
         # The running calls.  A dict, because the order of a set differs between runs.
         self._tasks: dict[asyncio.Task[None], None] = {}
 
@@ -265,6 +294,10 @@ class IncomingLink(Link):
         task = asyncio.get_running_loop().create_task(self._answer(origin, message))
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
+
+    def _pipes_frame_received(self, payload: bytes) -> None:
+        self._add_pipes(self)
+        super()._pipes_frame_received(payload)
 
     async def _answer(self, origin: Origin, request: Request) -> None:
         try:

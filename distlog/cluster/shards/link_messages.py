@@ -9,6 +9,7 @@
 
 Both ends repeat their Heartbeat when it changes, and once a second.  Messages are msgpack arrays on
 the channel CALLS.  A decoder ignores further fields, so later versions may append some.
+The calling node also relays gRPC calls on the channel PIPES (cluster/pipes.py).
 """
 
 from __future__ import annotations
@@ -97,6 +98,8 @@ class Heartbeat(msgspec.Struct, array_like=True, frozen=True, tag=3):
 
     origin: Origin
     view: ShardView = ShardView()
+    # Whether the called end knows the channel PIPES.  Nodes before 0.7.0 do not send this field.
+    relays_calls: bool = False
 
     @property
     def is_leader(self) -> bool:

@@ -26,6 +26,7 @@ from distlog.base.listeners import Listeners
 from distlog.base.runtime import Network
 from distlog.base.shard_roles import CONTROLLER
 from distlog.base.throttle import Throttle
+from distlog.cluster.pipes import Multiplexer, PipeHub
 from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.relay import OTHER_METHODS, CallHandler, RelayedCall
 from distlog.cluster.replica.replica import Replica
@@ -106,6 +107,7 @@ class Links:
         random: Random,
         own_view: Callable[[], ShardView],
         relay_handlers: Mapping[str, CallHandler],
+        hub: PipeHub,
     ) -> None:
         """Begin without links, until `attach`.
 
@@ -114,6 +116,7 @@ class Links:
             own_view: Describes this node's shard.  It names this node as the leader only while the
                 node takes writes.
             relay_handlers: The handlers of the relay between members.
+            hub: Takes the gRPC calls that nodes of other shards relay.
         """
         self._shard = shard
         self._node_id = node_id
@@ -122,6 +125,7 @@ class Links:
         self._random = random
         self._own_view = own_view
         self._relay_handlers = relay_handlers
+        self._hub = hub
         self._loop = asyncio.get_running_loop()
         self._replica: Replica | None = None
         self._served: dict[str, ServedMethod] = {}
@@ -179,6 +183,7 @@ class Links:
         views = [remote.view for remote in self._remotes.values()]
         self._update_remotes()
         self._announce()
+        self._break_distrusted_pipes()
         if self._beat_timer is None and (self._remotes or self._incoming):
             self._beat_timer = self._loop.call_later(BEAT_INTERVAL_S, self._beat)
         self._updated.set()
@@ -216,7 +221,7 @@ class Links:
 
     def _announce(self) -> None:
         origin = self._origin()
-        heartbeat = Heartbeat(origin, self._own_view())
+        heartbeat = Heartbeat(origin, self._own_view(), relays_calls=self._hub.accept is not None)
         for incoming in self._incoming:
             incoming.announce(heartbeat)
         for outgoing in self._outgoing():
@@ -420,6 +425,41 @@ class Links:
         if not is_open and (problem := self._distrust(remote)):
             raise no_leader(problem)
 
+    # --- Relayed gRPC calls -----------------------------------------------------------------------
+
+    def shard_of(self, cluster_id: str) -> int | None:
+        """Return the number under which a group is registered."""
+        shards = (shard for shard, info in self._metadata.items() if info.cluster_id == cluster_id)
+        return next(shards, None)
+
+    def link_to(self, shard: int, node_id: str) -> Link | None:
+        """Return the open link to a node of another shard, with its `pipes`."""
+        remote = self._remotes.get(shard)
+        link = remote.link_to(node_id) if remote else None
+        if link is not None:
+            # The remote end judges a call by the last Heartbeat before it.
+            link.announce(Heartbeat(self._origin()))
+            self._add_pipes(link)
+        return link
+
+    def _add_pipes(self, link: Link) -> None:
+        """Let a link carry relayed calls, if its remote end has identified itself."""
+        if link.pipes is not None or link.remote is None:
+            return
+
+        def distrust() -> str:
+            assert link.remote is not None
+            return self._distrust(link.remote.origin)
+
+        name = f"{link.remote.origin.node_id} of shard {link.remote.origin.shard}"
+        link.pipes = Multiplexer(self._hub, name, link.send_pipes_frame, distrust)
+
+    def _break_distrusted_pipes(self) -> None:
+        """End the streams of nodes that were removed or replaced.  Their links stay open."""
+        for link in (*self._incoming, *self._outgoing()):
+            if link.pipes is not None and (problem := link.pipes.distrust()):
+                link.pipes.break_all(problem)
+
     # --- Answering --------------------------------------------------------------------------------
 
     def serve(
@@ -441,7 +481,7 @@ class Links:
 
     def accept(self, transport: asyncio.Transport) -> None:
         """Take over a connection to the peer port on which a node has asked for a link."""
-        link = IncomingLink(self._network, self.refresh, self.run)
+        link = IncomingLink(self._network, self.refresh, self.run, self._add_pipes)
         transport.set_protocol(link)
         link.connection_made(transport)
         if self._is_closed:

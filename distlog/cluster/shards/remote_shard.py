@@ -163,6 +163,13 @@ class RemoteShard:
         """Return the open links."""
         return [each.link for each in self._endpoints.values() if each.link is not None]
 
+    def link_to(self, node_id: str) -> OutgoingLink | None:
+        """Return the link to a node of the registered group."""
+        for link, remote in self._reports():
+            if remote.origin.node_id == node_id and self._is_registered(remote):
+                return link
+        return None
+
     def leader(self) -> OutgoingLink | None:
         """Return the link to the leader.  Take another group only if the registered has none."""
         leading = {

@@ -81,6 +81,8 @@ class Hello(msgspec.Struct, frozen=True, kw_only=True):
     spreads_reads: bool = False
     # The number of this node's shard.  Nodes of shard 0 do not send this field.
     shard: Unsigned | msgspec.UnsetType = msgspec.UNSET
+    # True if this node knows the channel PIPES.  Nodes before 0.7.0 do not send this field.
+    relays_calls: bool | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def shard_number(self) -> int:

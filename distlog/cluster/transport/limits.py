@@ -12,6 +12,8 @@ MIB = 1 << 20
 CONTROL = 0
 # The largest frame of a relayed call.
 CALL_SIZE_MAX = 16 * MIB
+# The largest frame with pieces of gRPC calls (cluster/pipes.py).
+PIPES_SIZE_MAX = 132 * KIB
 
 
 class Channel(IntEnum):
@@ -21,6 +23,7 @@ class Channel(IntEnum):
     GOSSIP = 2
     FILES = 3
     CALLS = 4
+    PIPES = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +48,9 @@ class PeerLimits:
     gossip: ChannelLimits = ChannelLimits(frame_size_max=64 * KIB, queue_size_max=4 * MIB)
     files: ChannelLimits = ChannelLimits(frame_size_max=4 * MIB, queue_size_max=8 * MIB)
     calls: ChannelLimits = ChannelLimits(frame_size_max=CALL_SIZE_MAX, queue_size_max=CALL_SIZE_MAX)
+    # Pipes limit their own bytes under way, and cannot repeat a frame.  So they need room even if
+    # the other channels have filled the queue.
+    pipes: ChannelLimits = ChannelLimits(frame_size_max=PIPES_SIZE_MAX, queue_size_max=64 * MIB)
     # The bytes that a connection may receive until both ends have accepted each other; afterwards,
     # the size of a control frame.
     handshake_size_max: int = 64 * KIB
@@ -71,6 +77,7 @@ class PeerLimits:
             Channel.GOSSIP: self.gossip,
             Channel.FILES: self.files,
             Channel.CALLS: self.calls,
+            Channel.PIPES: self.pipes,
         }[Channel(channel)]
 
     def payload_size_max(self) -> dict[int, int]:

@@ -382,6 +382,12 @@ class ServeConfig:
         "accept passwords and tokens over unencrypted connections, where others can read them. "
         "Kafka clients that use SCRAM do not need this flag",
     )
+    relay_calls: bool = setting(
+        SWITCH,
+        True,
+        "relay gRPC calls to the member that a client names, and serve calls that other members "
+        "relay. false: clients must reach this node directly, and reach no other through it",
+    )
     oidc_issuer: str | None = setting(
         URL,
         None,

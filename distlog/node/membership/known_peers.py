@@ -74,6 +74,8 @@ class KnownPeers:
         self.kafka_address = ""
         # The URL of this node's console; "": none.
         self.console_url = ""
+        # Whether a gRPC server answers the calls that other nodes relay to this one.
+        self.relays_calls = False
         # The Kafka addresses in the last hello of each node.
         self._kafka_addresses: dict[str, str] = {}
         # The monotonic time at which the last connection to each node was lost.
@@ -148,6 +150,7 @@ class KnownPeers:
             rack=self._settings.read_offer.rack,
             spreads_reads=self._settings.read_offer.spreads,
             shard=self._settings.shard or msgspec.UNSET,
+            relays_calls=self.relays_calls or msgspec.UNSET,
         )
 
     def _own_addresses(self) -> Addresses:

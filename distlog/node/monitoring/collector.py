@@ -214,6 +214,7 @@ class NodeCollector(Collector):
         if self._sources.spans is not None:
             _spans(samples, self._sources.spans)
         _calls(samples, self._sources.served)
+        _relayed(samples, self._sources.node)
         _quotas(samples, self._sources.served.calls.meters)
         if self._sources.kafka is not None:
             _kafka(samples, self._sources.kafka)
@@ -335,6 +336,16 @@ def _calls(samples: MetricSamples, listener: CallCounters) -> None:
     samples.put("unread_max_bytes", listener.limits.unread_size_max)
     samples.put("writes_bytes", listener.budget.size)
     samples.put("writes_max_bytes", listener.budget.size_max)
+
+
+def _relayed(samples: MetricSamples, node: Node) -> None:
+    hub = node.pipes
+    for role, count in hub.begun_counts.items():
+        samples.put("relayed_calls_total", count, role)
+        samples.put("relayed_calls_open", hub.open_counts[role], role)
+    samples.put("relayed_bytes", hub.held_size)
+    samples.put("relayed_max_bytes", hub.held_size_max)
+    samples.put("relayed_calls_cut_total", hub.no_room_count)
 
 
 def _kafka(samples: MetricSamples, listener: KafkaCounters) -> None:

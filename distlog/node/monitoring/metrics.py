@@ -190,6 +190,16 @@ CHAPTERS = (
             ),
             _gauge("calls_running", "Open calls, including streams."),
             _gauge("calls_max", "The limit of calls_running."),
+            _counter(
+                "relayed_calls",
+                "Calls that this node has relayed to another member (entry), or has received from "
+                "one (target).",
+                "role",
+            ),
+            _gauge("relayed_calls_open", "Relayed calls that have not ended.", "role"),
+            _gauge("relayed_bytes", "Bytes of relayed messages that wait to be sent or read."),
+            _gauge("relayed_max_bytes", "The limit of relayed_bytes."),
+            _counter("relayed_calls_cut", "Relayed calls that this node has ended at that limit."),
             _gauge("tails_open", "Streams that follow a topic."),
             _gauge("tails_max", "The limit of tails_open."),
             _gauge(

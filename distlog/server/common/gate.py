@@ -93,6 +93,12 @@ class Connection(Protocol):
         """Return the client's address."""
 
 
+def entry_field(connection: Connection) -> dict[str, str]:
+    """Return the audit log's field for the node that has relayed a call; none for a direct call."""
+    entry = getattr(connection, "entry", "")
+    return {"entry": entry} if entry else {}
+
+
 class Audit(Protocol):
     """Records calls that are denied or administrative."""
 
@@ -202,16 +208,17 @@ class Gate:
         subject = subject_of(shown) if user is None else user.name
         access = Access(self, method, operation, subject, connection.peer(), is_stream=is_stream)
         access.user = user
+        access.entry_field = entry_field(connection)
         access.groups = groups_of(user)
         if operation is Operation.CHANGE_MEMBERS:
             access.certificate = certificate_of(shown)
         access.is_nameless = not access.subject and certificate_of(shown) != b""
         return access
 
-    async def check_token(self, token: str, peer: str, method: str) -> TokenUser:
+    async def check_token(self, token: str, peer: str, method: str, **more: str) -> TokenUser:
         """Return the holder of a token.
 
-        Raises the errors of `Tokens.check`, and audits a refusal.
+        Raises the errors of `Tokens.check`, and audits a refusal, with the fields in `more`.
         """
         assert self.logins is not None, "an issuer belongs to the logins"
         assert self.tokens is not None, "the node has an issuer"
@@ -221,7 +228,7 @@ class Gate:
             user = await self.tokens.check(token)
         except (NotAuthenticated, TokenKeyMissing) as error:
             self.logins.counts[UNANSWERED if isinstance(error, TokenKeyMissing) else REFUSED] += 1
-            request_id = self.login_refused(ANONYMOUS, peer, method, problem=error.problem)
+            request_id = self.login_refused(ANONYMOUS, peer, method, problem=error.problem, **more)
             if len(error.problem) > PROBLEM_LENGTH_MAX:
                 error.problem = error.problem[:PROBLEM_LENGTH_MAX] + "..."
             error.problem += f" (request {request_id} in the audit log)"
@@ -338,6 +345,7 @@ class Access:
         "_gate",
         "_topics",
         "certificate",
+        "entry_field",
         "groups",
         "is_nameless",
         "is_stream",
@@ -371,6 +379,7 @@ class Access:
         self.method = method
         self.subject = subject
         self.peer = peer
+        self.entry_field: dict[str, str] = {}
         # The caller's certificate in PEM; b"" if this call does not need it.
         self.certificate = b""
         # The certificate has no name that could be a subject.
@@ -392,6 +401,7 @@ class Access:
         other = Access(self._gate, self.method, operation, self.subject, self.peer, is_stream=False)
         other.is_nameless = self.is_nameless
         other.unconfirmed = self.unconfirmed
+        other.entry_field = self.entry_field
         other.groups = self.groups
         return other
 
@@ -606,5 +616,6 @@ class Access:
             topic=topic,
             outcome=outcome,
             request_id=self.request_id,
+            **self.entry_field,
             **more,
         )

@@ -2,6 +2,7 @@
 
     listen              binds the address, builds gRPC's servers, and stops them
     connections         warns when a server refuses new connections
+    relaying/           runs a call at another node, if its header asks for that
     services            all services, without an address; an embedded node calls them directly
       calls             runs every call: finds its handler, turns errors into statuses, logs
                         internal errors, and ends streams when the node stops
@@ -49,6 +50,6 @@ Invariants
 - A call without a row in `rpc_operations` is not served.  Of a request, the gate reads only the
   names of the topics and of the group.
 
-Deliberately absent: interceptors and registered methods (each takes time in every call), forwarding
-of writes to the leader, and gRPC retries.
+Deliberately absent: interceptors and registered methods (each takes time in every call), relaying
+of calls that do not ask for it, and gRPC retries.
 """

@@ -293,16 +293,17 @@ class Calls:
                 stats.add(code, self._now() - began_at)
                 if span is not None:
                     end_call(span, code)
-                self._count_end()
+                self.count_end()
                 if access is not None:
                     access.ended(outcome)
                     if name == LEAVE and outcome in NO_RESULT:
                         self._may_have_left = True
-            return await self._refuse(context, refusal)
+            return await self.refuse(context, refusal)
 
         return guarded
 
-    def _count_end(self) -> None:
+    def count_end(self) -> None:
+        """Take a call out of `running_count`."""
         self.running_count -= 1
         if self.stopping and not self.running_count:
             self._drained.set()
@@ -406,7 +407,8 @@ class Calls:
         access.check_response()
         return response
 
-    async def _refuse(self, context: Any, error: DistlogError) -> None:
+    async def refuse(self, context: Any, error: DistlogError) -> None:
+        """End a call with an error.  Raises AbortError."""
         self.refused[error.reason] += 1
         status = status_of(error)
         await context.abort(status.code, status.text, status.trailers)

@@ -26,6 +26,8 @@ from distlog.server.grpc.calls import CallStats
 from distlog.server.grpc.connections import ConnectionWatch
 from distlog.server.grpc.node_facts import NO_FACTS, NodeFacts
 from distlog.server.grpc.produce import LargeRecordsWait
+from distlog.server.grpc.relaying.entry import RelayEntry
+from distlog.server.grpc.relaying.target import Relaying, RelayTarget
 from distlog.server.grpc.services import Services
 
 # How long running calls may take to finish when the node stops.  The whole node stops within 5 s.
@@ -56,6 +58,7 @@ class Listener:
         facts: NodeFacts = NO_FACTS,
         tracer: Tracer = NO_TRACER,
         worker: Worker | None = None,
+        relaying: Relaying | None = None,
     ) -> None:
         """Prepare to listen.  Call this while the event loop runs.
 
@@ -69,6 +72,7 @@ class Listener:
             facts: Supplies the facts about the node for the Status and membership calls.
             tracer: Records calls.
             worker: Unpacks large Kafka batches; without it, the event loop does.
+            relaying: Connects the server to those of other nodes; without it, routes are ignored.
         """
         self._host = host
         self._port = port
@@ -88,12 +92,17 @@ class Listener:
         self.budget = self.services.budget
         self.calls = self.services.calls
         log_handlers, *others = self.services.handlers
+        handlers = [LargeRecordsWait(log_handlers, self.budget, self.limits), *others]
+        self._target: RelayTarget | None = None
+        if relaying is not None:
+            self._target = RelayTarget(relaying, self.services, handlers)
+            handlers = [RelayEntry(relaying, self.services, self._target), *handlers]
         with all_wake_ups_read():
             # Several servers share the address.  In a busy process, a single server accepts so few
             # calls that new clients would wait for seconds.
             self._servers = [
                 grpc.aio.server(
-                    handlers=(LargeRecordsWait(log_handlers, self.budget, self.limits), *others),
+                    handlers=handlers,
                     options=server_options(self.limits),
                     maximum_concurrent_rpcs=self.limits.call_count_max // self.limits.server_count,
                 )
@@ -162,7 +171,8 @@ class Listener:
         self._connections.stop()
         await self.services.stop(timeout_s)
         left_s = max(0.0, end - loop.time())
-        await asyncio.gather(*(server.stop(left_s) for server in self._servers))
+        servers = self._servers if self._target is None else [*self._servers, self._target]
+        await asyncio.gather(*(server.stop(left_s) for server in servers))
 
     @property
     def tail_count(self) -> int:

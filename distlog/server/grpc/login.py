@@ -11,7 +11,7 @@ from distlog.security.logins import ACCEPTED, REFUSED, TOO_OPEN
 from distlog.security.operations import Operation
 from distlog.security.subject import is_encrypted
 from distlog.security.users import StoredUser, TokenUser, User
-from distlog.server.common.gate import Access, Gate
+from distlog.server.common.gate import Access, Gate, entry_field
 
 
 async def admit(
@@ -43,7 +43,7 @@ async def user_of(gate: Gate, method: str, context: Any) -> User | None:
 async def log_in_by_token(gate: Gate, token: str, method: str, context: Any) -> TokenUser:
     """Return the holder of a token.  Raises the errors of `Gate.check_token`."""
     _check_ready(gate, context)
-    return await gate.check_token(token, context.peer(), method)
+    return await gate.check_token(token, context.peer(), method, **entry_field(context))
 
 
 def _check_ready(gate: Gate, context: Any) -> None:
@@ -66,7 +66,7 @@ async def log_in(gate: Gate, login: tuple[str, str], method: str, context: Any) 
         user = await logins.check(name, password)
     except NotAuthenticated as error:
         logins.counts[REFUSED] += 1
-        request_id = gate.login_refused(name, context.peer(), method)
+        request_id = gate.login_refused(name, context.peer(), method, **entry_field(context))
         await asyncio.sleep(logins.refusal_delay_s)
         problem = f"{error.problem} (request {request_id} in the audit log)"
         raise NotAuthenticated(problem) from None

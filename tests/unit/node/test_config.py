@@ -68,6 +68,7 @@ SAMPLES: dict[str, tuple[str, object]] = {
     "client_certificates": ("none", "none"),
     "allow_anonymous": ("true", True),
     "insecure_passwords": ("true", True),
+    "relay_calls": ("false", False),
     "oidc_issuer": ("https://b.example", "https://b.example"),
     "oidc_audience": ("logs", "logs"),
     "oidc_audience_claim": ("client_id", "client_id"),

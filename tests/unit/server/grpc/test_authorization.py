@@ -27,6 +27,8 @@ from tests.support.one_node import OneNode, on_node
 from tests.support.running import run_by
 from tests.support.secured_server import RecordedAudit, Secured, secured
 
+pytestmark = pytest.mark.usefixtures("both_ways")
+
 ROOT = Permission("root", "*", "*")
 WRITES = Permission("alice", "orders-*", "produce")
 READS = Permission("alice", "orders-*", "consume")

@@ -26,6 +26,8 @@ from tests.unit.server.grpc.matrix import (
     outcome,
 )
 
+pytestmark = pytest.mark.usefixtures("both_ways")
+
 ACTIONS = {
     "produce": "Produce ProduceStream ProduceBatch Transact OpenProducer RegisterSchema",
     "consume": (
@@ -128,6 +130,7 @@ async def test_list_shows_only_describable_groups() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("both_ways", ["direct"], indirect=True)
 async def test_no_policy_allows_everything() -> None:
     async with asyncio.timeout(60), secured() as server:
         for row in ROWS:

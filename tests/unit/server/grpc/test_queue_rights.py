@@ -1,5 +1,7 @@
 """Calls about queues also check the topics that their requests do not name."""
 
+import pytest
+
 from distlog.api.log.v1 import log_pb2
 from distlog.errors import JobLockUnknown, NotAuthorized
 from distlog.security.policy import Permission
@@ -7,6 +9,8 @@ from distlog.state.configs import TAKES_DEAD_LETTERS
 from distlog.state.queues.settings import DEAD_LETTER_TOPIC
 from tests.support.secured_server import secured
 from tests.unit.server.grpc.matrix import outcome
+
+pytestmark = pytest.mark.usefixtures("both_ways")
 
 RULES = (Permission("root", "*", "*"), Permission("keeper", "group:q", "*"))
 

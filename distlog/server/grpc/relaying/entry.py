@@ -1,0 +1,203 @@
+"""The entry of relayed calls: passes the messages between a client and the node that it names."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
+from functools import partial
+from typing import Any
+
+import grpc
+import grpc.aio
+import msgspec
+
+from distlog.api.route import ROUTE
+from distlog.cluster.pipes import PIECE_SIZE_MAX, Kind, Multiplexer, Pipe, PipeBroken
+from distlog.errors import DistlogError, InvalidRequest, NotRelayed, ShuttingDown
+from distlog.server.grpc.relaying.messages import (
+    CODES,
+    TIMEOUT_MAX_S,
+    Ending,
+    Opening,
+    decode,
+    pack,
+    unpack,
+)
+from distlog.server.grpc.relaying.target import Relaying, RelayTarget
+from distlog.server.grpc.rpc_operations import TAKE_JOBS
+from distlog.server.grpc.services import Services
+
+# Health and reflection describe the node that the client has reached, so they ignore the header.
+RELAYED_PATHS = "/log.v1."
+
+Write = Callable[[bytes], Awaitable[None]]
+# run(request, context, write).  The request is None if the client sends a stream.
+Run = Callable[[bytes | None, Any, Write], Awaitable[None]]
+
+
+class RelayEntry(grpc.GenericRpcHandler):  # type: ignore[misc]
+    """The first handler that gRPC asks.  It takes the calls that name another node."""
+
+    def __init__(self, relaying: Relaying, services: Services, target: RelayTarget) -> None:
+        self._relaying = relaying
+        self._calls = services.calls
+        self._streams = services.streams
+        self._target = target
+
+    def service(self, handler_call_details: Any) -> grpc.RpcMethodHandler | None:
+        # gRPC's own limit does not see the calls that other nodes have relayed to this one.
+        if self._target.tasks and (overload := self._target.overload()):
+            return self._handler(handler_call_details, partial(self._refuse, overload))
+        for name, route in handler_call_details.invocation_metadata:
+            if name == ROUTE and handler_call_details.method.startswith(RELAYED_PATHS):
+                return self._routed(handler_call_details, route)
+        return None
+
+    def _routed(self, details: Any, route: str) -> grpc.RpcMethodHandler | None:
+        try:
+            connection = self._relaying.find(route)
+        except (NotRelayed, InvalidRequest) as error:
+            return self._handler(details, partial(self._refuse, error))
+        if connection is None:
+            return None
+        return self._handler(details, partial(self._relay, connection, details.method))
+
+    def _handler(self, details: Any, run: Run) -> grpc.RpcMethodHandler:
+        """Return a handler of the same kind as this node's own, since streams are slower."""
+        own = self._target.handler_of(details)
+        if own is None or own.request_streaming:
+            return grpc.stream_stream_rpc_method_handler(partial(_stream_stream, run))
+        # The jobs of a response count as unread until the client takes them, which only a stream
+        # can tell the target.
+        if own.response_streaming or _method_of(details.method) == TAKE_JOBS:
+            return grpc.unary_stream_rpc_method_handler(partial(_unary_stream, run))
+        return grpc.unary_unary_rpc_method_handler(partial(_unary_unary, run))
+
+    async def _refuse(
+        self, error: DistlogError, _request: bytes | None, context: Any, _write: Write
+    ) -> None:
+        await self._calls.refuse(context, error)
+
+    async def _relay(
+        self, connection: Multiplexer, path: str, request: bytes | None, context: Any, write: Write
+    ) -> None:
+        try:
+            opening = self._opening(connection, path, context)
+        except NotRelayed as error:
+            await self._calls.refuse(context, error)
+            return
+        # A stop ends streams at once, and waits for the other calls.
+        is_unary = _method_of(path) in self._calls.unary
+        pipe = connection.open()
+        self._calls.running_count += 1
+        try:
+            async with nullcontext() if is_unary else self._streams.open():
+                pipe.send(Kind.OPEN, opening)
+                ending = await _exchange(pipe, request, context, write)
+        except PipeBroken as error:
+            ending = _outcome_unknown(str(error))
+        except ShuttingDown:
+            # That error would tell the client that nothing was written.
+            ending = _outcome_unknown("this node stops")
+        except grpc.aio.BaseError:
+            # The client has left.  gRPC would log a traceback.
+            raise asyncio.CancelledError from None
+        finally:
+            pipe.close()
+            self._calls.count_end()
+        if ending.code:
+            await context.abort(CODES[ending.code], ending.text, unpack(ending.trailers))
+
+    def _opening(self, connection: Multiplexer, path: str, context: Any) -> bytes:
+        """Return the first message of a call.  Raises NotRelayed."""
+        terms = self._relaying.terms()
+        terms.check_on()
+        if self._calls.stopping:
+            raise NotRelayed(f"{terms.node_id} stops")
+        if connection.is_closed:
+            raise NotRelayed(f"{terms.node_id} has no connection to {connection.name}")
+        if problem := connection.distrust():
+            raise NotRelayed(problem)
+        metadata = pack(each for each in context.invocation_metadata() if each[0] != ROUTE)
+        left_s = context.time_remaining()
+        opening = Opening(
+            path=path,
+            metadata=metadata,
+            auth_context=terms.vouch(context.auth_context(), metadata),
+            address=context.peer(),
+            timeout_s=None if left_s is None else min(left_s, TIMEOUT_MAX_S),
+            authorities=terms.authorities,
+            access_settings=terms.access_settings,
+        )
+        data = msgspec.msgpack.encode(opening)
+        if len(data) > PIECE_SIZE_MAX:
+            raise NotRelayed(f"its metadata and certificate exceed {PIECE_SIZE_MAX} bytes")
+        return data
+
+
+async def _stream_stream(run: Run, _requests: object, context: Any) -> None:
+    await run(None, context, context.write)
+
+
+async def _unary_stream(run: Run, request: bytes, context: Any) -> None:
+    await run(request, context, context.write)
+
+
+async def _unary_unary(run: Run, request: bytes, context: Any) -> bytes:
+    response = None
+
+    async def keep(data: bytes) -> None:
+        nonlocal response
+        response = data
+
+    await run(request, context, keep)
+    assert response is not None, "a call that succeeds has a response"
+    return response
+
+
+async def _exchange(pipe: Pipe, request: bytes | None, context: Any, write: Write) -> Ending:
+    """Pass on all messages of a call, and return its status.  Raises PipeBroken."""
+    if request is not None:
+        pipe.send(Kind.MESSAGE, request)
+        pipe.send(Kind.END)
+        return await _pass_responses(pipe, context, write)
+    reading = asyncio.create_task(_pass_requests(pipe, context))
+    try:
+        return await _pass_responses(pipe, context, write)
+    finally:
+        reading.cancel()
+
+
+async def _pass_requests(pipe: Pipe, context: Any) -> None:
+    try:
+        await pipe.drain()
+        while (data := await context.read()) is not grpc.aio.EOF:
+            pipe.send(Kind.MESSAGE, data)
+            # Otherwise each stream keeps its last request until the next one comes.
+            del data
+            await pipe.drain()
+        pipe.send(Kind.END)
+    except (PipeBroken, grpc.aio.BaseError):
+        pipe.close()
+
+
+async def _pass_responses(pipe: Pipe, context: Any, write: Write) -> Ending:
+    while True:
+        kind, data = await pipe.receive()
+        if kind is Kind.END:
+            return decode(data, Ending)
+        if kind is Kind.HEADERS:
+            await context.send_initial_metadata(())
+        else:
+            await write(data)
+        del data
+
+
+def _outcome_unknown(problem: str) -> Ending:
+    return Ending(grpc.StatusCode.UNAVAILABLE.value[0], f"the relayed call broke off: {problem}")
+
+
+def _method_of(path: str) -> str:
+    """Return /log.v1.Log/Produce as log.v1.Log.Produce."""
+    return path[1:].replace("/", ".")

@@ -1,0 +1,235 @@
+"""The target of relayed calls: runs the ordinary handlers for the clients of other nodes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, NamedTuple, NoReturn
+
+import grpc
+import grpc.aio
+import msgspec
+
+from distlog.cluster.pipes import Kind, Multiplexer, Pipe, PipeBroken, PipeHub
+from distlog.errors import InvalidRequest, NotRelayed, Overloaded
+from distlog.server.grpc.relaying.messages import Ending, Metadata, Opening, decode, pack, unpack
+from distlog.server.grpc.relaying.rights import AuthContext, RelayTerms
+from distlog.server.grpc.services import Services
+
+# One frame can open hundreds of calls.  Only so many start in one step of the event loop, so that
+# Raft's heartbeats stay on time.
+STARTS_PER_STEP = 16
+
+
+@dataclass(frozen=True, slots=True)
+class Relaying:
+    """The parts of a node that its gRPC server needs to relay calls."""
+
+    hub: PipeHub
+    # Returns the connection for a route, or None if the route names this node.
+    # Raises NotRelayed and InvalidRequest.
+    find: Callable[[str], Multiplexer | None]
+    # The terms change when the node reloads a file.
+    terms: Callable[[], RelayTerms]
+
+
+class CallDetails(NamedTuple):
+    """The argument with which gRPC asks for the handler of a call."""
+
+    method: str
+    invocation_metadata: Metadata
+
+
+class RelayTarget:
+    """Serves the calls that other nodes relay to this one."""
+
+    def __init__(
+        self, relaying: Relaying, services: Services, handlers: Sequence[grpc.GenericRpcHandler]
+    ) -> None:
+        """Take calls from now on.  `handlers` are those of direct calls."""
+        self._terms = relaying.terms
+        self._calls = services.calls
+        self._limits = services.limits
+        self._handlers = handlers
+        self._starts = asyncio.Semaphore(STARTS_PER_STEP)
+        self.tasks: dict[asyncio.Task[None], Pipe] = {}
+        relaying.hub.accept = self._accept
+
+    def handler_of(self, details: CallDetails) -> Any:
+        """Return the handler that a direct call would get; None for an unknown method."""
+        return next(filter(None, (each.service(details) for each in self._handlers)), None)
+
+    def overload(self) -> Overloaded | None:
+        """Return the error for a new call if the node is at its limit of calls."""
+        # A relayed call that waits for its request is not running yet.
+        if max(self._calls.running_count, len(self.tasks)) < self._limits.call_count_max:
+            return None
+        return Overloaded(queue="calls open on this node", limit=self._limits.call_count_max)
+
+    async def stop(self, timeout_s: float) -> None:
+        """Let the calls send their last messages, and cut them after `timeout_s`."""
+        if self.tasks:
+            await asyncio.wait(self.tasks, timeout=timeout_s)
+        for pipe in self.tasks.values():
+            pipe.close()
+
+    def _accept(self, pipe: Pipe) -> None:
+        task = asyncio.get_running_loop().create_task(self._serve(pipe, self.overload()))
+        self.tasks[task] = pipe
+        pipe.on_close = task.cancel
+        task.add_done_callback(lambda done: self.tasks.pop(done).close())
+
+    async def _serve(self, pipe: Pipe, overload: Overloaded | None) -> None:
+        await self._starts.acquire()
+        asyncio.get_running_loop().call_soon(self._starts.release)
+        with suppress(PipeBroken):
+            _, data = await pipe.receive()
+            opening = decode(data, Opening)
+            context = RelayedContext(pipe, opening, self._limits.message_size_max)
+            try:
+                async with context.deadline:
+                    await self._admit(pipe.connection, opening, context, overload)
+                    await self._run(opening.path, context)
+                context.end(grpc.StatusCode.OK)
+            except TimeoutError:
+                context.end(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")
+            except grpc.aio.BaseError:
+                # The call has its status already, or its pipe is closed.
+                pass
+            await pipe.drain(needs_credit=False)
+
+    async def _admit(
+        self,
+        connection: Multiplexer,
+        opening: Opening,
+        context: RelayedContext,
+        overload: Overloaded | None,
+    ) -> None:
+        """Give the context the caller's identity, or abort the call."""
+        try:
+            if problem := connection.distrust():
+                raise NotRelayed(problem)
+            context.shown = self._terms().admit(opening, connection.name)
+        except NotRelayed as error:
+            await self._calls.refuse(context, error)
+        if overload is not None:
+            await self._calls.refuse(context, overload)
+
+    async def _run(self, path: str, context: RelayedContext) -> None:
+        """Call a handler as gRPC does."""
+        found = self.handler_of(CallDetails(path, context.invocation_metadata()))
+        if found is None:
+            await context.abort(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
+        context.serialize = found.response_serializer or bytes
+        if found.request_streaming:
+            await found.stream_stream(None, context)
+            return
+        request = await context.next_request()
+        if request is grpc.aio.EOF:
+            await self._calls.refuse(context, InvalidRequest("request", "is missing"))
+        if found.response_streaming:
+            await found.unary_stream(request, context)
+        else:
+            await context.write_last(await found.unary_unary(request, context))
+
+
+class RelayedContext:
+    """Implements the part of `grpc.aio.ServicerContext` that the services use.
+
+    As with gRPC, each `read` and `write` takes a step of the event loop, so that a busy stream
+    cannot hold up the node.
+    """
+
+    def __init__(self, pipe: Pipe, opening: Opening, message_size_max: int) -> None:
+        self._pipe = pipe
+        self._address = opening.address
+        self._metadata = unpack(opening.metadata)
+        self._message_size_max = message_size_max
+        self._task = asyncio.current_task()
+        self._has_all_requests = False
+        self._has_status = False
+        self.deadline = asyncio.timeout(opening.timeout_s)
+        # For the audit log.
+        self.entry = pipe.connection.name
+        self.shown: AuthContext = {}
+        self.serialize: Callable[[Any], bytes] = bytes
+
+    def peer(self) -> str:
+        return self._address
+
+    def invocation_metadata(self) -> Metadata:
+        return self._metadata
+
+    def auth_context(self) -> AuthContext:
+        return self.shown
+
+    def time_remaining(self) -> float | None:
+        ends_at = self.deadline.when()
+        return None if ends_at is None else max(0.0, ends_at - asyncio.get_running_loop().time())
+
+    def add_done_callback(self, callback: Callable[[Any], object]) -> None:
+        assert self._task is not None
+        self._task.add_done_callback(callback)
+
+    async def read(self) -> Any:
+        if self._pipe.has_unread:
+            await asyncio.sleep(0)
+        return await self.next_request()
+
+    async def next_request(self) -> Any:
+        """Return the next request, or EOF."""
+        if self._has_all_requests:
+            return grpc.aio.EOF
+        try:
+            kind, data = await self._pipe.receive()
+        except PipeBroken as error:
+            raise grpc.aio.InternalError(str(error)) from None
+        # The handlers have their own budget for requests.
+        self._pipe.release()
+        if len(data) > self._message_size_max:
+            # Clients recognize gRPC's words.
+            text = f"Received message larger than max ({len(data)} vs. {self._message_size_max})"
+            self.end(grpc.StatusCode.RESOURCE_EXHAUSTED, text)
+            await self._drain(needs_credit=False)
+            self._pipe.close()
+            raise grpc.aio.InternalError(text)
+        self._has_all_requests = kind is Kind.END
+        return grpc.aio.EOF if self._has_all_requests else data
+
+    async def send_initial_metadata(self, metadata: Metadata) -> None:
+        assert not metadata, "HEADERS only tells the client that its stream has begun"
+        self._send(Kind.HEADERS, b"")
+
+    async def write(self, response: Any) -> None:
+        self._send(Kind.MESSAGE, self.serialize(response))
+        await self._drain()
+
+    async def write_last(self, response: Any) -> None:
+        """Write the only response.  A small one leaves in one frame with the status."""
+        self._send(Kind.MESSAGE, self.serialize(response))
+        if len(self._pipe.unsent) > 1:
+            await self._drain()
+
+    async def abort(
+        self, code: grpc.StatusCode, details: str = "", trailing_metadata: Metadata = ()
+    ) -> NoReturn:
+        self.end(code, details, trailing_metadata)
+        raise grpc.aio.AbortError
+
+    def end(self, code: grpc.StatusCode, text: str = "", trailers: Metadata = ()) -> None:
+        """Send the status, unless the call has one already."""
+        self._send(Kind.END, msgspec.msgpack.encode(Ending(code.value[0], text, pack(trailers))))
+        self._has_status = True
+
+    def _send(self, kind: Kind, data: bytes) -> None:
+        if not self._has_status:
+            self._pipe.send(kind, data)
+
+    async def _drain(self, *, needs_credit: bool = True) -> None:
+        try:
+            await self._pipe.drain(needs_credit=needs_credit)
+        except PipeBroken as error:
+            # The handlers know this error from gRPC, for a client that has left.
+            raise grpc.aio.InternalError(str(error)) from None
