@@ -54,6 +54,8 @@ REST_SIZE_MIN = 1 << 10
 # A node that is stale or cut off keeps a connection this long, so that its client learns the other
 # nodes.
 STALE_LIFETIME_S = 1.0
+# Within this time, a member of a group notices by its heartbeat that its coordinator is gone.
+MEMBER_NOTICE_S = 4.0
 # How long a client that is still sending has to read its last responses.
 LINGER_S = 2.0
 # A client whose token has expired may log in again until this long after its last request.
@@ -154,6 +156,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         # No more requests begin.
         self._is_closed = False
         self._opened_at_s = self._loop.time()
+        # The last check at which the node was not cut off.
+        self._led_at_s = self._opened_at_s
         # When the last request began, or the last task or pause ended.  Idle time counts from here.
         self._active_at_s = self._opened_at_s
         # Since when the next request has been arriving; None: no request is arriving.
@@ -771,9 +775,20 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._context.refused(self._caller, "unread", "the client does not read its responses")
             transport.abort()
 
+    def _sends_away(self, now_s: float) -> bool:
+        """Tell whether the node is cut off, and its client can safely try the other nodes."""
+        caller = self._caller
+        if caller is None or not caller.needs_live_broker:
+            return self._context.log.is_cut_off
+        # The other nodes may be dead, and trying them would end a member of a group.
+        cut_off_s = now_s - self._led_at_s
+        return cut_off_s >= MEMBER_NOTICE_S and not caller.awaits_coordinator
+
     def _end_if_idle_or_stale(self, now_s: float) -> None:
         caller = self._caller
-        is_outdated = self._context.log.is_cut_off or (caller is not None and caller.is_node_stale)
+        if not self._context.log.is_cut_off:
+            self._led_at_s = now_s
+        is_outdated = self._sends_away(now_s) or (caller is not None and caller.is_node_stale)
         if self.is_idle and now_s - self._active_at_s >= self._limits.idle_timeout_s:
             # Clients expect idle connections to close, and connect again later.
             self.end()

@@ -13,11 +13,14 @@ import pytest
 
 from distlog.cluster.peers import LOST_LISTED_S
 from distlog.cluster.raft.pysyncobj_adapter import RaftSettings
+from distlog.server.kafka.connection import MEMBER_NOTICE_S
+from distlog.server.kafka.messages.api_versions import API_VERSIONS
 from distlog.server.kafka.messages.find_coordinator import FIND_COORDINATOR
+from distlog.server.kafka.wire.error_codes import Code
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.kafka.broker_lists import announce_kafka_addresses, listing, port_of
 from tests.support import simulated_machine
-from tests.support.kafka_protocol import request
+from tests.support.kafka_protocol import read_response, request
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
 from tests.support.stories import cut_off, followers, led, simulated
@@ -93,6 +96,38 @@ async def test_cut_off_node_does_not_deny_the_coordinator(cluster):
     cut_off(cluster, lost)
     await asyncio.sleep(NOTICED_S)
     assert not await (await port.connect()).call(asking)
+
+
+async def connect_as(port, name, version):
+    connection = await port.connect()
+    software = {"client_software_name": name, "client_software_version": version}
+    assert await connection.call(request(API_VERSIONS.key, 3, software))
+    return connection
+
+
+@run_by(simulated)
+async def test_only_members_of_kafka_python_stay_without_a_majority(cluster):
+    await led(cluster)
+    await asyncio.sleep(1)
+    last = cluster.leader()
+    port = await port_of(last)
+    member = await connect_as(port, "kafka-python", "3.0.12")
+    producer = await connect_as(port, "kafka-python", "3.0.12")
+    librdkafka = await connect_as(port, "confluent-kafka-python", "2.16.2-rdkafka-2.16.2")
+    asking = request(FIND_COORDINATOR.key, 1, {"key": "g"})
+    for machine in followers(cluster):
+        machine.kill()
+    await asyncio.sleep(NOTICED_S)
+    assert librdkafka.is_closed
+
+    answer = read_response(FIND_COORDINATOR.key, 1, await member.call(asking))
+    assert answer.error_code == Code.COORDINATOR_NOT_AVAILABLE
+    await asyncio.sleep(MEMBER_NOTICE_S)
+    assert producer.is_closed
+    await asyncio.sleep(FORGOTTEN_S)
+    assert await member.call(asking)
+    for software in ("librdkafka", "2.16.2"), ("kafka-python", "2.2.15"):
+        assert not await (await connect_as(port, *software)).call(asking)
 
 
 @run_by(simulated)

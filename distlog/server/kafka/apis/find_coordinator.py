@@ -33,7 +33,9 @@ async def find_coordinator(
     context: KafkaContext, request: Request, body: FindCoordinatorRequest
 ) -> FindCoordinatorResponse | Parts:
     code, problem, broker = _coordinator(context, request, body.key_type)
-    if code == Code.COORDINATOR_NOT_AVAILABLE and context.log.is_cut_off:
+    is_missing = code == Code.COORDINATOR_NOT_AVAILABLE
+    request.caller.awaits_coordinator = is_missing and body.key_type == GROUP
+    if is_missing and context.log.is_cut_off and not request.caller.needs_live_broker:
         # After that code, librdkafka would drop the coordinator that another node has named.
         return hang_up(context, request, CUT_OFF)
     found: dict[str, Any] = {

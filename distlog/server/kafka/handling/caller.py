@@ -62,6 +62,8 @@ class Caller:
         self.is_ending = False
         # The client's library and its version, from ApiVersions; "": the client has not named them.
         self.software = ""
+        # Whether the last FindCoordinator for a group was answered without a coordinator.
+        self.awaits_coordinator = False
         # The last transaction to which the client has added a partition or a group on this
         # connection: its producer and its number.
         self.transaction: tuple[TransactionalProducer, int] | None = None
@@ -103,6 +105,16 @@ class Caller:
     def is_librdkafka(self) -> bool:
         """Tell whether the client is librdkafka, or one of Confluent's wrappers of it."""
         return "rdkafka" in self.software or self.software.startswith("confluent-kafka")
+
+    @property
+    def needs_live_broker(self) -> bool:
+        """Tell whether the client is kafka-python 3 or later.
+
+        Its consumer raises if two connections in a row fail while it looks for its coordinator.
+        It tries no other broker as long as it has an idle connection.
+        """
+        name, _, version = self.software.partition(" ")
+        return name == "kafka-python" and not version.startswith("2.")
 
     @property
     def may_be_kafkajs(self) -> bool:
