@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import copy
+import logging
 from collections.abc import Awaitable, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
@@ -119,6 +120,7 @@ from distlog.client.values import (
 from distlog.errors import (
     InvalidRequest,
     MemberNotFound,
+    NotAuthorized,
     OutcomeUnknown,
     PartitionNotFound,
     ShardUnavailable,
@@ -126,6 +128,8 @@ from distlog.errors import (
     TopicNotFound,
     UserNotFound,
 )
+
+logger = logging.getLogger("distlog.client.admin")
 
 # The setting of a topic that places its new partitions.
 PLACEMENT = "distlog.shards"
@@ -460,7 +464,8 @@ class AdminMethods:
         Args:
             topic: The name of the topic.
             start_offset: The first offset to keep.
-            partition: The partition to trim; by default 0.
+            partition: The partition to trim; by default 0.  The client logs a warning if it
+                assumes 0 for a plain number, and the topic has several partitions.
 
         Returns:
             The first offset that is left.
@@ -475,6 +480,8 @@ class AdminMethods:
         if partition is None:
             if partition_of(start_offset):
                 await self._refuse_guess(topic_name(topic), start_offset, "partition={}")
+            elif not isinstance(start_offset, Offset):
+                await self._warn_of_guess(topic, whole_number("start_offset", start_offset))
             partition = 0
         request = log_pb2.TrimTopicRequest(
             topic=topic_name(topic),
@@ -1555,6 +1562,22 @@ class AdminMethods:
             f"partitions: add {remedy.format(partition)}"
         )
         raise InvalidRequest("partition", problem)
+
+    async def _warn_of_guess(self, topic: str, start_offset: int) -> None:
+        """Warn that a trim assumes partition 0, unless there is only one."""
+        try:
+            count = len((await self._placement(topic)).shards)
+        except (NotAuthorized, TopicNotFound):
+            # The trim itself reports what it lacks.
+            return
+        if count > 1:
+            logger.warning(
+                "trim_topic assumes partition 0, but the offset may belong to another one: add the "
+                "argument `partition` topic=%s partitions=%d start_offset=%d",
+                topic or DEFAULT_TOPIC,
+                count,
+                start_offset,
+            )
 
     async def _require_partition(self, topic: str, partition: int) -> None:
         """Raise PartitionNotFound if there is no such partition.

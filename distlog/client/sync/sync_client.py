@@ -967,7 +967,8 @@ class SyncClient(SyncBase):
         Args:
             topic: The name of the topic.
             start_offset: The first offset to keep.
-            partition: The partition to trim; by default 0.
+            partition: The partition to trim; by default 0.  The client logs a warning if it
+                assumes 0 for a plain number, and the topic has several partitions.
 
         Returns:
             The first offset that is left.

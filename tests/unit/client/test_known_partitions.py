@@ -54,6 +54,18 @@ def test_plain_numbers_and_named_partitions_keep_their_meaning(log: SyncClient) 
     assert log.trim_topic("t", start_offset=int(offset)) == 1
 
 
+def test_trim_warns_only_if_it_assumes_the_partition(log: SyncClient, caplog) -> None:
+    first, _, last = middle_offsets(log)
+    log.trim_topic("t", start_offset=first)
+    log.trim_topic("t", start_offset=1, partition=0)
+    log.trim_topic(start_offset=log.produce(b"a") + 1)
+    assert "trim_topic" not in caplog.text
+    assert type(last + 1) is int
+    assert log.trim_topic("t", start_offset=last + 1) == 2
+    log.close()
+    assert "add the argument `partition` topic=t partitions=3 start_offset=2" in caplog.text
+
+
 def test_offsets_of_a_single_partition_stay_plain(log: SyncClient) -> None:
     assert type(log.produce(b"a")) is int
     assert type(next(log.consume()).offset) is int
