@@ -379,7 +379,7 @@ class Channel(StdChannel):  # type: ignore[misc]
         for consumer_id in ids:
             link.notify(protocol.Cancel(consumer_id, last_tag=0, running_tags=running))
         if link.problem is None:
-            link.call(protocol.Flush())
+            link.flush()
         elif running:
             for tag in held.keys() - running:
                 self._unacknowledged.pop(tag, None)

@@ -14,14 +14,15 @@ import os
 import socket
 import threading
 import time
+from collections.abc import Callable
 from functools import cache
-from typing import Any
+from typing import Any, TypeVar
 from weakref import WeakSet
 
 from amqp.exceptions import ChannelError, RecoverableConnectionError, error_for_code
 
 from distlog.celery import protocol
-from distlog.celery.launcher import end_bridges, hand_over
+from distlog.celery.launcher import end_bridges, hand_over, needs_process
 from distlog.celery.protocol import (
     ClientSettings,
     Delivery,
@@ -32,7 +33,10 @@ from distlog.celery.protocol import (
     frame,
     pop_frame,
 )
-from distlog.client.sync.parts import close_with_child
+from distlog.client.loop_thread import is_from_signal_handler
+from distlog.client.sync.child_exit import close_with_child
+
+Result = TypeVar("Result")
 
 READ_SIZE = 1 << 16
 # A waiting call checks this often whether a signal handler has read its reply.
@@ -60,6 +64,7 @@ class Link:
         self._delivery_buffer = bytearray()
         self._calling = threading.RLock()
         self._sending = threading.RLock()
+        self._has_notified = False
         self.is_open = True
         # Why the bridge has ended the connection.  It still takes the outcomes of running tasks.
         self.problem: str | None = None
@@ -77,6 +82,9 @@ class Link:
                 self._thread = hand_over(settings, [their_requests, their_deliveries])
             except OSError as error:
                 self.close()
+                if isinstance(error, TimeoutError) and not needs_process():
+                    # Starting a thread has no timeout, so a signal handler has raised this one.
+                    raise
                 raise self._fail(error) from error
 
     @property
@@ -86,7 +94,15 @@ class Link:
 
     def notify(self, request: Request) -> None:
         """Send a request without waiting for its end."""
+        self._has_notified = True
         self._send(frame((protocol.NO_REPLY, request)))
+
+    def flush(self) -> None:
+        """Wait for the end of the requests from `notify`."""
+        # kombu closes a sender's connection after an exception.  That must not wait for the send
+        # which the exception has interrupted.
+        if self._has_notified:
+            self.call(protocol.Flush())
 
     def call(self, request: Request) -> Any:
         """Send a request, and return its reply.  Raises ChannelError if it is refused."""
@@ -129,10 +145,8 @@ class Link:
         with self._sending:
             try:
                 while rest and time.monotonic() < deadline_s:
-                    with contextlib.suppress(TimeoutError):
-                        rest = rest[self._requests.send(rest) :]
-            except OSError as error:
-                raise self._fail(error) from error
+                    size = self._transfer(self._requests.send, rest) or 0
+                    rest = rest[size:]
             except BaseException as error:
                 # A part of the request may be missing, so the bridge could not find the next one.
                 self._fail(error)
@@ -167,16 +181,24 @@ class Link:
         return None
 
     def _read(self, source: socket.socket, buffer: bytearray) -> bool:
-        try:
-            data = source.recv(READ_SIZE)
-        except (TimeoutError, BlockingIOError):
+        data = self._transfer(source.recv, READ_SIZE)
+        if data is None:
             return False
-        except OSError as error:
-            raise self._fail(error) from error
         if not data:
             raise self._fail("it has ended")
         buffer += data
         return True
+
+    def _transfer(self, method: Callable[[Any], Result], argument: object) -> Result | None:
+        """Call `send` or `recv` of a socket.  Return None after the socket's own timeout."""
+        try:
+            return method(argument)
+        except OSError as error:
+            if is_from_signal_handler(error, method):
+                raise
+            if isinstance(error, TimeoutError | BlockingIOError):
+                return None
+            raise self._fail(error) from error
 
     def _fail(self, problem: object) -> Exception:
         """End the link, and return the error.  The descriptor stays, because a loop may poll it."""

@@ -5,6 +5,9 @@ It must not use these objects, and not even free them, because their finalizers 
 parent's calls.  grpcio does not work in a child of a process that has used it, so new connections
 there use the channel on h2.
 
+Even a call that has ended enters grpcio when it is freed, which aborts or hangs a child.  So the
+child hides all inherited objects from its garbage collector, and keeps those that it might drop.
+
 uWSGI forks without running Python's hooks.  So this module also compares process ids.
 
 gRPC's fork support starts threads in the child that later crash the process
@@ -14,6 +17,7 @@ gRPC's fork support starts threads in the child that later crash the process
 from __future__ import annotations
 
 import ctypes
+import gc
 
 # Its hook for forks must be older than ours, because imports under `lock` need its lock.
 import logging  # noqa: F401
@@ -46,15 +50,20 @@ class Forks:
     def __init__(self) -> None:
         self._pid = os.getpid()
         self._open: WeakSet[Forked] = WeakSet()
+        # The objects that hold a part of grpcio, also after their end.
+        self._kept: WeakSet[object] = WeakSet()
+        # Whether the fork that is under way has switched off the garbage collector.
+        self._has_paused_collector = False
         self._has_used_grpcio = False
         # Whether an ancestor has used grpcio before its fork, and whether a client was open then.
         self.lacks_grpcio = False
         self._was_forked_while_open = False
         # By process id, because the holder of an inherited lock does not exist here.
         self._locks: dict[int, threading.RLock] = {}
-        os.register_at_fork(before=self._find_grpcio, after_in_child=self.notice)
         os.register_at_fork(
-            before=lambda: self.lock.acquire(), after_in_parent=lambda: self.lock.release()
+            before=self._before_fork,
+            after_in_parent=self._after_fork_in_parent,
+            after_in_child=self._after_fork_in_child,
         )
 
     @property
@@ -91,6 +100,10 @@ class Forks:
     def closed(self, each: Forked) -> None:
         self._open.discard(each)
 
+    def keep_in_children(self, each: object) -> None:
+        """Make sure that no forked child frees this object."""
+        self._kept.add(each)
+
     @contextmanager
     def beginning(self) -> Iterator[None]:
         """Switch off gRPC's fork support while gRPC starts, unless the variable is already set.
@@ -112,6 +125,26 @@ class Forks:
                 # Child programs must not inherit the variable.
                 del os.environ[SUPPORT_VARIABLE]
 
+    def _before_fork(self) -> None:
+        self.lock.acquire()
+        self._find_grpcio()
+        # In the child, the hooks of other modules run before ours, and may cause a collection.
+        self._has_paused_collector = self._has_used_grpcio and gc.isenabled()
+        if self._has_paused_collector:
+            gc.disable()
+
+    def _after_fork_in_parent(self) -> None:
+        if self._has_paused_collector:
+            gc.enable()
+        self.lock.release()
+
+    def _after_fork_in_child(self) -> None:
+        try:
+            self.notice()
+        finally:
+            if self._has_paused_collector:
+                gc.enable()
+
     def _find_grpcio(self) -> None:
         """Look for gRPC's threads, which another library of the program may have started."""
         if not self._has_used_grpcio:
@@ -120,13 +153,15 @@ class Forks:
                     self._has_used_grpcio |= name.read_bytes().startswith(GRPC_THREADS)
 
     def _disable_inherited(self) -> None:
+        if self._has_used_grpcio:
+            gc.freeze()
         inherited = list(self._open)
         self._open = WeakSet()
         self.lacks_grpcio = self._has_used_grpcio
         if inherited and self.lacks_grpcio:
             self._was_forked_while_open = True
         # Python's exit would free an ordinary reference.
-        ctypes.pythonapi.Py_IncRef(ctypes.py_object(inherited))
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object([*inherited, *self._kept]))
         for each in inherited:
             each.forked()
 

@@ -13,7 +13,9 @@ import asyncio
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, nullcontext
+from functools import partial
+from types import BuiltinFunctionType
 from typing import Any, Generic, TypeVar
 
 from distlog.base.runtime import SystemClock
@@ -69,28 +71,31 @@ class LoopThread:
         Raises InvalidRequest after `end`, and in the loop's own thread, which would deadlock.
         Raises ClientForked in a forked child.
         """
-        call = self.submit(work)
+        call = _Call(work, self._calls)
         try:
-            return self._result_of(call)
+            self._begin(call)
+            call.wait()
+        except BaseException:
+            self._interrupt(call)
+            raise
         finally:
-            if self._callbacks is not None:
+            if self._callbacks is not None and call.is_accepted:
                 self._callbacks.catch_up()
+        return call.outcome.result()
 
-    def _result_of(self, call: _Call[Result]) -> Result:
+    def _interrupt(self, call: _Call[Any]) -> None:
+        """End a call whose caller has got an exception, perhaps from a signal handler."""
+        if not call.is_accepted:
+            call.cancel()
+            return
+        self.call_soon(call.cancel)
         try:
+            # The coroutine must release its resources before the program continues.
             call.wait()
         except BaseException:
             self.call_soon(call.cancel)
-            try:
-                # The coroutine must release its resources before the program continues.
-                call.wait()
-            except BaseException:
-                self.call_soon(call.cancel)
-                with suppress(TimeoutError):
-                    call.outcome.exception(SIGNAL_INTERVAL_S)
-                raise
+            call.wait_briefly()
             raise
-        return call.outcome.result()
 
     async def run_async(self, work: Work[Result]) -> Result:
         """Like `run`, for a caller in another event loop.
@@ -110,7 +115,8 @@ class LoopThread:
         try:
             self._begin(call)
         except Exception:
-            work.close()
+            if not call.is_accepted:
+                work.close()
             raise
         return call
 
@@ -141,12 +147,15 @@ class LoopThread:
         call.outcome.add_done_callback(
             lambda _: loop.call_soon_threadsafe(loop.call_later, DRAIN_S, loop.stop)
         )
-        loop.call_soon_threadsafe(call.begin)
+        call.schedule(loop)
         # The garbage collector may call `end` in the loop's own thread, which must not wait for
         # itself.
         if threading.current_thread() is not thread:
             try:
-                self._result_of(call)
+                call.wait()
+            except BaseException:
+                self._interrupt(call)
+                raise
             finally:
                 if self._callbacks is not None:
                     self._callbacks.catch_up(FLUSH_PATIENCE_S)
@@ -154,6 +163,7 @@ class LoopThread:
                 # stopped, no other loop can start.
                 if green_threads():
                     thread.join(CLOSE_TIMEOUT_S)
+            call.outcome.result()
 
     async def _end(self, last: Callable[[], Work[None]]) -> None:
         try:
@@ -182,7 +192,7 @@ class LoopThread:
                 raise InvalidRequest("client", "it is closed: make another one")
             loop = self._loop or self._start()
             # Under the lock, so that `end` waits for this call.
-            loop.call_soon_threadsafe(call.begin)
+            call.schedule(loop)
 
     def _start(self) -> asyncio.AbstractEventLoop:
         """Start the loop.  Raises RuntimeError if the process gets no further thread."""
@@ -226,7 +236,19 @@ class _Call(Generic[Result]):
         self.outcome: Future[Result] = Future()
         # Only the end of the task sets the outcome, so nobody may cancel the future.
         self.outcome.set_running_or_notify_cancel()
+        # Held until the outcome is set.  A timed wait for the future would raise TimeoutError, as
+        # the program's signal handlers may do.
+        self._running = threading.Lock()
+        self._running.acquire()
+        # Whether the loop may have got the call.  From then on, only the loop touches the work.
+        self.is_accepted = False
         self.task: asyncio.Task[Result]
+
+    def schedule(self, loop: asyncio.AbstractEventLoop) -> None:
+        if loop.is_closed():
+            raise InvalidRequest("client", "it is closed: make another one")
+        self.is_accepted = True
+        loop.call_soon_threadsafe(self.begin)
 
     def begin(self) -> None:
         self._calls.add(self)
@@ -236,11 +258,19 @@ class _Call(Generic[Result]):
     def wait(self) -> None:
         """Block until the coroutine has ended."""
         while not self.outcome.done():
-            with suppress(TimeoutError):
-                self.outcome.exception(SIGNAL_INTERVAL_S)
+            self.wait_briefly()
+
+    def wait_briefly(self) -> None:
+        self._running.acquire(timeout=SIGNAL_INTERVAL_S)
 
     def cancel(self) -> None:
-        self.task.cancel()
+        if self in self._calls:
+            self.task.cancel()
+        elif not self.outcome.done():
+            # The call has never begun.
+            self._work.close()
+            self.outcome.set_exception(OutcomeUnknown("the call was interrupted"))
+            self._running.release()
 
     def _ended(self, task: asyncio.Task[Result]) -> None:
         self._calls.discard(self)
@@ -250,6 +280,7 @@ class _Call(Generic[Result]):
             self.outcome.set_exception(error)
         else:
             self.outcome.set_result(task.result())
+        self._running.release()
 
 
 def _new_loop() -> asyncio.AbstractEventLoop:
@@ -273,12 +304,36 @@ def _new_loop() -> asyncio.AbstractEventLoop:
     if isinstance(loop, asyncio.BaseEventLoop):
         # Timers must go on while a test has frozen `time.monotonic`.
         vars(loop)["time"] = SystemClock.monotonic
+    if (wake_ups := getattr(loop, "_csock", None)) is not None:
+        vars(loop)["_write_to_self"] = partial(_wake, wake_ups.send)
     return loop
+
+
+def _wake(send: Callable[[bytes], object]) -> None:
+    """Wake a loop.  asyncio's own function drops every OSError, and so a handler's TimeoutError."""
+    try:
+        send(b"\0")
+    except OSError as error:
+        if is_from_signal_handler(error, send):
+            raise
+
+
+def is_from_signal_handler(error: BaseException, function: Callable[..., object]) -> bool:
+    """Tell whether a signal handler has raised an error that was caught around `function`.
+
+    A handler adds a frame to the traceback, and a built-in function adds none.  The answer is False
+    for other functions, such as those of gevent's sockets.
+    """
+    has_frame = error.__traceback__ is not None and error.__traceback__.tb_next is not None
+    return has_frame and isinstance(function, BuiltinFunctionType)
 
 
 def call_soon(
     loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *arguments: object
 ) -> None:
     """Schedule a callback from any thread, unless the loop is closed."""
-    with suppress(RuntimeError):
+    try:
         loop.call_soon_threadsafe(callback, *arguments)
+    except RuntimeError:
+        if not loop.is_closed():
+            raise

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import contextlib
 import inspect
 import math
@@ -449,8 +450,7 @@ class Confirmation:
         """
         future = self._watch()
         while not self.is_done:
-            with contextlib.suppress(TimeoutError):
-                future.result(SIGNAL_INTERVAL_S)
+            concurrent.futures.wait([future], SIGNAL_INTERVAL_S)
         if self.error is not None:
             raise self.error
 

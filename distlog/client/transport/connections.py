@@ -243,6 +243,8 @@ class Connections:
                     answer = _as_heartbeat(connection, answer)
                 response = await answer
             except grpc.aio.AioRpcError as failure:
+                # The traceback holds the call.
+                FORKS.keep_in_children(failure)
                 self._learn_from(failure, connection, began_at)
                 if knows_shards or not _is_refused_as_older(failure):
                     raise
@@ -282,6 +284,7 @@ class Connections:
             except BaseException:
                 self._release(connection)
                 raise
+            FORKS.keep_in_children(stream)
             self._streams[stream] = connection
             stream.add_done_callback(self._ended)
             return stream

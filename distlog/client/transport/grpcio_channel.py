@@ -34,8 +34,11 @@ def grpcio_channel(
         credentials = source.credentials()
     with FORKS.beginning(), all_wake_ups_read():
         if credentials is None:
-            return cast(Channel, grpc.aio.insecure_channel(address, options=options))
-        return cast(Channel, grpc.aio.secure_channel(address, credentials, options=options))
+            channel = grpc.aio.insecure_channel(address, options=options)
+        else:
+            channel = grpc.aio.secure_channel(address, credentials, options=options)
+        FORKS.keep_in_children(channel)
+    return cast(Channel, channel)
 
 
 def channel_options(timeouts: Timeouts) -> list[tuple[str, int | str]]:

@@ -8,8 +8,10 @@ import gc
 import multiprocessing
 import os
 import signal
+import socket
 import sys
 import threading
+import weakref
 from collections import Counter
 from contextlib import suppress
 
@@ -17,7 +19,7 @@ import grpc
 
 import distlog
 from distlog import Client, SyncClient
-from distlog.errors import ClientForked
+from distlog.errors import ClientForked, Unreachable
 
 CHILD_TIMEOUT_S = 60
 
@@ -185,6 +187,69 @@ def child_of_multiprocessing_flushes(topic):
         child.start()
         child.join()
     assert values_in(log, topic) == {b"a": 2}
+
+
+def children_of_billiard_flush(topic):
+    import billiard.pool
+
+    log = SyncClient()
+    log.create_topic(topic)
+
+    def write(*_):
+        log.producer(topic, linger_s=600).produce(b"a")
+
+    child = billiard.Process(target=write)
+    child.start()
+    child.join()
+    assert values_in(log, topic) == {b"a": 1}
+
+    # The first child is replaced after its two tasks, and the second one ends with the pool.
+    pool = billiard.pool.Pool(1, initializer=write, on_process_exit=write, maxtasksperchild=2)
+    assert len({pool.apply(os.getpid) for _ in range(3)}) == 2
+    pool.close()
+    pool.join()
+    assert values_in(log, topic) == {b"a": 5}
+
+
+def child_frees_no_ended_call(topic):
+    # The failed calls must still be garbage at the fork.
+    gc.set_threshold(1 << 30)
+    held = []
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        with SyncClient(f"127.0.0.1:{refusing.getsockname()[1]}", timeout_s=0.3) as dead:
+            try:
+                dead.servers()
+            except Unreachable as error:
+                held.append(error)
+    with SyncClient() as log:
+        log.create_topic(topic)
+        log.produce(topic, b"a")
+        held.append(log.consume(topic))
+        next(held[-1])
+        held += objects_of(grpc.aio.Channel) + objects_of(grpc.aio.UnaryStreamCall)
+    for thread in threading.enumerate():
+        if thread.name == "distlog client":
+            thread.join()
+    watched = weakref.WeakSet(objects_of(grpc.aio.Call) + objects_of(grpc.aio.Channel))
+    count = len(watched)
+    assert objects_of(grpc.aio.UnaryUnaryCall)
+
+    def drop():
+        assert gc.isenabled()
+        held.clear()
+        gc.collect()
+        assert len(watched) == count
+
+    in_child(drop)
+    assert gc.isenabled()
+    held.clear()
+    gc.collect()
+    assert len(watched) < count
+
+
+def objects_of(kind):
+    return [each for each in gc.get_objects() if kind in type(each).__mro__]
 
 
 def fork_during_import_of_h2(topic):

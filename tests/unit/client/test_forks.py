@@ -26,6 +26,8 @@ def shards():
         "other_library_has_used_grpcio",
         "token_function_runs_at_fork",
         "child_of_multiprocessing_flushes",
+        "children_of_billiard_flush",
+        "child_frees_no_ended_call",
         "fork_during_import_of_h2",
     ],
 )

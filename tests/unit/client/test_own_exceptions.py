@@ -1,0 +1,68 @@
+"""An exception from a signal handler reaches the program, whatever its class."""
+
+import asyncio
+import signal
+import threading
+from functools import partial
+
+import pytest
+
+from distlog.client.consuming.job import Confirmation
+from distlog.client.loop_thread import LoopThread
+from tests.support.interruptions import passing_through
+
+KINDS = [TimeoutError, OSError, RuntimeError]
+
+
+@pytest.fixture
+def thread():
+    started = LoopThread()
+    started.run(asyncio.sleep(0))
+    yield started
+    started.end(partial(asyncio.sleep, 0))
+
+
+def test_real_signal_ends_the_call_first(thread):
+    has_ended = threading.Event()
+
+    def give_up(*_):
+        raise TimeoutError("mine")
+
+    async def work():
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR2)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            has_ended.set()
+
+    before = signal.signal(signal.SIGUSR2, give_up)
+    try:
+        with pytest.raises(TimeoutError, match="mine"):
+            thread.run(work())
+    finally:
+        signal.signal(signal.SIGUSR2, before)
+    assert has_ended.is_set()
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(
+    ("function", "below"),
+    [("getpid", "_begin"), ("append", "schedule"), ("send", "schedule"), ("acquire", "wait")],
+)
+def test_call_is_cancelled_at_each_step(thread, kind, function, below):
+    work = asyncio.Event().wait()
+    with passing_through(kind("timed out"), function, below=below):
+        thread.run(work)
+    assert work.cr_frame is None
+    assert thread.run(asyncio.sleep(0, "next")) == "next"
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_callback_passes_it(thread, kind):
+    with passing_through(kind(), "send", below="call_soon"):
+        thread.call_soon(int)
+
+
+def test_wait_for_an_outcome_passes_it():
+    with passing_through(TimeoutError(), "acquire", below="wait"):
+        Confirmation(None).wait()
