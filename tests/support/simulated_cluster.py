@@ -95,6 +95,8 @@ class SimulatedCluster:
         self.first_shard: Sequence[str] = ()
         # Called with each machine whose node has started, in the node's process.
         self.started: list[Callable[[Machine], None]] = []
+        # The same, before the node starts.
+        self.starting: list[Callable[[Machine], None]] = []
         self.counts: Counter[str] = Counter()
         # One sentence for each failure.  A run passes if this stays empty.
         self.failures: list[str] = []

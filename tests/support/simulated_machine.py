@@ -214,6 +214,8 @@ class Machine:
                     log.groups.offsets = log.groups
             self._log: Any = ReleasedLog(log) if release and release.is_early else log
             self._watch(node, incarnation)
+            for callback in cluster.starting:
+                callback(self)
             await node.start(self.address)
             for callback in cluster.started:
                 callback(self)

@@ -37,7 +37,8 @@ def receive(payload: bytes) -> None:
     identity = encode_frame(Channel.CALLS, 0, msgspec.msgpack.encode(HEARTBEAT))
     network: Any = SimpleNamespace(identity_problem=lambda *_: None)
     transport: Any = SimpleNamespace(write=len, close=tuple, get_write_buffer_size=int)
-    for data in (payload, *(encode_frame(each, 0, payload) for each in (CONTROL, Channel.CALLS))):
+    channels = CONTROL, Channel.CALLS, Channel.PIPES
+    for data in (payload, *(encode_frame(each, 0, payload) for each in channels)):
         for before in (b"", identity):
             link = OutgoingLink(network, lambda: None)
             link.connection_made(transport)

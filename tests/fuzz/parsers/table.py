@@ -19,6 +19,7 @@ from tests.fuzz.parsers.metadata_records import metadata_parsers
 from tests.fuzz.parsers.moves import move_parsers
 from tests.fuzz.parsers.network import client_parsers, finding_parsers, peer_parsers
 from tests.fuzz.parsers.parser import Parser
+from tests.fuzz.parsers.pipes import pipe_parsers
 from tests.fuzz.parsers.record_batches import record_batch_parsers
 from tests.fuzz.parsers.schemas import schema_parsers
 from tests.fuzz.parsers.security import security_parsers
@@ -33,6 +34,7 @@ def parsers(directory: Path) -> dict[str, Parser[Any]]:
         for parser in (
             *peer_parsers(),
             *link_parsers(),
+            *pipe_parsers(),
             *client_parsers(),
             *record_batch_parsers(),
             *kafka_parsers(),

@@ -1,0 +1,100 @@
+"""Simulated nodes that relay calls, and a client that calls them like a generated stub.
+
+Only gRPC itself is missing: calls begin at the product's `RelayEntry`, in the entry's process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import grpc
+import grpc.aio
+
+from distlog.api.route import ROUTE, member_route
+from distlog.api.status import DETAILS_KEY, error_from_status
+from distlog.errors import OutcomeUnknown
+from distlog.server.grpc.relaying.entry import RelayEntry
+from distlog.server.grpc.relaying.rights import RelayTerms
+from distlog.server.grpc.relaying.target import CallDetails, Relaying, RelayTarget
+from distlog.server.grpc.services import Services
+from tests.support.simulated_machine import Machine
+from tests.support.simulated_shards import SimulatedShards
+
+
+class Entries:
+    """The gRPC servers of all machines."""
+
+    def __init__(self, shards: SimulatedShards) -> None:
+        self._shards = shards
+        self._servers: dict[str, tuple[RelayEntry, RelayTarget]] = {}
+
+    async def add_shard(self, **options: Any) -> None:
+        group = self._shards.create(**options)
+        group.starting.append(self._serve)
+        await group.start()
+        await self._shards.ready()
+
+    def _serve(self, machine: Machine) -> None:
+        if machine.release is not None:
+            return
+        node = machine.node
+        services = Services(node.replicated_log, random_bytes=bytes, now=self._shards.loop.time)
+        relaying = Relaying(node.pipes, node.routes.find, lambda: RelayTerms(machine.node_id))
+        target = RelayTarget(relaying, services, services.handlers)
+        self._servers[machine.name] = RelayEntry(relaying, services, target), target
+
+    async def call(
+        self,
+        machine: Machine,
+        route: str,
+        method: str,
+        requests: Iterable[Any],
+        take: Callable[[bytes], object] = len,
+        timeout_s: float | None = None,
+    ) -> None:
+        """Call a method of `log.v1.Log`, and pass each response to `take`.
+
+        Raises the call's error, and OutcomeUnknown for a status without a reason.
+        """
+        context = _Context(route, requests, take, timeout_s)
+        details = CallDetails(f"/log.v1.Log/{method}", context.invocation_metadata())
+
+        async def run(_log: Any) -> None:
+            entry, target = self._servers[machine.name]
+            found = entry.service(details) or target.handler_of(details)
+            request = None if found.request_streaming else await context.read()
+            handler = found.unary_unary or found.unary_stream or found.stream_stream
+            if (response := await handler(request, context)) is not None:
+                await context.write(response)
+
+        await machine.ask(run)
+
+
+class _Context:
+    def __init__(self, route: str, requests: Iterable[Any], take: Any, timeout_s: Any) -> None:
+        self._requests = (each.SerializeToString() for each in requests)
+        self._take = take
+        self.invocation_metadata = lambda: ((ROUTE, route),)
+        self.time_remaining = lambda: timeout_s
+        self.auth_context = dict
+        self.peer = lambda: "simulated:client"
+
+    async def read(self) -> Any:
+        await asyncio.sleep(0.002)
+        return next(self._requests, grpc.aio.EOF)
+
+    async def write(self, response: Any) -> None:
+        self._take(response if isinstance(response, bytes) else response.SerializeToString())
+
+    async def send_initial_metadata(self, _metadata: Any) -> None:
+        return
+
+    async def abort(self, code: grpc.StatusCode, text: str, trailers: Any = ()) -> None:
+        error = error_from_status(dict(trailers).get(DETAILS_KEY))
+        raise error or OutcomeUnknown(f"{code.name}: {text}")
+
+
+def route_to(machine: Machine) -> str:
+    return member_route(machine.replica.configuration.cluster_id, machine.node_id)
