@@ -118,8 +118,9 @@ class GroupConsumer:
             GroupProtocolMismatch: The group uses another protocol.
             NotAuthorized: The client may not read a topic, or use the group.
             InvalidRequest: The client was closed before `end`.
-            DistlogError: A producer of this client has lost a record.  The consumer has gone back
-                to the first record whose results may be missing.
+            DistlogError: A producer of this client has lost a record, and the program has not
+                handled that.  The consumer has gone back to the first record whose results may be
+                missing.
         """
         if self._loop is None or self._loop.time() >= self._yield_at:
             await self._yield()

@@ -9,8 +9,9 @@ A record counts as processed when the program asks for the next record.  Until t
 for that record, commits its offset, and only then releases the partition.
 
 An automatic commit covers a processed record only when its *results* are acknowledged: all records
-that the client's producers took before its end (`PendingInputs`).  If a result fails, the session
-goes back to the first record that it may not commit, and raises the failure.
+that the client's producers took before its end (`PendingInputs`).  If a result fails, and the
+program does not handle that, the session goes back to the first record that it may not commit, and
+raises the failure.
 
 A transaction covers the partitions that the program takes records from while it is open.  Only the
 transaction commits these partitions.  If it fails, they go back to their committed offsets.
@@ -30,7 +31,7 @@ import math
 import sys
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import islice
@@ -47,6 +48,8 @@ from distlog.client.group_values import IS_CALLED_BACK, GroupSettings, OnChange,
 from distlog.client.loop_thread import call_soon
 from distlog.client.producing.atomic_writes import AtomicWrites, WithCommit
 from distlog.client.producing.backlog import Backlog
+from distlog.client.producing.callers import current_caller, with_waiting_tasks
+from distlog.client.producing.losses import Author
 from distlog.client.transport.attempts import RETRIED
 from distlog.client.transport.routing import Routing
 from distlog.client.values import Record, TopicRange
@@ -68,6 +71,8 @@ HANDLER_CHECK_INTERVAL_S = 0.25
 RETRY_INTERVAL_S = 1.0
 # A member leaves if the program asks for no record this long after an interrupted loop.
 INTERRUPTED_S = 1.0
+# How long a partition that must move waits for the results of its processed records.
+RELEASE_FLUSH_S = 1.0
 NO_RECORDS: Iterator[Record] = iter(())
 # Runs `on_assigned` or `on_revoked` with these partitions, and waits until it returns.
 RunCallback = Callable[[OnChange, frozenset[TopicPartition]], Awaitable[None]]
@@ -113,6 +118,10 @@ class CurrentBatch:
     records: Iterator[Record] = NO_RECORDS
     # The offsets of all records of the batch; empty until the batch is returned in parts.
     offsets: Sequence[int] = ()
+
+    @property
+    def is_in_progress(self) -> bool:
+        return self.taken != self.held.position
 
     def next_part(self, record_count_max: int | None) -> Batch:
         """Return the batch from `taken` on, with at most `record_count_max` records."""
@@ -232,6 +241,11 @@ class GroupSession:
         self._backlog = backlog
         # The session has dealt with the losses up to this serial.
         self._losses_seen_at = backlog.failed_at
+        # The threads and tasks that ask for records.
+        self._authors: Collection[Author] = ()
+        # The serials of the end of the last input, and of the end of the last wait for records.
+        self._input_ended_at = 0
+        self._waited_at = 0
         # The session's event loop; None before `join`.
         self._loop: asyncio.AbstractEventLoop | None = None
         # Whether the program has called `stop`.
@@ -295,6 +309,7 @@ class GroupSession:
         self._request_count += 1
         if IS_CALLED_BACK.get():
             return
+        self._note_author()
         portion = self._portion
         if portion is not None and portion.is_returned:
             for held, start in portion.starts.items():
@@ -309,14 +324,35 @@ class GroupSession:
     def _await_results(self, held: HeldPartition, offset: int) -> None:
         """Keep automatic commits before an input that ends now, until its results are written."""
         if self._settings.auto_commit:
-            held.pending.add(self._backlog.next_serial(), offset, self._safe_serial)
+            serial = self._backlog.next_serial()
+            self._input_ended_at = serial
+            for author in self._authors:
+                author.input_ended_at = serial
+            held.pending.add(serial, offset, self._safe_serial)
+
+    def _note_author(self) -> None:
+        """Note that the caller asks for records, so that its own records count as results."""
+        caller = current_caller()
+        author_of = self._backlog.authors.of
+        if author_of(caller) not in self._authors:
+            running = {each for each in self._authors if each.is_running}
+            self._authors = running.union(map(author_of, with_waiting_tasks(caller)))
 
     def _safe_serial(self) -> float:
         """Return a serial before which no result is unacknowledged or lost."""
         serial = self._backlog.oldest_serial()
         for loss in self._backlog.losses_since(self._losses_seen_at):
-            serial = min(serial, loss.first_serial)
+            # A failure that was received during the input in progress may still end the loop.
+            serial = min(serial, loss.first_unhandled(as_of=self._input_began_at()))
         return serial
+
+    def _input_began_at(self) -> float:
+        """Return the serial at which the records in progress began; infinite without any."""
+        portion = self._portion
+        current = self._current
+        if (portion and portion.is_returned) or (current and current.is_in_progress):
+            return max(self._input_ended_at, self._waited_at)
+        return math.inf
 
     def stop(self) -> None:
         self._is_stopped = True
@@ -342,6 +378,7 @@ class GroupSession:
 
     def begin_loop(self) -> None:
         """Rewind to the records that an earlier loop left in progress, by `break` or an error."""
+        self._note_author()
         self._recall_interrupted_portion()
         current = self._current
         if current is None or not current.is_in_loop:
@@ -374,6 +411,8 @@ class GroupSession:
         taken = current.taken
         backlog = self._backlog
         if backlog.producers and held.position != taken:
+            if not is_in_loop:
+                self._note_author()
             self._await_results(held, held.position or 0)
         if backlog.failed_at > self._losses_seen_at:
             return None
@@ -484,6 +523,7 @@ class GroupSession:
             await self._reach_end()
             return False
         finally:
+            self._waited_at = self._backlog.next_serial()
             self._waiting_count -= 1
 
     async def collect(self, count_max: int, timeout_s: float) -> None:
@@ -512,6 +552,7 @@ class GroupSession:
             if self._failure is not None:
                 raise self._failure
         finally:
+            self._waited_at = self._backlog.next_serial()
             self._waiting_count -= 1
 
     async def _until_batch(self) -> bool:
@@ -521,6 +562,9 @@ class GroupSession:
         while not (self.is_closed or self.has_ended):
             if self._failure is not None:
                 raise self._failure
+            if self._has_undecided_loss():
+                await self._until_decided()
+                continue
             self._check_results()
             if self._is_stopped or (self._portion is not None and self._portion.is_leaving):
                 break
@@ -545,6 +589,7 @@ class GroupSession:
             self._current = None
         if self._has_pending_inputs():
             await self._backlog.flush(self._backlog.next_serial())
+            await self._until_decided()
             self._check_results()
         self.has_ended = True
 
@@ -673,15 +718,24 @@ class GroupSession:
         offsets = (held.pending.first_offset(self._safe_serial) for held in self._held.values())
         return any(offset is not None for offset in offsets)
 
+    def _has_undecided_loss(self) -> bool:
+        """Tell whether a possible result has failed, whose author may still handle that."""
+        return self._backlog.undecided_serial(self._losses_seen_at) < self._input_ended_at
+
+    async def _until_decided(self) -> None:
+        await self._backlog.until_decided(self._input_ended_at, since=self._losses_seen_at)
+
     def _check_results(self) -> None:
-        """If a result has failed, go back to the inputs that depend on it, and raise its error."""
-        current = self._current
-        if not self._has_new_losses or (current and current.taken != current.held.position):
-            return
+        """Go back to the inputs that depend on an unhandled failure, and raise its error."""
+        # Read the losses first, because the producers' thread may add an undecided one.
         losses = self._backlog.losses_since(self._losses_seen_at)
-        first = min(losses, key=lambda loss: loss.first_serial)
+        current = self._current
+        if not losses or (current and current.is_in_progress) or self._has_undecided_loss():
+            return
+        errors = {loss.first_unhandled(): loss.error for loss in losses}
+        first_serial = min(errors)
         partitions = [*self._held.values(), *self._lost.values()]
-        starts = [held.pending.first_offset(lambda: first.first_serial) for held in partitions]
+        starts = [held.pending.first_offset(lambda: first_serial) for held in partitions]
         is_affected = any(start is not None for start in starts)
         if is_affected:
             self._put_back_portion()
@@ -691,7 +745,7 @@ class GroupSession:
                     held.pending = PendingInputs()
         self._losses_seen_at = losses[-1].failed_at
         if is_affected:
-            raise first.error
+            raise errors[first_serial]
 
     # --- Transactions ---
 
@@ -1021,6 +1075,7 @@ class GroupSession:
             return
         await self._call_back(self._settings.on_revoked, [held.partition for held in leaving])
         if self._settings.auto_commit:
+            await self._flush_before_release(leaving)
             await self._commit_if_possible()
         for held in leaving:
             del self._held[held.partition]
@@ -1032,6 +1087,15 @@ class GroupSession:
                 self._dropped = held
         self._arrived.set()
         self._member.report()
+
+    async def _flush_before_release(self, leaving: Sequence[HeldPartition]) -> None:
+        """Wait briefly for the partitions' results, so that the next member repeats nothing."""
+        owned = [held for held in leaving if not held.is_lost]
+        if any(self._safe_offset(held) != self._processed(held) for held in owned):
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(RELEASE_FLUSH_S):
+                    await self._backlog.flush(self._input_ended_at)
+                    await self._until_decided()
 
     async def _open_assigned(self) -> None:
         """Open the newly assigned partitions."""

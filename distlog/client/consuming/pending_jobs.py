@@ -1,7 +1,8 @@
 """Jobs whose handlers have returned, and whose results may still be unacknowledged.
 
-The client cannot see which handler has produced a record.  So a failed record fails every job that
-was running when a producer took that record.  `producing/backlog.py` explains the serials.
+A handler may let other threads produce its results.  So an unhandled failure of a record fails
+every job that was running when a producer took that record.  `producing/backlog.py` explains the
+serials.
 """
 
 from __future__ import annotations
@@ -44,19 +45,31 @@ class PendingJobs:
         while not self._jobs:
             self.added.clear()
             await self.added.wait()
-        _, ended_at = self._jobs[0]
+        job, ended_at = self._jobs[0]
         await self._backlog.until_settled(ended_at)
+        await self._backlog.until_decided(ended_at, since=job.serial)
+
+    async def flush(self) -> None:
+        """Wait until the results of all jobs are settled, without the batching delay."""
+        await self._backlog.flush(self._backlog.next_serial())
+        for job, ended_at in self._jobs.copy():
+            await self._backlog.until_decided(ended_at, since=job.serial)
 
     def take_settled(self) -> Iterator[tuple[Job, DistlogError | None]]:
         """Remove and yield the jobs with settled results, each with the error of a failed one."""
         # The present serial excludes the jobs that other threads add meanwhile.
         oldest = min(self._backlog.next_serial(), self._backlog.oldest_serial())
         while self._jobs and self._jobs[0][1] < oldest:
-            job, ended_at = self._jobs.popleft()
+            job, ended_at = self._jobs[0]
+            losses = self._backlog.losses_since(job.serial)
+            if losses and self._backlog.undecided_serial(job.serial) < ended_at:
+                return
+            self._jobs.popleft()
             errors = (
                 loss.error
-                for loss in self._backlog.losses_since(job.serial)
-                if loss.first_serial < ended_at and loss.last_serial > job.serial
+                for loss in losses
+                for serials in loss.unhandled()
+                if serials.first < ended_at and serials.last > job.serial
             )
             yield job, next(errors, None)
 

@@ -104,7 +104,8 @@ class QueueWorker:
         a copy of the caller's context variables.  The task is cancelled at the job's time limit.
 
         A job is accepted only after the records that this client's producers have taken are
-        acknowledged.  If such a record fails, the jobs that were running at its call are retried.
+        acknowledged.  If such a record fails, the jobs that were running at its call are retried,
+        unless the handler that produced the record has received the failure.
 
         Also raises the errors of `__anext__`.
 

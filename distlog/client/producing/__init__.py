@@ -1,1 +1,36 @@
-"""Writing records: batching, producer identities, and the choice of a partition."""
+"""Writes records: in a producer's pipeline, one at a time, or as a transaction.
+
+    SyncProducer --> Intake --+
+                              v
+                          Producer --> Pipeline --> a Window and a Sender for each shard
+                              |            |
+                              +------------+--> Backlog --> the client's groups and queues
+
+    producer, intake      take records from the program; `partitioning` chooses their partitions
+    window, sender        cut blocks, number them, and send them again after a broken stream
+    pipeline, opening     get the producer's identity, and decide what a failure means
+    backlog, losses       tell consumers which records are unacknowledged, or have failed
+    futures, callers      find out which thread or task receives a failure
+    single_records, sharded_records, repeats   `Client.produce`
+    atomic_writes         transactions; like `Client.produce`, they borrow `identities`
+
+A producer's record has these states:
+
+    (in the intake) --> in an open block --> cut <--> in flight --> acknowledged
+           |                    |             |           |
+           '--------------------+-------------+-----------+--> failed --> handled
+
+The client's event loop owns all state.  Other threads only add to an intake, read the backlog, and
+note the receipts of failures and the ends of inputs.  None of that takes a lock, so signal handlers
+may do it too.
+
+Invariants:
+
+- A block that the log may hold keeps its identity and its sequence, so no retry writes it twice.
+- A record's serial is in the intake, a block or a loss until the record is acknowledged.  The next
+  place takes the serial before the previous one drops it.
+- After a failure, a producer writes no later record, unless the program has chosen
+  `stop_on_failure=False`, or the record was refused for its size or its partition.
+
+Deliberately absent: a buffer on disk, and any link from a record to the input that caused it.
+"""

@@ -7,6 +7,8 @@ consumer.  The input may be committed when no record with a lower serial is unac
              result   end of input   result   end of input
                                      ^ the oldest unacknowledged record: commit the first input only
 
+A handled failure does not count as a loss (`losses.py`).
+
 Only the producers' event loop changes a backlog.  Other threads and signal handlers read it without
 a lock, so the order matters: a producer reports a loss before its oldest serial advances, and a
 reader reads the oldest serial before the losses.
@@ -16,13 +18,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import itertools
 import math
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from typing import NamedTuple, Protocol
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from typing import Protocol
 
 from distlog.client.loop_thread import call_soon
+from distlog.client.producing.callers import Caller
+from distlog.client.producing.losses import Author, Authors, Loss, Receipts, SerialRange
 from distlog.errors import DistlogError
 
 # How long the last flush takes at most, after an exception, a cancellation or Ctrl-C.
@@ -34,16 +39,10 @@ LAST_FLUSH_MIN_S = 0.2
 SAME_STOP_S = 0.1
 # Older losses are merged.  A merged loss may repeat more inputs, but never fewer.
 LOSS_COUNT_MAX = 256
-
-
-class Loss(NamedTuple):
-    """Records that a producer has taken, and that have failed."""
-
-    first_serial: int
-    last_serial: int
-    # The serial of the failure itself.
-    failed_at: int
-    error: DistlogError
+# How long consumers wait for a running thread or task to receive the failure of its record.
+RECEIPT_TIMEOUT_S = 5.0
+# Consumers poll during that wait, because nothing signals the end of a thread.
+RECEIPT_INTERVAL_S = 0.005
 
 
 class Source(Protocol):
@@ -70,6 +69,7 @@ class Backlog:
     def __init__(self) -> None:
         # Atomic, so any thread may call it.
         self.next_serial = itertools.count(1).__next__
+        self.authors = Authors()
         # The running producers.
         self.producers: list[Source] = []
         # Oldest first.
@@ -83,18 +83,23 @@ class Backlog:
 
     # --- For producers ---
 
-    def lose(self, serials: Sequence[tuple[int, int]], error: DistlogError) -> None:
-        """Note that records have failed.  `serials` has the first and the last of each block."""
+    def new_receipts(self) -> Receipts:
+        return Receipts(self.authors, self.next_serial)
+
+    def lose(
+        self, records: Iterable[tuple[int, Caller | None]], error: DistlogError, receipts: Receipts
+    ) -> None:
+        """Note that records have failed.  Each comes as its serial and its caller."""
+        author_of = functools.cache(self.authors.of)
+        serials: dict[Author, list[int]] = {}
+        for serial, caller in records:
+            serials.setdefault(author_of(caller), []).append(serial)
+        ranges = {author: SerialRange(min(each), max(each)) for author, each in serials.items()}
         failed_at = self.next_serial()
-        losses = [*self.losses, *(Loss(*each, failed_at, error) for each in serials)]
-        if old := losses[:-LOSS_COUNT_MAX]:
-            merged = old[-1]._replace(
-                first_serial=min(each.first_serial for each in old),
-                last_serial=max(each.last_serial for each in old),
-            )
-            losses[:-LOSS_COUNT_MAX] = [merged]
-        self.losses = losses
+        losses = [*self.losses, Loss(ranges, failed_at, error, receipts)]
+        self.losses = _merged(losses[:-LOSS_COUNT_MAX]) + losses[-LOSS_COUNT_MAX:]
         self.failed_at = failed_at
+        asyncio.get_running_loop().call_later(RECEIPT_TIMEOUT_S, receipts.expire)
 
     def changed(self) -> None:
         """Wake the watchers, because records were acknowledged or have failed."""
@@ -116,6 +121,11 @@ class Backlog:
             return ()
         return [each for each in self.losses if each.failed_at > serial]
 
+    def undecided_serial(self, since: int) -> float:
+        """Return the oldest record that failed after `since`, and that may still be handled."""
+        serials = (serial for loss in self.losses_since(since) for serial in loss.undecided())
+        return min(serials, default=math.inf)
+
     def hurry(self) -> None:
         """End the batching delay of all producers."""
         for producer in tuple(self.producers):
@@ -128,6 +138,11 @@ class Backlog:
                 await changed.wait()
                 changed.clear()
 
+    async def until_decided(self, serial: int, since: int) -> None:
+        """Wait until `undecided_serial` is no longer before a serial."""
+        while self.undecided_serial(since) < serial:  # noqa: ASYNC110
+            await asyncio.sleep(RECEIPT_INTERVAL_S)
+
     async def flush(self, serial: int) -> None:
         """Like `until_settled`, without the batching delay."""
         if self.oldest_serial() < serial:
@@ -138,6 +153,9 @@ class Backlog:
         """Wait for all records so far as a last flush does."""
         serial = self.next_serial()
         await self.last_flush(lambda: self.until_settled(serial), self.oldest_serial())
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(LAST_FLUSH_MIN_S):
+                await self.until_decided(serial, since=serial)
 
     async def last_flush(self, flush: Callable[[], Awaitable[None]], oldest_serial: float) -> None:
         """Await `flush` like `within_limit`.  A cancellation uses up the time of all blocks.
@@ -189,6 +207,17 @@ class Backlog:
             yield changed
         finally:
             self._watchers.remove(wake)
+
+
+def _merged(losses: Sequence[Loss]) -> list[Loss]:
+    """Return one loss without an author for all unhandled records, if there are any."""
+    unhandled = [(loss, serials) for loss in losses for serials in loss.unhandled()]
+    if not unhandled:
+        return []
+    first = min(serials.first for _, serials in unhandled)
+    last = max(serials.last for _, serials in unhandled)
+    latest, _ = unhandled[-1]
+    return [latest._replace(ranges={Author(): SerialRange(first, last)})]
 
 
 def warn_of_losses(producers: Sequence[Source]) -> None:

@@ -14,13 +14,12 @@ import asyncio
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
-from concurrent.futures import Future
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from distlog.client.loop_thread import call_soon
+from distlog.client.producing.callers import Caller
+from distlog.client.producing.futures import RecordFuture, SyncRecordFuture
 from distlog.client.values import NewRecord
-
-Result = TypeVar("Result")
 
 # Callers wait while the intake holds this many bytes.
 INTAKE_SIZE_MAX = 1 << 20
@@ -32,15 +31,11 @@ class Given(NamedTuple):
     record: NewRecord
     partition: int | None
     timestamp_ms: int | None
-    offset: Future[int]
-
-    def claim(self) -> bool:
-        """Keep the program from cancelling the future; return False if it has done so."""
-        return self.offset.running() or self.offset.set_running_or_notify_cancel()
+    offset: RecordFuture[int] | SyncRecordFuture[int]
 
 
-# A record with its serial and its cost in bytes.  A plain value has no future.
-Item = tuple[int, int, Given | bytes]
+# A record with its serial, its cost in bytes and its caller.  A plain value has no future.
+Item = tuple[int, int, Given | bytes, "Caller"]
 
 
 class Intake:
@@ -65,11 +60,11 @@ class Intake:
         except IndexError:
             return math.inf
 
-    def add(self, serial: int, cost: int, record: Given | bytes) -> None:
+    def add(self, serial: int, cost: int, record: Given | bytes, caller: Caller) -> None:
         """Queue a record, from any thread."""
         self.size += cost
         try:
-            self.items.append((serial, cost, record))
+            self.items.append((serial, cost, record, caller))
         finally:
             # Also after Ctrl-C.
             if not self._is_notified:
@@ -87,15 +82,15 @@ class Intake:
 
     def pop(self) -> None:
         """Remove the first record, after a window or a loss has taken over its serial."""
-        _, cost, _ = self.items.popleft()
+        _, cost, _, _ = self.items.popleft()
         self.size -= cost
 
-    def plain_values(self) -> Iterator[tuple[bytes, int]]:
-        """Yield the plain values at the front with their serials, and remove each afterwards."""
+    def plain_values(self, caller: Caller) -> Iterator[tuple[bytes, int]]:
+        """Yield a caller's plain values at the front with their serials, and then remove each."""
         items = self.items
         for _ in range(len(items)):
-            serial, cost, value = items[0]
-            if not isinstance(value, bytes):
+            serial, cost, value, owner = items[0]
+            if owner is not caller or not isinstance(value, bytes):
                 return
             yield value, serial
             items.popleft()
@@ -134,12 +129,3 @@ class Intake:
             self.size = 0
         else:
             self._start()
-
-
-def copy_outcome(future: Future[Result], offset: asyncio.Future[Result]) -> None:
-    """Copy the outcome of a record to the future of its caller."""
-    error = offset.exception()
-    if error is not None:
-        future.set_exception(error)
-    else:
-        future.set_result(offset.result())

@@ -21,13 +21,16 @@ import asyncio
 import contextlib
 import logging
 import math
-from collections.abc import Callable, Sequence
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from types import TracebackType
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER
-from distlog.client.producing.backlog import Backlog, BlockSerials
+from distlog.client.producing.backlog import LOSS_COUNT_MAX, Backlog, BlockSerials
+from distlog.client.producing.callers import Caller
+from distlog.client.producing.losses import Receipts
 from distlog.client.producing.opening import admit, has_lost_home, open_for_topic
 from distlog.client.producing.sender import Sender, deliver_all
 from distlog.client.producing.window import (
@@ -116,6 +119,10 @@ class Pipeline:
         self.untold_failure: DistlogError | None = None
         # The latest failure of a record.
         self.last_failure: DistlogError | None = None
+        # Who has received `failure`.  A thread may do so before the stop has failed its records.
+        self.stop_receipts = backlog.new_receipts()
+        # The same for the latest failures after which the producer went on.
+        self._receipts: deque[Receipts] = deque(maxlen=LOSS_COUNT_MAX)
         # The errors that the stop has put into futures, each with its traceback at that time.
         self._tracebacks: dict[DistlogError, TracebackType | None] = {}
         # The number of records before the first failed one.
@@ -420,9 +427,9 @@ class Pipeline:
                     each.window.adopt(block)
                     continue
                 kept, removed = block.contents.split(size_max)
-                self._note_lost_blocks(removed, error)
+                receipts = self._note_lost_blocks(removed, error)
                 for part in removed:
-                    part.fail(RecordTooLarge(max(map(len, part.records)), error.size_max))
+                    part.fail(RecordTooLarge(max(map(len, part.records)), error.size_max), receipts)
                 if kept.records:
                     each.window.add_block(kept, block.partition)
                 else:
@@ -458,16 +465,22 @@ class Pipeline:
         """Fail all blocks.  `failed` is the sender that got the error; None if it concerns all."""
         taken = {sender: sender.window.take_all() for sender in self.senders.values()}
         if lost := [block.contents for blocks in taken.values() for block in blocks]:
-            self._note_lost_blocks(lost, error)
-        for sender, blocks in taken.items():
+            receipts = self._note_lost_blocks(lost, error)
+            for sender, blocks in taken.items():
+                self._fail_blocks(blocks, error, receipts, is_own=failed in (None, sender))
+        for sender in taken:
             sender.stop_linger()
-            self._fail_blocks(blocks, error, is_own=failed in (None, sender))
             sender.changed.set()
         self._backlog.changed()
         self.idle.set()
 
     def _fail_blocks(
-        self, blocks: Sequence[PendingBlock], error: DistlogError, *, is_own: bool
+        self,
+        blocks: Sequence[PendingBlock],
+        error: DistlogError,
+        receipts: Receipts,
+        *,
+        is_own: bool,
     ) -> None:
         """Fail the blocks of one shard.  `is_own` tells whether the error came from that shard."""
         # An earlier leader with another clock may have accepted a time that this leader refuses.
@@ -482,23 +495,35 @@ class Pipeline:
                 outcome = error
             else:
                 outcome = ProducerStopped(cause=str(error))
-            block.contents.fail(outcome)
+            block.contents.fail(outcome, receipts)
             if self.failure is not None:
                 self._tracebacks[outcome] = outcome.__traceback__
             self.serials.remove(block.contents.first_serial)
 
-    def _note_lost_blocks(self, blocks: Sequence[OpenBlock], error: DistlogError) -> None:
-        serials = [(block.first_serial, block.last_serial) for block in blocks]
-        self.note_loss(serials, min(block.number for block in blocks), error)
+    def _note_lost_blocks(self, blocks: Sequence[OpenBlock], error: DistlogError) -> Receipts:
+        records = (pair for each in blocks for pair in zip(each.serials, each.callers, strict=True))
+        return self.note_loss(records, min(block.number for block in blocks), error)
 
     def note_loss(
-        self, serials: Sequence[tuple[int, int]], number: int, error: DistlogError
-    ) -> None:
+        self, records: Iterable[tuple[int, Caller | None]], number: int, error: DistlogError
+    ) -> Receipts:
         """Tell consumers and `flush` of failed records, which come after `number` other records."""
-        self._backlog.lose(serials, error)
+        receipts = self.stop_receipts
+        if self.failure is None:
+            receipts = self._backlog.new_receipts()
+            self._receipts.append(receipts)
+        self._backlog.lose(records, error, receipts)
         self.first_failed_number = min(self.first_failed_number, number)
         self.untold_failure = self.untold_failure or error
         self.last_failure = error
+        return receipts
+
+    def note_receipt(self, caller: Caller) -> None:
+        """Note that a caller gets the error of `flush`, which stands for all failures so far."""
+        for receipts in self._receipts:
+            receipts.note(caller)
+        if self.failure is not None:
+            self.stop_receipts.note(caller)
 
 
 def _is_forgotten(error: DistlogError) -> bool:

@@ -17,7 +17,6 @@ import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Sequence
-from concurrent.futures import Future
 from functools import partial
 from types import TracebackType
 from typing import Any, Self
@@ -39,7 +38,9 @@ from distlog.client.delays import delayed
 from distlog.client.forks import FORKS
 from distlog.client.loop_thread import call_soon
 from distlog.client.producing.backlog import LAST_FLUSH_S, SAME_STOP_S, Backlog
-from distlog.client.producing.intake import INTAKE_SIZE_MAX, Given, Intake, copy_outcome
+from distlog.client.producing.callers import Caller, current_caller, tasks_awaiting
+from distlog.client.producing.futures import RecordFuture, SyncRecordFuture, copy_outcome
+from distlog.client.producing.intake import INTAKE_SIZE_MAX, Given, Intake
 from distlog.client.producing.partitioning import Turns
 from distlog.client.producing.pipeline import FORM_SIZE_MAX, Pipeline
 from distlog.client.producing.sender import Sender
@@ -333,11 +334,8 @@ class Producer:
             except NEEDS_LOOKUP:
                 pass
         self.check_room()
-        given = Future[int]()
-        self.give(checked(value, key, headers), partition, timestamp_ms, given)
-        offset = asyncio.wrap_future(given)
-        # Marks an exception as retrieved: `flush` and `close` raise the failure anyway.
-        offset.add_done_callback(lambda done: done.cancelled() or done.exception())
+        offset: RecordFuture[int] = RecordFuture(loop=self._loop)
+        self.give(checked(value, key, headers), partition, timestamp_ms, offset)
         return offset
 
     async def produce_many(self, values: Iterable[bytes]) -> None:
@@ -356,13 +354,14 @@ class Producer:
         """
         self.check_working()
         await self._empty_intake()
+        caller = current_caller()
         if isinstance(values, list | tuple) and self.pipeline.partition_count == 1:
-            await self._take_many(self._fill_blocks(values), self.check_working)
+            await self._take_many(self._fill_blocks(values, caller), caller, self.check_working)
             return
         serials = iter(self._next_serial, None)
         # A generator may read a consumer, so each value gets its serial after it was computed.
         await self._take_many(
-            zip(several("values", values), serials, strict=False), self.check_working
+            zip(several("values", values), serials, strict=False), caller, self.check_working
         )
 
     async def produce_batch(
@@ -427,8 +426,10 @@ class Producer:
         sender = self.pipeline.sender_of[partition]
         if not len(sender.window):
             sender.begin()
-        offsets: asyncio.Future[range] = self._loop.create_future()
-        sender.window.add_batch(values, form, offsets, partition, self._next_serial())
+        offsets: RecordFuture[range] = RecordFuture(loop=self._loop)
+        sender.window.add_batch(
+            values, form, offsets, partition, self._next_serial(), current_caller()
+        )
         sender.begin_block()
         return offsets
 
@@ -449,6 +450,8 @@ class Producer:
             error = self.pipeline.last_failure
         self.pipeline.untold_failure = None
         if error is not None:
+            for caller in _callers_of_flush():
+                self.pipeline.note_receipt(caller)
             raise error
 
     async def close(self) -> None:
@@ -554,7 +557,7 @@ class Producer:
         record: NewRecord,
         partition: int | None,
         timestamp_ms: Instant | None,
-        offset: Future[int],
+        offset: RecordFuture[int] | SyncRecordFuture[int],
     ) -> None:
         """Put a checked record into the intake, from any thread."""
         self.check_working()
@@ -563,7 +566,8 @@ class Producer:
             self._choose(None, partition)
         time_ms = None if timestamp_ms is None else record_time(timestamp_ms)
         given = Given(record, partition, time_ms, offset)
-        self.intake.add(self._next_serial(), _size_bound(record) + RECORD_COST, given)
+        cost = _size_bound(record) + RECORD_COST
+        self.intake.add(self._next_serial(), cost, given, current_caller())
         # Another thread may have closed the producer without seeing this record.
         if self.is_closed and offset.cancel():
             self.check_working()
@@ -574,6 +578,7 @@ class Producer:
         Returns the first value that must wait for room or for a lookup; None after the last one.
         """
         intake = self.intake
+        caller = current_caller()
         for value in values:
             if type(value) is not bytes:
                 value = bytes_of(value)
@@ -581,7 +586,7 @@ class Producer:
                 self.check_working()
             if len(value) > self.pipeline.record_size_max or intake.size >= INTAKE_SIZE_MAX:
                 return value
-            intake.add(self._next_serial(), len(value) + RECORD_COST, value)
+            intake.add(self._next_serial(), len(value) + RECORD_COST, value, caller)
         self.check_working()
         return None
 
@@ -601,12 +606,12 @@ class Producer:
 
     async def _take_from_intake(self) -> None:
         """Move the first record of the intake to a window, or fail that record."""
-        serial, _, given = self.intake.items[0]
+        serial, _, given, caller = self.intake.items[0]
         try:
             self._check_running()
             if isinstance(given, bytes):
-                await self._take_many(self.intake.plain_values(), self._check_running)
-            elif given.claim():
+                await self._take_many(self.intake.plain_values(caller), caller, self._check_running)
+            elif given.offset.claim():
                 value, key, headers = given.record
                 offset = await self._produce(
                     value, key, headers, given.partition, given.timestamp_ms, serial
@@ -631,14 +636,12 @@ class Producer:
     def _fail_intake(self, error: DistlogError, count: int) -> None:
         """Fail the first `count` records of the intake."""
         items = tuple(self.intake.items)[:count]
-        serials = [serial for serial, _, _ in items]
+        records = [(serial, caller) for serial, _, _, caller in items]
         number = sum(window.record_count for window in self.pipeline.windows)
-        self.pipeline.note_loss(
-            [(min(serials), max(serials))], number, self.pipeline.failure or error
-        )
-        for _, _, given in items:
-            if isinstance(given, Given) and given.claim():
-                given.offset.set_exception(error)
+        receipts = self.pipeline.note_loss(records, number, self.pipeline.failure or error)
+        for _, _, given, _ in items:
+            if isinstance(given, Given) and given.offset.claim():
+                given.offset.fail(error, receipts)
             self.intake.pop()
         self._backlog.changed()
 
@@ -696,7 +699,7 @@ class Producer:
         return self._take(value, key, headers, partition, timestamp_ms, 0)
 
     async def _take_many(
-        self, values: Iterable[tuple[bytes, int]], check: Callable[[], None]
+        self, values: Iterable[tuple[bytes, int]], caller: Caller, check: Callable[[], None]
     ) -> None:
         """Take values with their serials.  After each wait, `check` may raise ProducerStopped."""
         pipeline = self.pipeline
@@ -730,10 +733,10 @@ class Producer:
             waiting_count = window.record_count - window.acknowledged_count
             if not waiting_count:
                 sender.begin()
-            if window.add(record, form, None, partition, serial):
+            if window.add(record, form, None, partition, serial, caller):
                 sender.begin_block()
 
-    def _fill_blocks(self, values: Sequence[bytes]) -> Iterator[tuple[bytes, int]]:
+    def _fill_blocks(self, values: Sequence[bytes], caller: Caller) -> Iterator[tuple[bytes, int]]:
         """Put most values straight into the open block, and yield the others for `_take_many`."""
         pipeline = self.pipeline
         index = 0
@@ -744,7 +747,8 @@ class Producer:
             window = sender.window
             # After a cut, `_take_many` must first let the sender work.
             if pipeline.partition_count == 1 and window.next_sequence == sender.noticed_sequence:
-                index = window.fill(values, index, pipeline.record_size_max, self._next_serial())
+                serial = self._next_serial()
+                index = window.fill(values, index, pipeline.record_size_max, serial, caller)
 
     async def _yield(self) -> None:
         """Let the senders work, if records wait for them."""
@@ -885,8 +889,14 @@ class Producer:
             self._check_size(len(record), form)
         if window.record_count == window.acknowledged_count:
             sender.begin()
-        offset: asyncio.Future[int] = self._loop.create_future()
-        if window.add(record, form, offset, partition or 0, serial or self._next_serial()):
+        caller: Caller | None
+        if serial:
+            _, _, _, caller = self.intake.items[0]
+        else:
+            serial = self._next_serial()
+            caller = asyncio.current_task(self._loop)
+        offset: RecordFuture[int] = RecordFuture(loop=self._loop)
+        if window.add(record, form, offset, partition or 0, serial, caller):
             sender.begin_block()
         return offset
 
@@ -902,6 +912,7 @@ class Producer:
             self.pipeline.untold_failure = None
             if isinstance(self.pipeline.failure, ClientForked):
                 raise self.pipeline.failure
+            self.pipeline.stop_receipts.note(current_caller())
             if isinstance(self.pipeline.failure, ProducerStopped):
                 raise ProducerStopped(cause=self.pipeline.failure.cause)
             raise ProducerStopped(cause=str(self.pipeline.failure))
@@ -964,6 +975,22 @@ class Producer:
                 self.pipeline.stop(ProducerStopped(cause="it was closed"))
             self.pipeline.untold_failure = None
         self._backlog.producers.remove(self)
+
+
+async def call_for(caller: Caller, producer: Producer, call: Callable[[], Awaitable[None]]) -> None:
+    """Make a call of a producer in the name of a thread that waits for it."""
+    producer._backlog.authors.act_for(caller)
+    await call()
+
+
+def _callers_of_flush() -> list[Caller]:
+    """Return who gets the error of `flush`.  `gather` and `wait_for` give it a task of its own."""
+    caller = current_caller()
+    if isinstance(caller, asyncio.Task):
+        code = getattr(caller.get_coro(), "cr_code", None)
+        if code in (Producer.flush.__code__, Producer.close.__code__):
+            return list(tasks_awaiting(caller))
+    return [caller]
 
 
 def _size_bound(record: NewRecord) -> int:

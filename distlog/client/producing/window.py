@@ -21,10 +21,9 @@ further block on that stream.
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from numbers import Number
 
 from distlog.api import large_field
@@ -32,6 +31,9 @@ from distlog.api.log.v1 import log_pb2
 from distlog.base.tracing.spans import NO_TRACER, Span, Tracer
 from distlog.client.arguments import check_type
 from distlog.client.producing.backlog import BlockSerials
+from distlog.client.producing.callers import Caller
+from distlog.client.producing.futures import RecordFuture
+from distlog.client.producing.losses import Receipts
 from distlog.client.records import PLAIN, block_of
 from distlog.client.traced import begin_send
 from distlog.client.values import offset_in
@@ -153,35 +155,44 @@ class OpenBlock:
     form: int
     # The number of records produced before the block's first record.
     number: int
-    # The serials of the first and the last record (see `backlog`).
+    # The lowest serial of the records (see `backlog`).
     first_serial: int
-    last_serial: int
     records: list[bytes] = field(default_factory=list)
+    # The serial and the caller of each record.
+    serials: list[int] = field(default_factory=list)
+    callers: list[Caller | None] = field(default_factory=list)
     # The futures of offsets, each with the index of its record in the block.
-    waiters: list[tuple[int, asyncio.Future[int]]] = field(default_factory=list)
+    waiters: list[tuple[int, RecordFuture[int]]] = field(default_factory=list)
     # The size of the records' frames, in bytes.
     size: int = 0
     # The block's span, which begins with its first record; None if it is not traced.
     span: Span | None = None
     # The future of all offsets, for `produce_batch`.
-    whole: asyncio.Future[range] | None = None
+    whole: RecordFuture[range] | None = None
 
-    def fail(self, error: DistlogError) -> None:
+    def extend(self, records: Sequence[bytes], serial: int, caller: Caller | None) -> int:
+        """Add records that share a serial, and return the size of their frames."""
+        size = sum(map(len, records)) + PREFIX_SIZE * len(records)
+        self.records += records
+        self.serials += [serial] * len(records)
+        self.callers += [caller] * len(records)
+        self.size += size
+        return size
+
+    def fail(self, error: DistlogError, receipts: Receipts) -> None:
         """Raise an error in all futures."""
         if self.span is not None:
             self.span.end(error.reason)
         for future in (self.whole, *(future for _, future in self.waiters)):
             if future is not None and not future.done():
-                future.set_exception(error)
-                # Marks the exception as retrieved: `flush` and `close` raise the failure anyway.
-                future.exception()
+                future.fail(error, receipts)
 
     def split(self, size_max: int) -> tuple[OpenBlock, list[OpenBlock]]:
         """Return the block without the records above a size, and a block for each of those.
 
         The records of a `produce_batch` stay together.
         """
-        kept = replace(self, records=[], waiters=[], size=0, span=None)
+        kept = OpenBlock(self.form, self.number, self.first_serial)
         if self.whole is not None or len(self.records) == 1:
             return kept, [self]
         removed = []
@@ -189,12 +200,11 @@ class OpenBlock:
         for index, record in enumerate(self.records):
             block = kept
             if len(record) > size_max:
-                block = replace(kept, number=self.number + index, records=[], waiters=[], size=0)
+                block = OpenBlock(self.form, self.number + index, self.serials[index])
                 removed.append(block)
             if index in futures:
                 block.waiters.append((len(block.records), futures[index]))
-            block.records.append(record)
-            block.size += len(record) + PREFIX_SIZE
+            block.extend([record], self.serials[index], self.callers[index])
         owner = kept if kept.records else removed[0]
         owner.span = self.span
         return kept, removed
@@ -339,9 +349,10 @@ class Window:
         self,
         record: bytes,
         form: int = 0,
-        waiter: asyncio.Future[int] | None = None,
+        waiter: RecordFuture[int] | None = None,
         partition: int = 0,
         serial: int = 0,
+        caller: Caller | None = None,
     ) -> bool:
         """Add a record in its stored form.
 
@@ -357,8 +368,6 @@ class Window:
         if block is None or block.form != form or block.size + size > batch_size:
             block = self._begin_block(partition, form, serial)
             is_new = True
-        elif serial > block.last_serial:
-            block.last_serial = serial
         elif serial < block.first_serial:
             # The records of several threads may arrive out of order.
             self._serials.add(serial)
@@ -367,6 +376,8 @@ class Window:
         if waiter is not None:
             block.waiters.append((len(block.records), waiter))
         block.records.append(record)
+        block.serials.append(serial)
+        block.callers.append(caller)
         block.size += size
         self._cost += size + RECORD_COST
         self.record_count += 1
@@ -379,7 +390,9 @@ class Window:
             return True
         return is_new
 
-    def fill(self, values: Sequence[bytes], start: int, size_max: int, serial: int) -> int:
+    def fill(
+        self, values: Sequence[bytes], start: int, size_max: int, serial: int, caller: Caller | None = None
+    ) -> int:
         """Add plain values from `start` on to the open block of partition 0, faster than `add`.
 
         Returns the index of the first value that needs `add`, because it reaches any limit.
@@ -402,10 +415,7 @@ class Window:
                 break
             end += 1
         added = values[start:end]
-        size = sum(map(len, added)) + PREFIX_SIZE * len(added)
-        block.records += added
-        block.size += size
-        block.last_serial = serial
+        size = block.extend(added, serial, caller)
         self._cost += size + RECORD_COST * len(added)
         self.record_count += len(added)
         return end
@@ -414,14 +424,14 @@ class Window:
         self,
         records: Sequence[bytes],
         form: int,
-        waiter: asyncio.Future[range],
+        waiter: RecordFuture[range],
         partition: int = 0,
         serial: int = 0,
+        caller: Caller | None = None,
     ) -> None:
         """Add records as one block, regardless of the limits for blocks."""
         block = self._begin_block(partition, form, serial)
-        block.records += records
-        block.size = sum(map(len, records)) + PREFIX_SIZE * len(records)
+        block.extend(records, serial, caller)
         block.whole = waiter
         self.add_block(block, partition)
 
@@ -436,7 +446,7 @@ class Window:
         if partition in self._open:
             self._cut(partition)
         number = self._taken_count() if self.others else self.record_count
-        block = OpenBlock(form, number, serial, serial)
+        block = OpenBlock(form, number, serial)
         self._open[partition] = block
         self._serials.add(serial)
         if self._tracer.is_on:

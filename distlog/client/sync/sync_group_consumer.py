@@ -93,8 +93,9 @@ class SyncGroupConsumer:
             GroupProtocolMismatch: The group uses another protocol.
             NotAuthorized: The client may not read a topic, or use the group.
             InvalidRequest: The client was closed before `end`.
-            DistlogError: A producer of this client has lost a record.  The consumer has gone back
-                to the first record whose results may be missing.
+            DistlogError: A producer of this client has lost a record, and the program has not
+                handled that.  The consumer has gone back to the first record whose results may be
+                missing.
         """
         record = self._next(self._session.take_record, False)
         if record is None:

@@ -24,13 +24,14 @@ from distlog.client.arguments import (
 from distlog.client.callback_thread import (
     FLUSH_PATIENCE_S,
     WAITING_COUNT_MAX,
-    CallbackFuture,
     CallbackThread,
 )
 from distlog.client.delays import delayed
-from distlog.client.loop_thread import LoopThread, Work
-from distlog.client.producing.intake import INTAKE_SIZE_MAX, copy_outcome
-from distlog.client.producing.producer import Producer, is_orderly
+from distlog.client.loop_thread import LoopThread
+from distlog.client.producing.callers import current_caller
+from distlog.client.producing.futures import SyncRecordFuture, copy_outcome
+from distlog.client.producing.intake import INTAKE_SIZE_MAX
+from distlog.client.producing.producer import Producer, call_for, is_orderly
 from distlog.client.records import checked
 from distlog.client.values import GivenHeaders, NewRecord
 from distlog.errors import DistlogError, Overloaded
@@ -230,12 +231,12 @@ class SyncProducer:
             RecordTooLarge: A value exceeds the topic's limit.  Only the values before it are taken.
         """
         if isinstance(values, list | tuple) and set(map(type, values)) == {bytes}:
-            self._thread.run(self._producer.produce_many(values))
+            self._run(partial(self._producer.produce_many, values))
             return
         # The program's iterator runs in this thread, because it may block or use the client.
         remaining = iter(several("values", values))
         while (value := self._producer.give_many(remaining)) is not None:
-            self._thread.run(self._producer.produce_many((value,)))
+            self._run(partial(self._producer.produce_many, (value,)))
 
     def produce_batch(
         self,
@@ -280,7 +281,7 @@ class SyncProducer:
             DistlogError: Another error of a record, such as `TopicNotFound` or `ProducerFenced`.
                 If the producer has gone on after the error, later calls do not raise it again.
         """
-        self._finish(self._producer.flush())
+        self._finish(self._producer.flush)
 
     def close(self) -> None:
         """Flush, then stop.  After Ctrl-C, the flush still has about 5 s.
@@ -288,7 +289,7 @@ class SyncProducer:
         Raises:
             DistlogError: The error of a record; see `flush`.
         """
-        self._finish(self._producer.close())
+        self._finish(self._producer.close)
 
     def abort(self) -> None:
         """Stop at once.  The log may or may not hold the unacknowledged records."""
@@ -309,35 +310,37 @@ class SyncProducer:
         if is_orderly(kind):
             self.close()
         else:
-            self._finish(self._producer.give_up())
+            self._finish(self._producer.give_up)
 
     def _give(
         self, record: NewRecord, partition: int | None, timestamp_ms: Instant | None
     ) -> Future[int]:
-        offset: Future[int] = CallbackFuture()
+        offset: SyncRecordFuture[int] = SyncRecordFuture()
         self._producer.give(record, partition, timestamp_ms, offset)
         return offset
 
     def _take(self, take: Callable[[], Awaitable[asyncio.Future[Result]]]) -> Future[Result]:
         """Call a method of the async producer, and return its future for any thread."""
-        future: Future[Result] = CallbackFuture()
+        future: SyncRecordFuture[Result] = SyncRecordFuture()
         future.set_running_or_notify_cancel()
 
         async def run() -> None:
             taken = await take()
             taken.add_done_callback(partial(copy_outcome, future))
 
-        self._thread.run(run())
+        self._run(run)
         return future
 
-    def _finish(self, work: Work[None]) -> None:
+    def _run(self, call: Callable[[], Awaitable[None]]) -> None:
+        self._thread.run(call_for(current_caller(), self._producer, call))
+
+    def _finish(self, flush: Callable[[], Awaitable[None]]) -> None:
         """Wait for a flush, and then for the callbacks of its records."""
         if self._thread.is_ended and self._is_complete():
             # At exit, `logging` flushes and closes its handlers after the client has closed.
-            work.close()
             return
         try:
-            self._thread.run(work)
+            self._run(flush)
         finally:
             self._callbacks.catch_up(FLUSH_PATIENCE_S)
 

@@ -24,6 +24,7 @@ from distlog.client.consuming.queue_places import (
 )
 from distlog.client.consuming.queue_session import QueueSession
 from distlog.client.loop_thread import SIGNAL_INTERVAL_S, LoopThread, Work
+from distlog.client.producing.callers import current_caller
 
 # A worker with one place ends if a job hangs.  That job's retry waits this much longer, so that the
 # worker's replacement begins with the other jobs.
@@ -90,7 +91,8 @@ class SyncQueueWorker:
         the running handlers, and a second Ctrl-C does not.
 
         A job is accepted only after the records that this client's producers have taken are
-        acknowledged.  If such a record fails, the jobs that were running at its call are retried.
+        acknowledged.  If such a record fails, the jobs that were running at its call are retried,
+        unless the handler that produced the record has received the failure.
 
         Also raises the errors of `__next__`.
 
@@ -156,6 +158,7 @@ class SyncQueueWorker:
 
     def _work(self, handler: Callable[[Job], object], places: Places) -> None:
         session = self._session
+        author = session.backlog.authors.of(current_caller())
         while (job := self._next()) is not None:
             if not places.begin(job):
                 continue
@@ -171,6 +174,7 @@ class SyncQueueWorker:
                     check_result(result)
                 handler_ended(session, job, None)
             finally:
+                author.input_ended_at = session.backlog.next_serial()
                 places.end(job)
 
     def __iter__(self) -> Self:

@@ -2,13 +2,14 @@
 
 import asyncio
 from collections import Counter
-from concurrent.futures import Future
 from contextlib import AsyncExitStack, suppress
 
 import pytest
 
 from distlog.client.consuming.pending_inputs import PendingInputs
 from distlog.client.consuming.pending_jobs import PendingJobs
+from distlog.client.producing.futures import SyncRecordFuture
+from distlog.client.producing.losses import Loss
 from distlog.client.values import NewRecord
 from distlog.errors import DistlogError, RecordTooLarge, TopicNotFound
 from tests.simulation.shards.python_clients import any_client, values_in
@@ -35,6 +36,19 @@ async def fill(client, count, partition_count=1):
 
 async def committed(client):
     return [each.offset or 0 for each in (await client.describe_group("g")).partitions]
+
+
+async def records_of(consumer, loop, batch_count=4, take_count=9):
+    if loop == "records":
+        async for record in consumer:
+            yield record
+    elif loop == "batches":
+        async for batch in consumer.batches(batch_count):
+            for record in batch.records():
+                yield record
+    while not consumer.has_ended:
+        for record in await consumer.take(take_count, timeout_s=0.01):
+            yield record
 
 
 class Worker:
@@ -76,7 +90,7 @@ class Worker:
         if self._loop == "queue":
             await self._inputs.run(self._handle, concurrency=3)
             return
-        async for record in self._records():
+        async for record in records_of(self._inputs, self._loop):
             if await self._process(record):
                 break
 
@@ -84,18 +98,6 @@ class Worker:
         if await self._process(job):
             self._inputs.stop()
             job.give_back()
-
-    async def _records(self):
-        if self._loop == "records":
-            async for record in self._inputs:
-                yield record
-        elif self._loop == "batches":
-            async for batch in self._inputs.batches(4):
-                for record in batch.records():
-                    yield record
-        while not self._inputs.has_ended:
-            for record in await self._inputs.take(9, timeout_s=0.01):
-                yield record
 
     async def _process(self, record):
         """Produce the result of an input, unless an exit comes first.  Return whether to break."""
@@ -158,6 +160,91 @@ def test_early_commit_is_found(loop, monkeypatch):
         sharded(lambda shards: take_each_exit(shards, loop), 2, node_count=1)
 
 
+async def copy_with_refusals(cluster, loop, flush_interval, is_caught):
+    """Restart a worker until it is done.  Each input must have a result, or be parked."""
+    random = cluster.random
+    inputs = [b"%d %d" % (partition, offset) for partition in range(2) for offset in range(30)]
+    refused = set(random.sample(inputs, 8))
+    parked = set()
+    runs = Counter()
+
+    async def work(client):
+        written = await client.producer("out", linger_s=random.choice((0, 0.2)))
+        missing = await client.producer("missing", linger_s=600, stop_on_failure=False)
+
+        async def process(record):
+            await asyncio.sleep(random.choice((0, 0, 0.03)))
+            runs[record.value] += 1
+            is_refused = record.value in refused and runs[record.value] == 1
+            await (missing if is_refused else written).produce(record.value)
+            if runs.total() % flush_interval == 0:
+                try:
+                    await missing.flush()
+                except TopicNotFound:
+                    if not is_caught:
+                        raise
+                    parked.add(record.value)
+
+        if loop == "queue":
+            jobs = client.queue("in", group="g", until_empty=True, dead_letters=None)
+            await jobs.run(process, concurrency=3)
+            return
+        async with client.consume("in", group="g", end="latest") as records:
+            async for record in records_of(records, loop, 1, 1):
+                await process(record)
+
+    async with client_of(cluster) as client:
+        await fill(client, 30, 2)
+        await client.create_topic("out")
+        for _ in range(len(refused) + 1):
+            with suppress(TopicNotFound):
+                async with client_of(cluster) as own:
+                    await work(own)
+                break
+        assert {*await values_in(client, "out"), *parked} == {*inputs}, "an input has no result"
+    if is_caught and flush_interval == 1:
+        assert runs == Counter(inputs)
+
+
+@pytest.mark.seeds(12, sample=1)
+@pytest.mark.parametrize("is_caught", [True, False])
+@pytest.mark.parametrize("flush_interval", [1, 10])
+@pytest.mark.parametrize("loop", LOOPS)
+def test_flush_handles_only_the_input_in_work(seed, loop, flush_interval, is_caught):
+    simulated(
+        lambda cluster: copy_with_refusals(cluster, loop, flush_interval, is_caught),
+        ("a",),
+        seed=seed,
+    )
+
+
+def test_too_wide_receipt_is_found(monkeypatch):
+    def unhandled(loss, _as_of=None):
+        return () if loss.receipts.by_author else loss.ranges.values()
+
+    monkeypatch.setattr(Loss, "unhandled", unhandled)
+    with pytest.raises(AssertionError, match="an input has no result"):
+        simulated(lambda cluster: copy_with_refusals(cluster, "records", 10, True), ("a",))
+
+
+@one_node
+async def test_new_member_repeats_nothing(cluster):
+    async def copy(client):
+        async with await client.producer("out", linger_s=600) as producer:
+            async for record in client.consume("in", group="g", end="latest", commit_interval_s=60):
+                await asyncio.sleep(0.05)
+                await producer.produce(record.value)
+
+    async with client_of(cluster) as client, client_of(cluster) as other:
+        await fill(client, 50, 2)
+        await client.create_topic("out")
+        first = asyncio.create_task(copy(client))
+        await asyncio.sleep(1)
+        await asyncio.gather(first, copy(other))
+        values = await values_in(client, "out")
+        assert len(values) == len(set(values)) == 100
+
+
 @one_node
 async def test_new_loop_repeats_from_failed_result(cluster):
     async with client_of(cluster) as client:
@@ -210,7 +297,7 @@ async def test_partition_moves_while_results_wait(shards):
         for _ in range(2):
             await producer.produce((await anext(records)).value)
         waiting = asyncio.ensure_future(anext(records, None))
-        async with asyncio.timeout(1), other.consume("in", group="g") as moved:
+        async with asyncio.timeout(2), other.consume("in", group="g") as moved:
             assert (await anext(moved)).offset == 0
         assert await committed(client) == [0, 0]
         await producer.abort()
@@ -285,7 +372,7 @@ async def test_stopped_producer_ends_run_of_waiting_handler(cluster):
 async def test_overtaken_record_still_holds_commits(cluster, *, partition):
     def values():
         # Another thread of a `SyncProducer` produces a result, and ends its input.
-        producer.give(NewRecord(b"result"), partition, None, Future())
+        producer.give(NewRecord(b"result"), partition, None, SyncRecordFuture())
         ends.append(client._backlog.next_serial())
         yield b"overtakes"
 

@@ -1,0 +1,72 @@
+"""Finds the thread or task that calls the client, and the tasks that wait for a future.
+
+asyncio has no public way to ask who waits, so this module reads the callbacks of futures.  If a
+later Python changes them, the search finds fewer tasks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Collection, Iterator
+from functools import partial
+from typing import Any, TypeAlias
+
+Caller: TypeAlias = "asyncio.Task[Any] | threading.Thread"
+
+# In the callbacks of `gather` and `shield`, this variable is the future that gets the outcome.
+OUTER = "outer"
+# In the callback of `asyncio.wait`, this variable is a future that only wakes the task.
+WAITER = "waiter"
+
+
+def current_caller() -> Caller:
+    """Return the running task, or else the running thread."""
+    loop = asyncio._get_running_loop()
+    task = None if loop is None else asyncio.current_task(loop)
+    return task or threading.current_thread()
+
+
+def is_running(caller: Caller) -> bool:
+    if isinstance(caller, threading.Thread):
+        # `is_alive` may raise for a thread that Python has not started.
+        return caller in threading.enumerate()
+    return not caller.done()
+
+
+def with_waiting_tasks(caller: Caller) -> list[Caller]:
+    """Return a caller, and all tasks that wait for its end, also through other tasks."""
+    found = [caller]
+    for each in found:
+        if not isinstance(each, threading.Thread):
+            found += set(tasks_awaiting(each, (OUTER, WAITER))).difference(found)
+    return found
+
+
+def tasks_awaiting(
+    future: asyncio.Future[Any], variables: Collection[str] = (OUTER,)
+) -> Iterator[asyncio.Task[Any]]:
+    """Yield the tasks that await a future, directly or by `gather`, `shield` or `wait_for`."""
+    for callback, _ in getattr(future, "_callbacks", None) or ():
+        owner = getattr(callback, "__self__", None)
+        if isinstance(owner, asyncio.Task):
+            yield owner
+        elif isinstance(callback, partial) and _is_of_asyncio(callback.func):
+            # Before Python 3.12, `wait_for` waits for a future of its own.
+            for waiter in filter(asyncio.isfuture, callback.args):
+                yield from tasks_awaiting(waiter, variables)
+        else:
+            for name, cell in cells_of(callback).items():
+                if name in variables:
+                    yield from tasks_awaiting(cell.cell_contents, variables)
+
+
+def cells_of(callback: Any) -> dict[str, Any]:
+    """Return the closure of one of asyncio's own callbacks by name; nothing for other callbacks."""
+    if not (_is_of_asyncio(callback) and getattr(callback, "__closure__", None)):
+        return {}
+    return dict(zip(callback.__code__.co_freevars, callback.__closure__, strict=True))
+
+
+def _is_of_asyncio(function: object) -> bool:
+    return getattr(function, "__module__", None) == "asyncio.tasks"

@@ -1,0 +1,181 @@
+"""Each way to receive a producer's failure, and who must receive it so that consumers go on."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from distlog.client.producing.backlog import LOSS_COUNT_MAX, RECEIPT_TIMEOUT_S
+from distlog.errors import DistlogError, RecordTooLarge, TopicNotFound
+from tests.support.running import run_by
+from tests.support.simulated_client import client_of
+from tests.support.stories import simulated
+
+one_node = run_by(simulated, ("a",))
+INPUT_COUNT = 6
+
+
+async def look(_producer, future):
+    await asyncio.wait([future])
+    raise future.exception()
+
+
+async def swallow(work):
+    with suppress(DistlogError):
+        await work
+
+
+async def call_back(_producer, future):
+    future.add_done_callback(lambda done: done.exception())
+    await asyncio.sleep(1)
+
+
+RECEIVED = {
+    "flush": lambda producer, _: producer.flush(),
+    "close": lambda producer, _: producer.close(),
+    "flush with a timeout": lambda producer, _: asyncio.wait_for(producer.flush(), 9),
+    "gathered flush": lambda producer, _: asyncio.gather(producer.flush()),
+    "future": lambda _, future: future,
+    "future with a timeout": lambda _, future: asyncio.wait_for(future, 9),
+    "gathered future": lambda _, future: asyncio.gather(future),
+    "shielded future": lambda _, future: asyncio.shield(future),
+    "exception": look,
+}
+NOT_RECEIVED = {
+    "wait": lambda _, future: asyncio.wait([future]),
+    "callback": call_back,
+    "another task flushes": lambda producer, _: asyncio.create_task(swallow(producer.flush())),
+    "another task awaits": lambda _, future: asyncio.create_task(swallow(future)),
+    "abort": lambda producer, _: producer.abort(),
+}
+
+
+async def fill(client):
+    await client.create_topic("small", record_size_max=10)
+    async with client.producer() as producer:
+        await producer.produce_many([b"input"] * INPUT_COUNT)
+
+
+async def committed(client, group="g"):
+    return (await client.describe_group(group)).partitions[0].offset or 0
+
+
+@pytest.mark.parametrize("pause_s", [0, 1])
+@pytest.mark.parametrize("topic", ["missing", "small"])
+@one_node
+async def test_received_failure_is_committed(cluster, *, topic, pause_s):
+    async with client_of(cluster) as client:
+        await fill(client)
+        for name, receive in RECEIVED.items():
+            async for record in client.consume(group=name, end="latest"):
+                if record.offset == 2:
+                    producer = await client.producer(topic)
+                    future = producer.produce_nowait(bytes(11))
+                    if pause_s:
+                        await asyncio.sleep(pause_s)
+                    with pytest.raises((TopicNotFound, RecordTooLarge)):
+                        await receive(producer, future)
+            assert await committed(client, name) == INPUT_COUNT, name
+            await producer.abort()
+
+
+@one_node
+async def test_unreceived_failure_ends_loop(cluster):
+    async with client_of(cluster) as client:
+        await fill(client)
+        for name, ignore in NOT_RECEIVED.items():
+            async with client.consume(group=name) as records:
+                await anext(records)
+                producer = await client.producer("missing")
+                await ignore(producer, await producer.produce(b"result"))
+                with pytest.raises(DistlogError):
+                    await anext(records)
+            assert await committed(client, name) == 0, name
+
+
+async def next_by_wait(records):
+    (done,), _ = await asyncio.wait([asyncio.ensure_future(anext(records))])
+    return done.result()
+
+
+@pytest.mark.parametrize(
+    "ask", [anext, next_by_wait, lambda records: asyncio.wait_for(anext(records), 9)]
+)
+@one_node
+async def test_result_of_earlier_input_is_not_handled(cluster, *, ask):
+    async with client_of(cluster) as client:
+        await fill(client)
+        producer = await client.producer("missing", linger_s=600)
+        async with client.consume(group="g") as records:
+            for _ in range(2):
+                await producer.produce((await ask(records)).value)
+            await swallow(producer.flush())
+            with pytest.raises(TopicNotFound):
+                await ask(records)
+        assert await committed(client) == 0
+
+
+async def fail_in_background(client, pause_s):
+    await asyncio.sleep(0.5)
+    producer = await client.producer("missing", linger_s=0.5)
+    await producer.produce(b"unrelated")
+    await asyncio.sleep(pause_s)
+    await swallow(producer.close())
+
+
+@pytest.mark.parametrize("is_in_time", [True, False])
+@pytest.mark.parametrize("loop", ["group", "queue"])
+@one_node
+async def test_consumers_wait_for_other_task(cluster, *, loop, is_in_time):
+    offsets = []
+
+    async def process(record):
+        offsets.append(record.offset)
+        await asyncio.sleep(0.4)
+
+    async with client_of(cluster) as client:
+        await fill(client)
+        pause_s = RECEIPT_TIMEOUT_S + (-1 if is_in_time else 2)
+        failing = asyncio.create_task(fail_in_background(client, pause_s))
+        if loop == "queue":
+            await client.queue(group="g", until_empty=True).run(process)
+        else:
+            with suppress(TopicNotFound):
+                async for record in client.consume(group="g", end="latest"):
+                    await process(record)
+            assert (await committed(client) == INPUT_COUNT) == is_in_time
+        assert (offsets == list(range(INPUT_COUNT))) == is_in_time
+        await failing
+
+
+@one_node
+async def test_failure_from_other_task_that_ends_loop_is_not_committed(cluster):
+    async def write(producer):
+        async with producer:
+            await producer.produce(b"result")
+            await asyncio.sleep(0.2)
+
+    async with client_of(cluster) as client:
+        await fill(client)
+        with suppress(TopicNotFound):
+            async with client.consume(group="g") as records:
+                await anext(records)
+                writing = asyncio.create_task(write(await client.producer("missing", linger_s=9)))
+                await asyncio.sleep(0.1)
+                await anext(records)
+                await writing
+        assert await committed(client) == 0
+
+
+@one_node
+async def test_many_handled_failures_in_one_input(cluster):
+    async with client_of(cluster) as client:
+        await fill(client)
+        producer = await client.producer("small")
+        async with client.consume(group="g") as records:
+            await anext(records)
+            for _ in range(LOSS_COUNT_MAX + 5):
+                await swallow(producer.produce_nowait(bytes(11)))
+            await anext(records)
+        assert await committed(client) == 1
+        await producer.abort()
