@@ -14,7 +14,7 @@ from numbers import Number, Real
 from random import Random
 from types import EllipsisType, TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, overload
-from weakref import finalize
+from weakref import WeakKeyDictionary, finalize
 
 import grpc.aio
 
@@ -253,7 +253,9 @@ class Client(AdminMethods):
         self._atomic = AtomicWrites(self._routing, self._timeout_s)
         # Producers and consumers of this client that may still be open: their tasks and streams
         # must not outlive the connections.
-        self._open: list[Producer | Consumer | Session | TableFollower] = []
+        self._open: list[Producer | Session | TableFollower] = []
+        # The same for consumers without a group, in order.  They end when the program drops them.
+        self._consumers: WeakKeyDictionary[Consumer, None] = WeakKeyDictionary()
         self._backlog = Backlog()
         # For a program that ends without closing the client, or running its event loop to the end.
         finalize(self._backlog, warn_of_losses, self._backlog.producers)
@@ -327,7 +329,7 @@ class Client(AdminMethods):
 
     async def _disconnect(self) -> None:
         # Tasks and streams of another event loop ended with that loop.
-        opened = self._open if self._routing.pool.is_of_this_loop else []
+        opened = [*self._open, *self._consumers] if self._routing.pool.is_of_this_loop else []
         # Close the sessions concurrently, because each may wait for a cluster that does not answer.
         await asyncio.gather(*(each.cut_off() for each in opened if isinstance(each, Session)))
         # From now on a new session shares the closed connections, which refuse it.
@@ -343,6 +345,7 @@ class Client(AdminMethods):
             elif isinstance(each, TableFollower):
                 each.close()
         self._open.clear()
+        self._consumers.clear()
         if self._routing.pool.is_of_this_loop:
             self._single.close()
             self._sharded.close()
@@ -808,7 +811,7 @@ class Client(AdminMethods):
                 partition=partition,
                 describe=describe,
             )
-            self._keep(consumer)
+            self._consumers[consumer] = None
             return consumer
         topics = topics_of(topic, partition, start, end)
         return self._in_group(group, topics, group_settings, settings, str(start), end is not None)
@@ -1144,7 +1147,7 @@ class Client(AdminMethods):
             prefer=prefer,
         )
 
-    def _keep(self, opened: Producer | Consumer | Session | TableFollower) -> None:
+    def _keep(self, opened: Producer | Session | TableFollower) -> None:
         """Remember an object to close with the client, and forget those that are closed."""
         self._open = [
             each

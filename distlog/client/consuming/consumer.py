@@ -18,10 +18,12 @@ from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import islice
 from operator import length_hint
 from types import TracebackType
 from typing import Self
+from weakref import finalize
 
 from distlog.client.arguments import (
     Duration,
@@ -32,6 +34,7 @@ from distlog.client.arguments import (
     whole_number,
 )
 from distlog.client.batches import Batch, PartitionCount
+from distlog.client.consuming.interruptions import INTERRUPTIONS, clear_frames
 from distlog.client.consuming.loops import AsyncLoop
 from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings
 from distlog.client.consuming.time_search import search_time
@@ -125,6 +128,8 @@ class Consumer:
         self._readers: dict[int, PartitionReader] = {}
         # With several partitions: a task for each reader that waits for its next batch.
         self._tasks: dict[int, asyncio.Task[Batch | PartitionCount | None]] = {}
+        # Closes the readers if the program drops the consumer; None before the first use.
+        self._finalizer: finalize[..., Consumer] | None = None
         # The current batch, its remaining records, and the last returned record.
         self._batch: Batch | None = None
         self._records: Iterator[Record] = iter(())
@@ -186,7 +191,12 @@ class Consumer:
         # These lines run for every record, so they call no Python function.
         record = None if self._is_stopped else next(self._records, None)
         if record is None:
-            record = await self._first_of_next()
+            try:
+                record = await self._first_of_next()
+            except INTERRUPTIONS as error:
+                clear_frames(error)
+                del self
+                raise
         self._last = record
         return record
 
@@ -205,7 +215,12 @@ class Consumer:
             The records.  There may be none after the timeout, and there are none if `has_ended`.
         """
         wait_s = portion_timeout_s(count_max, timeout_s)
-        await self.wait(count_max, wait_s)
+        try:
+            await self.wait(count_max, wait_s)
+        except INTERRUPTIONS as error:
+            clear_frames(error)
+            del self
+            raise
         return self.take_records(count_max)
 
     def stop(self) -> None:
@@ -255,6 +270,8 @@ class Consumer:
                             found_count += 1 if count == 1 else len(batch.offsets())
                 finally:
                     self._waiting = None
+        if not self._is_stopped:
+            self.check_complete()
         if self._is_stopped or (is_over and not found_count):
             self._has_ended = True
         return not self.has_ended
@@ -327,9 +344,14 @@ class Consumer:
         return record
 
     async def _next_batch(self) -> Batch:
-        while (batch := self.take_batch()) is None:
-            if not await self.wait():
-                raise StopAsyncIteration
+        try:
+            while (batch := self.take_batch()) is None:
+                if not await self.wait():
+                    raise StopAsyncIteration
+        except INTERRUPTIONS as error:
+            clear_frames(error)
+            del self
+            raise
         return batch
 
     async def _receive(self) -> Batch | None:
@@ -355,7 +377,6 @@ class Consumer:
             # Another task has closed the consumer, and that made this call fail.
             if not self.is_closed:
                 raise
-        self.check_complete()
         return None
 
     def check_complete(self, *, is_client_closed: bool = False) -> None:
@@ -369,6 +390,11 @@ class Consumer:
         if self._readers:
             return
         FORKS.opened(self)
+        if self._finalizer is None:
+            loop = asyncio.get_running_loop()
+            close = partial(_close_readers, self._readers, self._tasks)
+            self._finalizer = finalize(self, call_soon, loop, close)
+            self._finalizer.atexit = False
         if self._start or self._end:
             await self._find_offsets()
         self._open_first()
@@ -457,14 +483,14 @@ class Consumer:
                         self._starts[found.partition] = found.wanted.stop
                     return found
                 # The batch may reach beyond the end, so new readers must fetch it again.
-                self._close_readers()
+                _close_readers(self._readers, self._tasks)
                 self._open_first()
         return None if self.is_closed else await self._next_of_any()
 
     async def _pass_time(self) -> None:
         """Open new readers, because the clock has reached the start or the end."""
         await self._find_offsets()
-        self._close_readers()
+        _close_readers(self._readers, self._tasks)
         self._open_first()
 
     def _open_all(self, count: PartitionCount) -> None:
@@ -554,17 +580,11 @@ class Consumer:
         self._advance(None)
         self._arrived.clear()
         self._closed.set()
-        self._close_readers()
-
-    def _close_readers(self) -> None:
-        for task in self._tasks.values():
-            if not task.cancel() and not task.cancelled():
-                # Marks the exception as retrieved.
-                task.exception()
-        self._tasks.clear()
-        for reader in self._readers.values():
-            reader.close()
-        self._readers = {}
+        # A waiting reader would open a new stream.
+        self._end_wait()
+        if self._finalizer is not None:
+            self._finalizer.detach()
+        _close_readers(self._readers, self._tasks)
 
     async def __aenter__(self) -> Self:
         if (self._start or self._end) and not self.is_closed:
@@ -578,6 +598,20 @@ class Consumer:
         trace: TracebackType | None,
     ) -> None:
         self.close()
+
+
+def _close_readers(
+    readers: dict[int, PartitionReader],
+    tasks: dict[int, asyncio.Task[Batch | PartitionCount | None]],
+) -> None:
+    for task in tasks.values():
+        if not task.cancel() and not task.cancelled():
+            # Marks the exception as retrieved.
+            task.exception()
+    tasks.clear()
+    for reader in readers.values():
+        reader.close()
+    readers.clear()
 
 
 def checked_ends(start: object, end: object) -> tuple[Bound, Bound]:

@@ -38,7 +38,7 @@ from distlog.client.group_values import (
 )
 from distlog.client.loop_thread import call_soon
 from distlog.client.values import DEFAULT_TOPIC, Record
-from distlog.errors import InvalidRequest
+from distlog.errors import DistlogError, InvalidRequest
 
 Result = TypeVar("Result")
 
@@ -239,8 +239,9 @@ class GroupConsumer:
     async def _wait_for(self, records: Coroutine[Any, Any, Result]) -> Result:
         try:
             return await self._run(records)
-        except asyncio.CancelledError:
-            # This may be only a timeout of the caller, so the member does not leave at once.
+        except (asyncio.CancelledError, DistlogError):
+            # The traceback may keep a dropped consumer.  But the program may also go on, as after
+            # a timeout of its own, so the member does not leave at once.
             if not self._is_in_block:
                 self._session.note_loop_end(is_interrupted=True)
             raise

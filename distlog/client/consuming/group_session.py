@@ -28,7 +28,6 @@ import contextlib
 import inspect
 import logging
 import math
-import sys
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -41,6 +40,7 @@ from distlog.client.batches import Batch, PartitionCount
 from distlog.client.callback_thread import is_main_thread
 from distlog.client.consuming.consumer import LATEST, PREFETCH_SIZE_MIN, closed_before_end
 from distlog.client.consuming.group_member import LEAVE_TIMEOUT_S, OUTDATED, GroupMembership
+from distlog.client.consuming.interruptions import is_interrupted_since, last_uncaught
 from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings
 from distlog.client.consuming.pending_inputs import PendingInputs
 from distlog.client.forks import FORKS
@@ -161,9 +161,7 @@ class Portion:
     @property
     def is_interrupted(self) -> bool:
         """Whether an uncaught interruption has ended the program's work on the records."""
-        error = getattr(sys, "last_value", None)
-        is_new = self.is_watched and error is not self.earlier_error
-        return is_new and isinstance(error, KeyboardInterrupt | asyncio.CancelledError)
+        return self.is_watched and is_interrupted_since(self.earlier_error)
 
     @property
     def is_leaving(self) -> bool:
@@ -365,11 +363,11 @@ class GroupSession:
         Python's prompt and notebooks keep the last exception, and with it the consumer.
         """
         request_count = self._request_count
-        last_error = id(getattr(sys, "last_value", None))
+        last_error = id(last_uncaught())
 
         def check() -> None:
             is_idle = request_count == self._request_count and not self._waiting_count
-            is_uncaught = id(getattr(sys, "last_value", None)) != last_error
+            is_uncaught = id(last_uncaught()) != last_error
             if is_idle and (is_uncaught or (is_interrupted and self.may_step_out)):
                 self._begin_absence()
 
@@ -474,7 +472,7 @@ class GroupSession:
         portion = self._portion
         if portion is None or self.is_closed:
             return []
-        portion.earlier_error = getattr(sys, "last_value", None)
+        portion.earlier_error = last_uncaught()
         portion.is_watched = is_main_thread() and not is_in_block
         portion.is_returned = True
         if not portion.records:
@@ -1249,8 +1247,21 @@ class GroupSession:
 
     def abandon(self) -> None:
         """Close in the background, because the program has dropped the consumer."""
-        if not self.is_closed:
+        if self.is_closed:
+            self._free_records()
+        else:
             self._closing = asyncio.create_task(self.close(calls_back=False))
+            self._closing.add_done_callback(lambda _: self._free_records())
+
+    def _free_records(self) -> None:
+        if self.has_left:
+            # The client keeps this session until it opens the next one.
+            self._current = None
+            self._portion = None
+            self._dropped = None
+            self._held.clear()
+            self._lost.clear()
+            self._ready.clear()
 
     async def _leave(self) -> None:
         try:

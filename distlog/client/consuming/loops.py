@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from typing import Any, TypeVar
 
+from distlog.client.consuming.interruptions import INTERRUPTIONS, clear_frames
+
 Item = TypeVar("Item")
 
 
@@ -19,7 +21,15 @@ class Loop(Generator[Item, None, None]):
         self._next_item = next_item
 
     def send(self, _value: None) -> Item:
-        item = self._next_item()
+        return next(self)
+
+    def __next__(self) -> Item:
+        try:
+            item = self._next_item()
+        except INTERRUPTIONS as error:
+            clear_frames(error)
+            del self
+            raise
         if item is None:
             raise StopIteration
         return item

@@ -25,6 +25,7 @@ from distlog.client.consuming.group_consumer import (
     YIELD_INTERVAL_S,
 )
 from distlog.client.consuming.group_thread import GroupThread
+from distlog.client.consuming.interruptions import INTERRUPTIONS, clear_frames
 from distlog.client.consuming.job import (
     Confirmation,
     Job,
@@ -236,11 +237,19 @@ class QueueWorker:
             NotAuthorized: The client may not use the queue or its topics.
             UpgradeNeeded: A node does not support queues yet.
         """
-        job = await self._next()
+        self._session.end_work()
+        try:
+            job = await self._next()
+        except INTERRUPTIONS as error:
+            clear_frames(error)
+            del self
+            raise
         if job is None:
             if not self._is_in_block:
                 self._session.abandon()
             raise StopAsyncIteration
+        if not self._is_in_block:
+            self._session.begin_work([job], asyncio.current_task())
         return job
 
     async def take(self, count_max: int, *, timeout_s: Duration | None = None) -> list[Job]:
@@ -260,11 +269,15 @@ class QueueWorker:
         """
         wait_s = take_timeout_s(count_max, timeout_s)
         await self._join()
+        self._session.end_work()
         first = None
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(None if wait_s == math.inf else wait_s):
                 first = await self._next(count_max)
-        return [] if first is None else [first, *self._session.take_many(count_max - 1)]
+        jobs = [] if first is None else [first, *self._session.take_many(count_max - 1)]
+        if not self._is_in_block:
+            self._session.begin_work(tuple(jobs), asyncio.current_task())
+        return jobs
 
     async def _next(self, wanted_count: int = 1) -> Job | None:
         session = self._session

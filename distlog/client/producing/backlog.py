@@ -18,12 +18,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import copy
 import functools
 import itertools
 import math
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import Protocol
+from weakref import ref
 
 from distlog.client.loop_thread import call_soon
 from distlog.client.producing.callers import Caller
@@ -96,7 +98,7 @@ class Backlog:
             serials.setdefault(author_of(caller), []).append(serial)
         ranges = {author: SerialRange(min(each), max(each)) for author, each in serials.items()}
         failed_at = self.next_serial()
-        losses = [*self.losses, Loss(ranges, failed_at, error, receipts)]
+        losses = [*self.losses, Loss(ranges, failed_at, ref(error), copy.copy(error), receipts)]
         self.losses = _merged(losses[:-LOSS_COUNT_MAX]) + losses[-LOSS_COUNT_MAX:]
         self.failed_at = failed_at
         asyncio.get_running_loop().call_later(RECEIPT_TIMEOUT_S, receipts.expire)

@@ -12,6 +12,7 @@ Any thread may note a receipt.  That is one step on a dict, so it needs no lock.
 
 from __future__ import annotations
 
+import copy
 import math
 from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
@@ -89,8 +90,14 @@ class Loss(NamedTuple):
     ranges: Mapping[Author, SerialRange]
     # The serial of the failure itself.
     failed_at: int
-    error: DistlogError
+    # The error is held weakly, because its traceback keeps the variables of the program.
+    original_error: ref[DistlogError]
+    spare_error: DistlogError
     receipts: Receipts
+
+    @property
+    def error(self) -> DistlogError:
+        return self.original_error() or copy.copy(self.spare_error)
 
     def unhandled(self, as_of: float = math.inf) -> Iterator[SerialRange]:
         """Yield the records whose failure was not handled at the serial `as_of`."""

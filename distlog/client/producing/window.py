@@ -391,7 +391,12 @@ class Window:
         return is_new
 
     def fill(
-        self, values: Sequence[bytes], start: int, size_max: int, serial: int, caller: Caller | None = None
+        self,
+        values: Sequence[bytes],
+        start: int,
+        size_max: int,
+        serial: int,
+        caller: Caller | None = None,
     ) -> int:
         """Add plain values from `start` on to the open block of partition 0, faster than `add`.
 

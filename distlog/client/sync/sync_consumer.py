@@ -15,6 +15,7 @@ from weakref import finalize
 from distlog.client.arguments import Duration
 from distlog.client.batches import Batch
 from distlog.client.consuming.consumer import Consumer, portion_timeout_s
+from distlog.client.consuming.interruptions import INTERRUPTIONS, clear_frames
 from distlog.client.consuming.loops import Loop
 from distlog.client.loop_thread import LoopThread
 from distlog.client.values import Record
@@ -77,9 +78,14 @@ class SyncConsumer:
             InvalidRequest: One offset was given for several partitions, or the client was closed
                 before `end`.
         """
-        while (record := self._consumer.take_record()) is None:
-            if not self._wait():
-                raise StopIteration
+        try:
+            while (record := self._consumer.take_record()) is None:
+                if not self._wait():
+                    raise StopIteration
+        except INTERRUPTIONS as error:
+            clear_frames(error)
+            del self
+            raise
         return record
 
     def batches(self) -> Iterator[Batch]:
@@ -107,7 +113,12 @@ class SyncConsumer:
             The records.  There may be none after the timeout, and there are none if `has_ended`.
         """
         wait_s = portion_timeout_s(count_max, timeout_s)
-        self._wait(count_max, wait_s)
+        try:
+            self._wait(count_max, wait_s)
+        except INTERRUPTIONS as error:
+            clear_frames(error)
+            del self
+            raise
         return self._consumer.take_records(count_max)
 
     def stop(self) -> None:

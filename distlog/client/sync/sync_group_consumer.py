@@ -208,6 +208,9 @@ class SyncGroupConsumer:
             raise
         except DistlogError:
             if not self._thread.is_ended:
+                # A producer may keep this error, whose traceback keeps a dropped consumer.
+                if not self._is_in_block:
+                    self._session.note_loop_end(is_interrupted=True)
                 raise
             # Another thread closes the client, or the program is exiting.
             self._session.check_complete(is_client_closed=True)

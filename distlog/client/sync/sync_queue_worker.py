@@ -14,6 +14,7 @@ from typing import Self
 from weakref import finalize
 
 from distlog.client.arguments import Duration, check_type
+from distlog.client.consuming.interruptions import INTERRUPTIONS, clear_frames
 from distlog.client.consuming.job import Job, check_concurrency, check_result, take_timeout_s
 from distlog.client.consuming.queue_places import (
     HANG_S,
@@ -192,11 +193,19 @@ class SyncQueueWorker:
             UpgradeNeeded: A node does not support queues yet.
         """
         self._join()
-        job = self._next()
+        self._session.end_work()
+        try:
+            job = self._next()
+        except INTERRUPTIONS as error:
+            clear_frames(error)
+            del self
+            raise
         if job is None:
             if not self._is_in_block:
                 self._session.abandon()
             raise StopIteration
+        if not self._is_in_block:
+            self._session.begin_work([job])
         return job
 
     def take(self, count_max: int, *, timeout_s: Duration | None = None) -> list[Job]:
@@ -216,8 +225,12 @@ class SyncQueueWorker:
         """
         wait_s = take_timeout_s(count_max, timeout_s)
         self._join()
+        self._session.end_work()
         first = self._next(count_max, _now_s() + wait_s)
-        return [] if first is None else [first, *self._session.take_many(count_max - 1)]
+        jobs = [] if first is None else [first, *self._session.take_many(count_max - 1)]
+        if not self._is_in_block:
+            self._session.begin_work(tuple(jobs))
+        return jobs
 
     def _next(self, wanted_count: int = 1, deadline_s: float = math.inf) -> Job | None:
         session = self._session

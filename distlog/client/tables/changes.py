@@ -6,6 +6,7 @@ import asyncio
 from collections import OrderedDict, deque
 from typing import NamedTuple, Self
 
+from distlog.client.consuming.interruptions import INTERRUPTIONS, clear_frames
 from distlog.errors import DistlogError
 
 # A reader gets every change while it is at most this far behind, in changes and in bytes of keys
@@ -33,6 +34,8 @@ class Changes:
     """
 
     def __init__(self) -> None:
+        # Keeps the table open while the iterator is in use.
+        self._table: object = None
         self._queue: deque[Change] = deque()
         self._size = 0
         # The changes that arrived while `_queue` was full; they come after the queued changes.
@@ -86,7 +89,12 @@ class Changes:
         Raises:
             DistlogError: The error that stopped the table.
         """
-        change = await self.wait()
+        try:
+            change = await self.wait()
+        except INTERRUPTIONS as error:
+            clear_frames(error)
+            del self
+            raise
         if change is None:
             raise StopAsyncIteration
         return change

@@ -132,6 +132,12 @@ class TableFollower:
         self._answer(failure or _closed())
         self._end_changes(failure)
 
+    def abandon(self) -> None:
+        """Close and free the contents, because the program has dropped the table."""
+        self.close()
+        self.records = {}
+        self.shown = None
+
     # --- Rounds ---
 
     async def _run(self) -> None:

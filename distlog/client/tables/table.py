@@ -15,8 +15,10 @@ from collections.abc import (
 )
 from types import TracebackType
 from typing import Any, Self
+from weakref import finalize
 
 from distlog.client.arguments import bytes_of, optional_number
+from distlog.client.loop_thread import call_soon
 from distlog.client.tables.changes import Change, Changes
 from distlog.client.tables.follower import TableFollower
 from distlog.client.tables.load import TopicLoad
@@ -122,6 +124,8 @@ class Table(TableView):
         except BaseException:
             self.close()
             raise
+        # Stops following if the program drops the table without closing it.
+        finalize(self, call_soon, asyncio.get_running_loop(), self._follower.abandon).atexit = False
         return self
 
     def __await__(self) -> Generator[Any, None, Self]:
@@ -134,7 +138,9 @@ class Table(TableView):
         """
         # Raises if the table has failed.
         self._records()
-        return self._follower.changes()
+        changes = self._follower.changes()
+        changes._table = self
+        return changes
 
     async def latest(self, key: bytes) -> Record | None:
         """Return the record with the value of a key; None if it has none.

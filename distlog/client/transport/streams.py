@@ -260,6 +260,10 @@ class BatchStream:
         """End the call and drop the prefetched batches."""
         self._idle_timeout.stop()
         self._task.cancel()
+        # The stream is part of a cycle, which only the garbage collector frees.
+        self._batches.clear()
+        self._failure = self._failure or Unreachable(self._title, "the stream was closed")
+        self._ready.set()
         self._call.cancel()
 
     def _cut_overdue(self) -> None:

@@ -1,0 +1,158 @@
+"""The requests of a queue worker, on virtual time.  The test plays the leader's side of `Work`."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import grpc.aio
+
+from distlog.api.log.v1 import log_pb2
+from distlog.client.consuming import queue_session
+from distlog.client.consuming.queue_session import (
+    PREFETCH_AGE_MAX_S,
+    PREFETCH_SIZE_MAX,
+    REASON_COUNT_MAX,
+)
+from tests.support.running import run_by
+from tests.support.simulated_client import client_of
+from tests.support.stories import simulated
+
+one_node = run_by(simulated, ("a",))
+# Enough for a tick of the worker, and for a new call.
+SETTLE_S = 0.3
+
+
+class Leader:
+    """Stands for each call of one worker in turn."""
+
+    def begin_call(self):
+        self.requests = []
+        self.confirms = True
+        self._sent_count = 0
+        self._responses = asyncio.Queue()
+        return self
+
+    async def wait_for_connection(self):
+        return
+
+    async def write(self, data):
+        request = log_pb2.WorkRequest.FromString(data)
+        self.requests.append(request)
+        if self.confirms and (request.outcomes or request.renews or request.leaves):
+            self._responses.put_nowait(log_pb2.WorkResponse(confirmation={"lock_ms": 30_000}))
+
+    async def read(self):
+        return await self._responses.get()
+
+    def cancel(self):
+        self._responses.put_nowait(grpc.aio.EOF)
+
+    async def send(self, count, **fields):
+        offsets = range(self._sent_count, self._sent_count + count)
+        self._sent_count += count
+        jobs = [log_pb2.Job(offset=offset, delivery_count=1, **fields) for offset in offsets]
+        self._responses.put_nowait(log_pb2.WorkResponse(jobs=[{"jobs": jobs}]))
+        await asyncio.sleep(SETTLE_S)
+
+    async def break_call(self):
+        await asyncio.sleep(SETTLE_S)
+        old = self.requests
+        self.cancel()
+        await asyncio.sleep(SETTLE_S)
+        assert self.requests is not old
+
+    async def demand(self):
+        """Return how many further jobs the worker asks for."""
+        await asyncio.sleep(SETTLE_S)
+        return max(0, self.requests[-1].job_count_max - self._sent_count)
+
+
+@asynccontextmanager
+async def worker_of(cluster, prefetch):
+    leader = Leader()
+    async with client_of(cluster) as client:
+        await client.describe_topic()
+        node = await client._routing.leader()
+        node.work = leader.begin_call
+        # The connections do not know these calls.
+        node.connections.heard = lambda _call: None
+        async with client.queue(group="g", prefetch=prefetch) as jobs:
+            yield jobs, leader
+
+
+@one_node
+async def test_large_jobs_limit_prefetch(cluster):
+    async with worker_of(cluster, 100) as (jobs, leader):
+        await leader.send(1, value=bytes(PREFETCH_SIZE_MAX // 4))
+        await anext(jobs)
+        assert await leader.demand() == 3
+
+
+@one_node
+async def test_held_jobs_are_limited(cluster, *, monkeypatch):
+    monkeypatch.setattr(queue_session, "HELD_COUNT_MAX", 12)
+    async with worker_of(cluster, 10) as (jobs, leader):
+        await leader.send(10)
+        await jobs.take(10)
+        assert await leader.demand() == 2
+
+
+@one_node
+async def test_stalled_worker_stops_prefetching(cluster):
+    async with worker_of(cluster, 5) as (jobs, leader):
+        await leader.send(5)
+        await asyncio.sleep(PREFETCH_AGE_MAX_S)
+        assert await leader.demand() == 0
+        await asyncio.gather(anext(jobs), leader.send(1))
+        assert await leader.demand() == 5
+
+
+@one_node
+async def test_lost_job_stops_demand_until_it_begins(cluster):
+    async with worker_of(cluster, 5) as (jobs, leader):
+        await leader.send(1, was_lost=True)
+        assert await leader.demand() == 0
+        await anext(jobs)
+        assert await leader.demand() == 5
+
+
+@one_node
+async def test_new_call_reports_starts_again(cluster):
+    async with worker_of(cluster, 2) as (jobs, leader):
+        await leader.send(2)
+        await anext(jobs)
+        await leader.break_call()
+        assert [each.offsets for each in leader.requests[0].started] == [[0]]
+
+
+@one_node
+async def test_broken_call_ends_announcement(cluster):
+    async with worker_of(cluster, 5) as (jobs, leader):
+        leader.confirms = False
+        await leader.send(1, was_lost=True)
+        assert await jobs.take(1, timeout_s=0.1) == []
+        assert await leader.demand() == 0
+        await leader.break_call()
+        assert await leader.demand() == 5
+
+
+@one_node
+async def test_reasons_of_one_request_are_limited(cluster):
+    count = REASON_COUNT_MAX + 1
+    async with worker_of(cluster, count) as (jobs, leader):
+        await leader.send(count)
+        for job in await jobs.take(count):
+            job.reject(job.offset)
+        await jobs.flush()
+        counts = [len(each.outcomes) for each in leader.requests if each.outcomes]
+        assert counts == [REASON_COUNT_MAX, 1]
+
+
+@one_node
+async def test_new_call_repeats_unconfirmed_outcomes(cluster):
+    async with worker_of(cluster, 2) as (jobs, leader):
+        await leader.send(2)
+        leader.confirms = False
+        confirmations = [job.accept() for job in await jobs.take(2)]
+        await leader.break_call()
+        assert [each.jobs.offsets for each in leader.requests[0].outcomes] == [[0, 1]]
+        assert all(each.is_done for each in confirmations)
