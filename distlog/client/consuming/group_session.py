@@ -32,6 +32,7 @@ from bisect import bisect_left
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from enum import Enum, auto
 from functools import partial
 from itertools import islice
 
@@ -78,9 +79,35 @@ NO_RECORDS: Iterator[Record] = iter(())
 RunCallback = Callable[[OnChange, frozenset[TopicPartition]], Awaitable[None]]
 
 
+class MemberState(Enum):
+    """The package's docstring has the transitions, also those of `PartitionState`."""
+
+    OPEN = auto()
+    # The program has closed or dropped the consumer.
+    CLOSED = auto()
+    # The client has closed first.
+    CUT_OFF = auto()
+
+
+class PartitionState(Enum):
+    ASSIGNED = auto()
+    # Another member will read the partition.
+    REVOKED = auto()
+    # Another member may already read the partition.
+    LOST = auto()
+
+
+# For the code that runs for every record: Python 3.11 is slow to find the member of an enum.
+ASSIGNED = PartitionState.ASSIGNED
+
+
 @dataclass(slots=True, eq=False)
 class HeldPartition:
-    """A partition that this member reads, or has not released yet."""
+    """A partition that this member reads, or has not released yet.
+
+    The session's loop writes all fields.  While the partition has records in progress, the
+    program's thread advances `position`, and adds to `pending`.
+    """
 
     partition: TopicPartition
     reader: PartitionReader
@@ -93,14 +120,15 @@ class HeldPartition:
     task: asyncio.Task[Batch | PartitionCount | None] | None = None
     # Identifies the last batch; see `_fingerprint`.
     fingerprint: tuple[int, int, int] | None = None
-    # Another member will read this partition.
-    is_leaving: bool = False
-    # Another member may already read this partition.
-    is_lost: bool = False
+    state: PartitionState = ASSIGNED
     is_at_end: bool = False
     # Whether a reader was ever started.
     has_begun: bool = False
     pending: PendingInputs = field(default_factory=PendingInputs)
+
+    @property
+    def is_leaving(self) -> bool:
+        return self.state is not ASSIGNED
 
 
 @dataclass(slots=True, eq=False)
@@ -197,6 +225,7 @@ class GroupSession:
             run_callback: Runs `on_assigned` and `on_revoked` in the program's event loop.
             owner: Identifies the client, whose transactions accept only its own consumers.
         """
+        # --- Constant ---
         self.group = group
         self.topics = topics
         self.owner = owner
@@ -209,8 +238,29 @@ class GroupSession:
         self._end = end
         self._describe = describe
         self._run_callback = run_callback
-        # The offsets to stop at; empty without an end.
-        self._ends: Mapping[TopicPartition, int] = {}
+        self._backlog = backlog
+
+        # --- Written by the program's thread ---
+        # For `handler_timeout_s`: how often the program has asked for records.
+        self._request_count = 0
+        # Whether the program has called `stop`.
+        self._is_stopped = False
+        # The threads and tasks that ask for records.
+        self._authors: Collection[Author] = ()
+        # The serial of the end of the last input.
+        self._input_ended_at = 0
+
+        # --- Written by the program's thread, and by the loop while the program waits for it ---
+        self._current: CurrentBatch | None = None
+        self._portion: Portion | None = None
+        # The partitions of the open transaction; None if there is none.
+        self._in_transaction: list[HeldPartition] | None = None
+
+        # --- Written by the session's loop: its life ---
+        self._state = MemberState.OPEN
+        self._failure: BaseException | None = None
+        # The session's event loop; None before `join`.
+        self._loop: asyncio.AbstractEventLoop | None = None
         self._member = GroupMembership(
             routing,
             group,
@@ -223,60 +273,49 @@ class GroupSession:
             timeout_s=read_settings.timeout_s,
             outage_timeout_s=read_settings.outage_timeout_s,
         )
-        self._held: dict[TopicPartition, HeldPartition] = {}
-        # Partitions whose next batch has arrived, or whose reader has ended.
-        self._ready: deque[HeldPartition] = deque()
-        # Wakes `wait`.
-        self._arrived = asyncio.Event()
-        # Wakes `_follow_assignment`.
-        self._due = asyncio.Event()
-        # Set when the first partitions are open.
-        self._joined = asyncio.Event()
-        self._current: CurrentBatch | None = None
-        self._portion: Portion | None = None
-        # Whether a partition may wait to be released.
-        self._has_revoked = False
-        self._backlog = backlog
-        # The session has dealt with the losses up to this serial.
-        self._losses_seen_at = backlog.failed_at
-        # The threads and tasks that ask for records.
-        self._authors: Collection[Author] = ()
-        # The serials of the end of the last input, and of the end of the last wait for records.
-        self._input_ended_at = 0
-        self._waited_at = 0
-        # The session's event loop; None before `join`.
-        self._loop: asyncio.AbstractEventLoop | None = None
-        # Whether the program has called `stop`.
-        self._is_stopped = False
-        # Leaves the group until the program's next request; None while the member is in it.
-        self._absence: asyncio.Task[None] | None = None
-        # Lost partitions with processed records that are not committed; see `_resume`.
-        self._lost: dict[TopicPartition, HeldPartition] = {}
-        # The partitions of the open transaction; None if there is none.
-        self._in_transaction: list[HeldPartition] | None = None
-        # Without `auto_commit`: the last partition that was released with uncommitted records.
-        # A transaction that begins before the next commit includes this partition, and so fails.
-        self._dropped: HeldPartition | None = None
-        # For `handler_timeout_s`: how often the program has asked for records.
-        self._request_count = 0
-        # The running calls of `wait`.
-        self._waiting_count = 0
-        # Whether a callback is due or running.
-        self._is_in_callback = False
         # The task that sends heartbeats; empty while the member stays out of the group.
         self._heartbeats: Sequence[asyncio.Task[None]] = ()
         # The session's other tasks.
         self._tasks: Sequence[asyncio.Task[None]] = ()
-        self._failure: BaseException | None = None
+        # Leaves the group until the program's next request; None while the member is in it.
+        self._absence: asyncio.Task[None] | None = None
+        # Closes the session of a dropped consumer.
+        self._closing: asyncio.Task[None] | None = None
+        # Commits and leaves for the last time.
+        self._leaving: asyncio.Task[None] | None = None
+
+        # --- Written by the session's loop: partitions ---
+        # The offsets to stop at; empty without an end.
+        self._ends: Mapping[TopicPartition, int] = {}
+        self._held: dict[TopicPartition, HeldPartition] = {}
+        # Partitions whose next batch has arrived, or whose reader has ended.
+        self._ready: deque[HeldPartition] = deque()
+        # Wakes `_follow_assignment`.
+        self._due = asyncio.Event()
+        # Whether a partition may wait to be released.
+        self._has_revoked = False
+        # Lost partitions with processed records that are not committed; see `_resume`.
+        self._lost: dict[TopicPartition, HeldPartition] = {}
+        # Without `auto_commit`: the last partition that was released with uncommitted records.
+        # A transaction that begins before the next commit includes this partition, and so fails.
+        self._dropped: HeldPartition | None = None
         self._committing = asyncio.Lock()
+
+        # --- Written by the session's loop: the program's waits ---
+        # Set when the first partitions are open.
+        self._joined = asyncio.Event()
+        # Wakes `wait`.
+        self._arrived = asyncio.Event()
+        # The running calls of `wait`.
+        self._waiting_count = 0
+        # The serial of the end of the last wait for records.
+        self._waited_at = 0
+        # The session has dealt with the losses up to this serial.
+        self._losses_seen_at = backlog.failed_at
+        # Whether a callback is due or running.
+        self._is_in_callback = False
         # Whether the program was told that it has reached the end.
         self.has_ended = False
-        # Whether closing has begun.
-        self.is_closed = False
-        # Whether the session was closed because its client closed.
-        self._is_cut_off = False
-        self._closing: asyncio.Task[None] | None = None
-        self._leaving: asyncio.Task[None] | None = None
 
     # --- In the program's thread ---
 
@@ -284,6 +323,11 @@ class GroupSession:
     def assignment(self) -> frozenset[TopicPartition]:
         partitions = tuple(self._held.values())
         return frozenset(each.partition for each in partitions if not each.is_leaving)
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether closing has begun."""
+        return self._state is not MemberState.OPEN
 
     @property
     def has_left(self) -> bool:
@@ -415,7 +459,7 @@ class GroupSession:
         if backlog.failed_at > self._losses_seen_at:
             return None
         held.position = taken
-        if held.is_leaving or self._failure is not None or self._is_stopped:
+        if held.state is not ASSIGNED or self._failure is not None or self._is_stopped:
             return None
         # If Ctrl-C interrupts the next lines, the next call decodes the records again, and loses
         # none.
@@ -500,7 +544,7 @@ class GroupSession:
     def check_complete(self, *, is_client_closed: bool = False) -> None:
         """Raise InvalidRequest if the client was closed before the program reached `end`."""
         is_over = self.has_ended or self._is_stopped
-        if (self._is_cut_off or is_client_closed) and self._end and not is_over:
+        if (self._state is MemberState.CUT_OFF or is_client_closed) and self._end and not is_over:
             raise closed_before_end()
 
     # --- Progress ---
@@ -671,7 +715,7 @@ class GroupSession:
         covered = self._in_transaction or ()
         uncommitted = {}
         for held, position in found:
-            if held.is_lost or held in covered:
+            if held.state is PartitionState.LOST or held in covered:
                 continue
             if position is not None and position != held.committed:
                 uncommitted[held.partition] = position
@@ -778,7 +822,7 @@ class GroupSession:
         return result
 
     def _offset_to_commit(self, held: HeldPartition, has_records: bool) -> log_pb2.GroupOffset:
-        if held.is_lost or self._held.get(held.partition) is not held:
+        if held.state is PartitionState.LOST or self._held.get(held.partition) is not held:
             raise PartitionNotAssigned(self.group, *held.partition)
         topic, partition = held.partition
         return log_pb2.GroupOffset(
@@ -1052,10 +1096,11 @@ class GroupSession:
         """Stop all readers, because the group has given every partition to other members."""
         for held in self._held.values():
             self._stop(held)
-            held.is_lost = True
+            held.state = PartitionState.LOST
 
     def _stop(self, held: HeldPartition) -> None:
-        held.is_leaving = True
+        if held.state is ASSIGNED:
+            held.state = PartitionState.REVOKED
         self._has_revoked = True
         _cancel_read(held)
         held.reader.close()
@@ -1088,7 +1133,7 @@ class GroupSession:
 
     async def _flush_before_release(self, leaving: Sequence[HeldPartition]) -> None:
         """Wait briefly for the partitions' results, so that the next member repeats nothing."""
-        owned = [held for held in leaving if not held.is_lost]
+        owned = [held for held in leaving if held.state is PartitionState.REVOKED]
         if any(self._safe_offset(held) != self._processed(held) for held in owned):
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(RELEASE_FLUSH_S):
@@ -1198,17 +1243,20 @@ class GroupSession:
 
     # --- Closing ---
 
-    async def close(self, *, calls_back: bool = True) -> None:
+    async def close(
+        self, *, calls_back: bool = True, state: MemberState = MemberState.CLOSED
+    ) -> None:
         """Commit the processed records, unless `auto_commit` is off, and leave the group.
 
         Every caller waits until the member has left.
 
         Args:
             calls_back: Whether to call `on_revoked` for the remaining partitions.
+            state: The next state of an open session.
         """
         try:
             if not self.is_closed:
-                self.is_closed = True
+                self._state = state
                 self._joined.set()
                 self._arrived.set()
                 for held in self._held.values():
@@ -1239,8 +1287,7 @@ class GroupSession:
 
     async def cut_off(self) -> None:
         """Close, because the client closes."""
-        self._is_cut_off = self._is_cut_off or not self.is_closed
-        await self.close(calls_back=False)
+        await self.close(calls_back=False, state=MemberState.CUT_OFF)
 
     def forked(self) -> None:
         self._failure = ClientForked()

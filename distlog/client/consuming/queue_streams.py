@@ -29,7 +29,10 @@ class Sent(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class QueueStream:
-    """A worker's stream to the leader of one shard.  It outlives the gRPC calls that carry it."""
+    """A worker's stream to the leader of one shard.  It outlives the gRPC calls that carry it.
+
+    The session's loop writes all fields.  The program's threads add to `outcomes` and `started`.
+    """
 
     shard: int
     routing: Routing
