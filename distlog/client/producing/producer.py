@@ -284,7 +284,8 @@ class Producer:
         if sender is not None and not headers:
             # Most records need no wait, and so no further coroutine.
             window = sender.window
-            if window.next_sequence == sender.noticed_sequence and not window.is_full:
+            has_room = window.cost < window.adaptive_limit.size or not window.is_full
+            if has_room and window.next_sequence == sender.noticed_sequence:
                 try:
                     return self._take(value, key, headers, partition, timestamp_ms, 0)
                 except NEEDS_LOOKUP:
@@ -718,10 +719,11 @@ class Producer:
             # a second.
             partition = 0 if pipeline.partition_count == 1 else self._choose(None, None)
             sender = pipeline.sender_of[partition]
-            if sender.window.is_full:
+            window = sender.window
+            if window.cost >= window.adaptive_limit.size and window.is_full:
                 partition = await self._find_room(partition)
                 check()
-            elif sender.window.next_sequence != sender.noticed_sequence:
+            elif window.next_sequence != sender.noticed_sequence:
                 await sender.let_send()
                 check()
             elif waiting_count < SLOW_COUNT_MAX and self._loop.time() >= self._yield_at:

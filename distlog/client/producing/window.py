@@ -291,18 +291,18 @@ class Window:
             topic=topic, producer_id=producer_id, producer_epoch=epoch
         )
         self._limits = limits or BatchLimits()
-        self._adaptive_limit = AdaptiveLimit(
+        self.adaptive_limit = AdaptiveLimit(
             self._limits.size_max, self._limits.memory_size_max, now
         )
         if rate_max:
-            self._adaptive_limit.fit_quota(rate_max)
+            self.adaptive_limit.fit_quota(rate_max)
         self._blocks: deque[PendingBlock] = deque()
         # By partition.
         self._open: dict[int, OpenBlock] = {}
         # The next sequence, by partition.
         self._sequences: Counter[int] = Counter()
         # The memory of all unacknowledged records, in bytes.
-        self._cost = 0
+        self.cost = 0
         # The bytes and the number of the blocks in flight.
         self._in_flight_size = 0
         self.in_flight_count = 0
@@ -333,7 +333,8 @@ class Window:
     @property
     def is_full(self) -> bool:
         """Whether the producer should wait before it adds another record."""
-        if self._cost < self._adaptive_limit.size:
+        # The code for every record makes this first comparison itself, which saves a call.
+        if self.cost < self.adaptive_limit.size:
             return False
         # A single large record does not make its caller wait.
         return len(self._blocks) >= LIMIT_BATCH_COUNT or self.has_no_memory
@@ -341,7 +342,7 @@ class Window:
     @property
     def has_no_memory(self) -> bool:
         """Whether the producer must not add another record."""
-        return self._cost >= self._limits.memory_size_max
+        return self.cost >= self._limits.memory_size_max
 
     # --- In ------------------------------------------------------------------------------------
 
@@ -364,7 +365,7 @@ class Window:
             self.cut()
         block = self._open.get(partition)
         is_new = False
-        batch_size = self._adaptive_limit.batch_size
+        batch_size = self.adaptive_limit.batch_size
         if block is None or block.form != form or block.size + size > batch_size:
             block = self._begin_block(partition, form, serial)
             is_new = True
@@ -379,7 +380,7 @@ class Window:
         block.serials.append(serial)
         block.callers.append(caller)
         block.size += size
-        self._cost += size + RECORD_COST
+        self.cost += size + RECORD_COST
         self.record_count += 1
         if (
             len(block.records) >= self._limits.record_count_max
@@ -406,22 +407,25 @@ class Window:
         if block is None or block.form != PLAIN:
             return start
         size_max = min(size_max, ALONE_SIZE_MIN - PREFIX_SIZE)
-        limit = self._adaptive_limit
+        limit = self.adaptive_limit
         block_room = limit.batch_size - block.size
         is_adaptive = len(self._blocks) >= LIMIT_BATCH_COUNT
-        memory_room = (limit.size if is_adaptive else self._limits.memory_size_max) - self._cost
+        memory_room = (limit.size if is_adaptive else self._limits.memory_size_max) - self.cost
         stop = min(len(values), start + self._limits.record_count_max - len(block.records) - 1)
-        end = start
-        while end < stop and type(value := values[end]) is bytes and len(value) <= size_max:
-            size = len(value) + PREFIX_SIZE
-            block_room -= size
-            memory_room -= size + RECORD_COST
-            if block_room <= 0 or memory_room <= 0:
-                break
-            end += 1
+        overhead = PREFIX_SIZE + RECORD_COST
+        end = max(start, stop)
+        for index in range(start, stop):
+            value = values[index]
+            if type(value) is bytes and (size := len(value)) <= size_max:
+                block_room -= size + PREFIX_SIZE
+                memory_room -= size + overhead
+                if block_room > 0 and memory_room > 0:
+                    continue
+            end = index
+            break
         added = values[start:end]
         size = block.extend(added, serial, caller)
-        self._cost += size + RECORD_COST * len(added)
+        self.cost += size + RECORD_COST * len(added)
         self.record_count += len(added)
         return end
 
@@ -443,7 +447,7 @@ class Window:
     def add_block(self, block: OpenBlock, partition: int) -> None:
         """Add a complete block, whose serial is registered."""
         self._open[partition] = block
-        self._cost += block.size + RECORD_COST * len(block.records)
+        self.cost += block.size + RECORD_COST * len(block.records)
         self.record_count += len(block.records)
         self._cut(partition)
 
@@ -499,7 +503,7 @@ class Window:
                 request,
                 block.record_count,
                 cost,
-                self._adaptive_limit.now(),
+                self.adaptive_limit.now(),
             )
         )
         self._sequences[partition] += 1
@@ -557,10 +561,10 @@ class Window:
         del self._blocks[self._refused_count]
         self.in_flight_count -= 1
         self._in_flight_size -= len(block.request)
-        self._cost -= block.cost
+        self.cost -= block.cost
         self.acknowledged_count += block.record_count
         self._serials.remove(block.contents.first_serial)
-        self._adaptive_limit.acknowledged(block.cost, block.cut_at, rate_max)
+        self.adaptive_limit.acknowledged(block.cost, block.cut_at, rate_max)
         return block
 
     def refuse(self, *, may_be_written: bool) -> None:
@@ -624,7 +628,7 @@ class Window:
     def adopt(self, block: PendingBlock) -> None:
         """Add a block of any window.  After `take_all`, `begin_anew` must follow."""
         self._blocks.append(block)
-        self._cost += block.cost
+        self.cost += block.cost
         self.record_count += block.record_count
 
     def hand_over(self, partition: int, target: Window) -> None:
@@ -635,7 +639,7 @@ class Window:
         moved = [block for block in self._blocks if block.partition == partition]
         self._blocks = deque(block for block in self._blocks if block.partition != partition)
         for block in moved:
-            self._cost -= block.cost
+            self.cost -= block.cost
             self.record_count -= block.record_count
             target.adopt(block)
         self.next_sequence -= len(moved)
@@ -670,5 +674,5 @@ class Window:
         self.next_sequence = self.first_sequence
         self.record_count = self.acknowledged_count
         self._blocks.clear()
-        self._cost = 0
+        self.cost = 0
         return blocks

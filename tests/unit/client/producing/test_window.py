@@ -265,5 +265,5 @@ def test_fill_makes_the_same_blocks_as_add(seed: int) -> None:
             assert len(value) <= 50
             assert not slow.is_full
             assert not slow.add(value)
-        assert (len(fast), fast._cost) == (len(slow), slow._cost)
+        assert (len(fast), fast.cost) == (len(slow), slow.cost)
     assert [each.request for each in fast.take_all()] == [each.request for each in slow.take_all()]
