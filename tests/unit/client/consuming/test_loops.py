@@ -18,6 +18,7 @@ import pytest
 from distlog import Client, SyncClient
 from distlog.client.consuming.queue_session import QueueSession
 from distlog.client.transport.streams import BatchStream
+from tests.support.process_cluster import until
 
 pytestmark = pytest.mark.slow
 
@@ -67,7 +68,7 @@ def is_released(monkeypatch):
 
         monkeypatch.setattr(kind, "__init__", begin_tracked)
 
-    def check():
+    async def check():
         assert streams or sessions
         is_reading = any(each._batches or not each._task.done() for each in streams)
         return not is_reading and all(each.has_left for each in sessions)
@@ -81,12 +82,6 @@ def is_released(monkeypatch):
 def log(distlog):
     with SyncClient(distlog.address) as client:
         yield client
-
-
-async def until(is_done):
-    async with asyncio.timeout(20):
-        while not is_done():  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
 
 
 class Program:
@@ -181,15 +176,18 @@ class Program:
         if "Ctrl-C" in self.way:
             sys.last_value = error
 
+    async def has_left(self):
+        return not self.log.describe_group(self.topic).members
+
     async def check(self, is_released):
         assert len(self.items) == 2
         is_in_work = self.way in IN_WORK
         owns_job = is_in_work and not self.has_block and self.way != "Ctrl-C"
         if self.kind == "queue" and owns_job:
             await self.items[1].retry()
-        await until(is_released)
+        await until(is_released, "all streams end", interval_s=0.01)
         if self.kind == "group":
-            await until(lambda: not self.log.describe_group(self.topic).members)
+            await until(self.has_left, "the member leaves")
             offset = self.log.describe_group(self.topic).partitions[0].offset
             assert offset == (1 if is_in_work else 2)
         if self.kind == "queue":
