@@ -22,9 +22,9 @@ from tests.support.running import run
 pytestmark = pytest.mark.usefixtures("each_channel")
 
 
-@pytest.fixture(scope="module")
-def log(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SyncClient]:
-    with package.open(tmp_path_factory.mktemp("tables"), durability="os") as client:
+@pytest.fixture
+def log(tmp_path: Path) -> Iterator[SyncClient]:
+    with package.open(tmp_path / "tables", durability="os") as client:
         yield client
 
 
