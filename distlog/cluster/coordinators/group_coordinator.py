@@ -484,6 +484,10 @@ class GroupCoordinator:
         owned = (partition for each in self.assignments(view) for partition in each)
         return progress_of(self._known_state, view.name, owned)
 
+    def used_ms(self, name: str) -> int:
+        """Return when a group last committed or changed its members; 0 if it never did."""
+        return self._known_state.groups.used_ms(name)
+
     def assignments(self, view: GroupView) -> Sequence[Sequence[TopicPartition]]:
         """Return the partitions of each member, in order.
 

@@ -3,6 +3,7 @@
     monitor   the pages: /metrics, /livez, /readyz and /status, which `server.http` serves
     metrics   the table of all metrics, from which docs/operate/metrics.md is generated
     collector reads the values of all metrics from a node
+    labels    chooses the groups and queues that get their own series
     shard_lags  fetches from shard 0 the offsets that a data shard needs for the lag of groups
 
 Invariants

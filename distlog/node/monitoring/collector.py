@@ -6,7 +6,6 @@ Only this module knows the names of the metrics.
 
 from __future__ import annotations
 
-import heapq
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -35,6 +34,7 @@ from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import DistlogError, GroupNotFound
 from distlog.node.logs import LogMemory
 from distlog.node.monitoring import metrics
+from distlog.node.monitoring.labels import Candidate, labelled
 from distlog.node.monitoring.shard_lags import ShardLags
 from distlog.node.node import Node
 from distlog.server.common.limits import ServerLimits
@@ -226,10 +226,9 @@ class NodeCollector(Collector):
             _records(samples, replica.state_machine)
             self._topics.put(samples, list(replica.state_machine.topics()))
             if shards.is_data_shard:
-                for name, lag in Counter(self._shard_lags.scrape()).most_common(LAG_COUNT_MAX):
-                    samples.put("group_lag_records", lag, name)
+                _lags(samples, self._shard_lags.scrape())
             else:
-                self._groups.put(samples, self._sources.node.replicated_log.groups)
+                self._groups.put(samples, self._sources.node.replicated_log)
             if shards.is_sharded:
                 _shards(samples, self._sources.node.replicated_log, replica)
             self._queues.put(samples, self._sources.node.replicated_log)
@@ -651,8 +650,6 @@ def _loop(samples: MetricSamples, replica: Replica) -> None:
 GROUP_REFRESH_COUNT = 500
 # A request reads no further group once it has read this many committed offsets.
 OFFSET_COUNT = 2000
-# How many groups have their own label: those with the greatest lag.
-LAG_COUNT_MAX = 100
 
 
 class GroupTotals:
@@ -666,23 +663,24 @@ class GroupTotals:
         self._left: list[str] = []
         self._begin()
         # The result of the last complete pass.
-        self._found: tuple[Counter[str], int, list[tuple[int, str]]] | None = None
+        self._found: tuple[Counter[str], int, list[Candidate]] | None = None
 
     def _begin(self) -> None:
         self._states: Counter[str] = Counter(
             {str(state): 0 for state in (*GroupState, RECONCILING)}
         )
         self._member_count = 0
-        self._lags: list[tuple[int, str]] = []
+        self._lags: list[Candidate] = []
 
-    def put(self, samples: MetricSamples, groups: GroupCoordinator) -> None:
+    def put(self, samples: MetricSamples, log: ReplicatedLog) -> None:
         """Read some groups, and add the known values of all."""
+        groups = log.groups
         samples.put("group_commits_total", groups.commits.stored_count)
         samples.put("group_rebalances_total", groups.rebalance_count)
         for cause, count in groups.lifetime.deleted_counts.items():
             samples.put("group_deletions_total", count, str(cause))
         try:
-            self._refresh(groups)
+            self._refresh(groups, log.clock.wall_ms())
         except DistlogError:
             # Only the leader knows the groups.
             self._left = []
@@ -693,10 +691,9 @@ class GroupTotals:
         for state, count in states.items():
             samples.put("groups", count, state)
         samples.put("group_members", member_count)
-        for lag, name in lags:
-            samples.put("group_lag_records", lag, name)
+        _lags(samples, lags)
 
-    def _refresh(self, groups: GroupCoordinator) -> None:
+    def _refresh(self, groups: GroupCoordinator, now_ms: int) -> None:
         if not self._left:
             self._left = list(groups.names())
             self._begin()
@@ -706,8 +703,7 @@ class GroupTotals:
             if offset_count >= OFFSET_COUNT:
                 break
         if not self._left:
-            greatest = heapq.nlargest(LAG_COUNT_MAX, self._lags)
-            self._found = self._states, self._member_count, greatest
+            self._found = self._states, self._member_count, labelled(self._lags, now_ms)
 
     def _read_group(self, groups: GroupCoordinator, name: str) -> int:
         """Read a group; return the number of its partitions."""
@@ -720,8 +716,15 @@ class GroupTotals:
         progress = groups.progress(view)
         own = [each for each in progress if isinstance(each, PartitionProgress)]
         if own or not progress:
-            self._lags.append((sum(each.lag for each in own), name))
+            lag = sum(each.lag for each in own)
+            self._lags.append(Candidate((lag,), name, bool(view.members), groups.used_ms(name)))
         return len(progress)
+
+
+def _lags(samples: MetricSamples, groups: Iterable[Candidate]) -> None:
+    for group in groups:
+        (lag,) = group.backlog
+        samples.put("group_lag_records", lag, group.name)
 
 
 # --- Queues ---------------------------------------------------------------------------------------
@@ -739,7 +742,7 @@ QUEUE_EVENTS = (
 
 
 class QueueSample(NamedTuple):
-    """The values of one queue.  The queues that sort highest by these fields get a label."""
+    """The values of one queue."""
 
     age_ms: int
     dead: int
@@ -748,6 +751,13 @@ class QueueSample(NamedTuple):
     locked: int
     worker_count: int
     name: str
+
+    def candidate(self, now_ms: int) -> Candidate:
+        backlog = self.age_ms, self.dead, self.delayed, self.waiting, self.locked
+        # A queue stores no time of its last use.  Its workers have left about when its oldest job
+        # became due.
+        active_ms = now_ms - self.age_ms if self.waiting or self.locked else 0
+        return Candidate(backlog, self.name, self.worker_count > 0, active_ms)
 
 
 class QueueTotals:
@@ -760,7 +770,7 @@ class QueueTotals:
         # The queues that this pass has not read yet.
         self._left: list[str] = []
         # The values of the queues that this pass has read, and their greatest fullness.
-        self._read: list[QueueSample] = []
+        self._read: dict[Candidate, QueueSample] = {}
         self._fullness = 0.0
         # The result of the last complete pass.
         self._found: tuple[int, float, list[QueueSample]] | None = None
@@ -794,8 +804,9 @@ class QueueTotals:
     def _refresh(self, log: ReplicatedLog) -> None:
         if not self._left:
             self._left = log.queue_admin.names()
-            self._read = []
+            self._read = {}
             self._fullness = 0.0
+        now_ms = log.clock.wall_ms()
         work = 0
         while self._left and work < GROUP_REFRESH_COUNT:
             try:
@@ -805,16 +816,16 @@ class QueueTotals:
             parts = view.partitions
             work += 1 + len(parts)
             self._fullness = max(self._fullness, view.fullness, view.delay_fullness)
-            self._read.append(
-                QueueSample(
-                    max((each.oldest_age_ms for each in parts), default=0),
-                    sum(each.dead_count for each in parts),
-                    sum(each.delayed_count for each in parts),
-                    sum(each.waiting_count for each in parts),
-                    sum(each.locked_count for each in parts),
-                    len(view.members),
-                    view.name,
-                )
+            sample = QueueSample(
+                max((each.oldest_age_ms for each in parts), default=0),
+                sum(each.dead_count for each in parts),
+                sum(each.delayed_count for each in parts),
+                sum(each.waiting_count for each in parts),
+                sum(each.locked_count for each in parts),
+                len(view.members),
+                view.name,
             )
+            self._read[sample.candidate(now_ms)] = sample
         if not self._left:
-            self._found = len(self._read), self._fullness, heapq.nlargest(LAG_COUNT_MAX, self._read)
+            shown = [self._read[each] for each in labelled(list(self._read), now_ms)]
+            self._found = len(self._read), self._fullness, shown

@@ -250,7 +250,7 @@ CHAPTERS = (
                 "after a refused batch) or no_state (the node cannot list the brokers or topics).",
                 "reason",
             ),
-            _gauge("kafka_unread_bytes", "Bytes of answers that clients have not read."),
+            _gauge("kafka_unread_bytes", "Bytes of answers that are unfinished or unread."),
             _gauge(
                 "kafka_unread_max_bytes",
                 "The limit of kafka_unread_bytes. Beyond it, answers to Fetch are small.",
@@ -313,8 +313,8 @@ CHAPTERS = (
             _gauge("producers_max", "The limit of producers."),
             _gauge(
                 "kafka_producer_windows",
-                "Pairs of a Kafka producer and a log that it has written to. At the limit, new "
-                "ones may be refused.",
+                "Pairs of a Kafka producer and a log that it has written to. At the limit, a new "
+                "one replaces the oldest, or is refused if that was used within ten minutes.",
             ),
             _gauge("kafka_producer_windows_max", "The limit of kafka_producer_windows."),
         ),
@@ -331,7 +331,8 @@ CHAPTERS = (
             _gauge(
                 "group_lag_records",
                 "Available records after the committed offsets of a group. Only the leader "
-                "reports it, for the 100 groups with the greatest lag.",
+                "reports it, for 100 groups: first the 25 greatest lags of groups that were "
+                "active within a day, then groups with members, then the most recently active.",
                 "group",
             ),
             _counter("group_commits", "Offset commits that this node has proposed as the leader."),
@@ -355,8 +356,9 @@ CHAPTERS = (
             _gauge(
                 "queue_jobs",
                 "Jobs that are `waiting`, `locked`, `delayed` or `dead`. Only the leader reports "
-                "it, for 100 queues: first those with the oldest jobs, then those with the most "
-                "dead letters.",
+                "it, for 100 queues. It chooses them like consumer groups, by their oldest jobs "
+                "and then their dead letters. A queue without workers counts as idle since its "
+                "oldest job became due.",
                 "group",
                 "state",
             ),

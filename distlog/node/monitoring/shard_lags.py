@@ -16,6 +16,7 @@ from distlog.cluster.coordinators.group_progress import ForeignProgress, progres
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.cluster.shards.links import Method, Origin
 from distlog.errors import DistlogError, GroupNotFound, TopicNotFound
+from distlog.node.monitoring.labels import Candidate, labelled
 from distlog.state.groups.stored import CommittedOffset
 
 FETCH_TIMEOUT_S = 3.0
@@ -31,6 +32,8 @@ class OffsetsPage(msgspec.Struct, array_like=True):
     by_group: dict[str, Offsets]
     # The group with which the next page begins, or "".
     next_group: str = ""
+    # Whether each group has members, and when it was last used.  Versions up to 0.6.0 send none.
+    activity: dict[str, tuple[bool, int]] = {}
 
 
 # Takes the name of the first group.
@@ -45,15 +48,15 @@ class ShardLags:
         self._fetching: asyncio.Task[None] | None = None
         # The pass through all groups that is under way.
         self._next_group = ""
-        self._adding: dict[str, int] = {}
+        self._adding: list[Candidate] = []
         # The result of the last complete pass.
-        self._found: dict[str, int] = {}
+        self._found: list[Candidate] = []
         log.shards.links.serve(GROUP_OFFSETS, self._answer)
 
-    def scrape(self) -> dict[str, int]:
-        """Return the last known lag of each group, and fetch the next page."""
+    def scrape(self) -> list[Candidate]:
+        """Return the last known lags of the groups that get a label, and fetch the next page."""
         if not self._log.is_leader:
-            self._end_pass({})
+            self._end_pass([])
         elif self._fetching is None or self._fetching.done():
             self._fetching = asyncio.create_task(self._fetch())
         return self._found
@@ -63,19 +66,20 @@ class ShardLags:
         try:
             page = await links.call(CONTROLLER, GROUP_OFFSETS, self._next_group, FETCH_TIMEOUT_S)
             for group, offsets in page.by_group.items():
-                self._adding[group] = self._lag(offsets)
+                has_members, used_ms = page.activity.get(group, (False, 0))
+                self._adding.append(Candidate((self._lag(offsets),), group, has_members, used_ms))
         except DistlogError:
             # An old lag must not pass for the present one.
-            self._end_pass({})
+            self._end_pass([])
             return
         self._next_group = page.next_group
         if not page.next_group:
-            self._end_pass(self._adding)
+            self._end_pass(labelled(self._adding, self._log.clock.wall_ms()))
 
-    def _end_pass(self, found: dict[str, int]) -> None:
+    def _end_pass(self, found: list[Candidate]) -> None:
         self._found = found
         self._next_group = ""
-        self._adding = {}
+        self._adding = []
 
     def _lag(self, offsets: Offsets) -> int:
         lag = 0
@@ -90,16 +94,20 @@ class ShardLags:
     async def _answer(self, origin: Origin, first_group: str) -> OffsetsPage:
         groups = self._log.groups
         by_group: dict[str, Offsets] = {}
+        activity: dict[str, tuple[bool, int]] = {}
         work = 0
         for name in sorted(each for each in groups.names() if each >= first_group):
             if work >= PAGE_WORK_MAX:
-                return OffsetsPage(by_group, name)
+                return OffsetsPage(by_group, name, activity)
             try:
-                progress = groups.progress(groups.describe(name))
+                view = groups.describe(name)
             except GroupNotFound:
                 continue
+            progress = groups.progress(view)
             work += 1 + len(progress)
             for each in progress:
                 if isinstance(each, ForeignProgress) and each.shard == origin.shard:
                     by_group.setdefault(name, {})[each.partition_id] = each.committed
-        return OffsetsPage(by_group)
+            if name in by_group:
+                activity[name] = bool(view.members), groups.used_ms(name)
+        return OffsetsPage(by_group, "", activity)

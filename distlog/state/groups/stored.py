@@ -392,6 +392,11 @@ class GroupTable:
                 for topic in names & group.subscribed_topics():
                     yield name, topic_ids[topic]
 
+    def used_ms(self, name: str) -> int:
+        """Return when a group last committed or changed its members; 0 if it is unknown."""
+        found = self._groups.get(name)
+        return 0 if found is None else found.used_ms
+
     def committed_ms(self, name: str, topic_id: int, partition: int) -> int | None:
         """Return when a group last committed in a partition; None if it never did."""
         found = self._groups.get(name)

@@ -9,6 +9,7 @@ import pytest
 from distlog.cluster.coordinators.group_offsets import NewOffset
 from distlog.errors import OutcomeUnknown
 from distlog.node.monitoring import shard_lags
+from distlog.node.monitoring.labels import LABEL_COUNT_MAX
 from distlog.records.partitions import TopicPartition
 from distlog.state.shards import table
 from distlog.storage.segment_files import SegmentLimits
@@ -83,3 +84,22 @@ async def test_second_group_is_not_accepted(shards):
     await asyncio.sleep(10)
     assert monitor(rival).value("distlog_shard_accepted", shard="1") == 0
     assert monitor(rival).value("distlog_shard_obeying", shard="1") == 0
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_abandoned_groups_hide_no_recent_one(shards):
+    logs = [await led(each) for each in shards]
+    await logs[0].admin.create_topic("t", SegmentLimits(), partition_count=2, shards=(0, 1))
+    for partition, log in enumerate(logs):
+        await log.writes.propose_append(TopicPartition("t", partition), block(*[b"x"] * 10))
+
+    def commit(group, offset):
+        return logs[0].groups.offsets.commit(group, [NewOffset("t", n, offset) for n in (0, 1)])
+
+    await asyncio.gather(*(commit(f"pod-{each}", 1) for each in range(LABEL_COUNT_MAX)))
+    await asyncio.sleep(1)
+    await commit("billing", 4)
+    for node in map(monitor, shards):
+        await scrape(node, 1)
+        lags = {labels["group"]: lag for labels, lag in node.samples()[LAG]}
+        assert (len(lags), lags["billing"]) == (LABEL_COUNT_MAX, 6)

@@ -12,7 +12,6 @@ from distlog.base.histogram import Histogram
 from distlog.cluster.coordinators.group_offsets import NewOffset
 from distlog.node.monitoring.collector import (
     GROUP_REFRESH_COUNT,
-    LAG_COUNT_MAX,
     OTHERS,
     REFRESH_COUNT,
     TOPIC_COUNT_MAX,
@@ -21,6 +20,7 @@ from distlog.node.monitoring.collector import (
     QueueTotals,
     TopicTotals,
 )
+from distlog.node.monitoring.labels import LABEL_COUNT_MAX
 from distlog.node.monitoring.metrics import COUNTER, GAUGE, HISTOGRAM, METRICS, Metric
 from distlog.records.block import Block
 from distlog.server.grpc.calls import CallStats
@@ -238,14 +238,14 @@ async def test_lost_follower_shows_lag_and_disconnect(
 @run_by(on_node)
 async def test_queues_with_the_oldest_jobs_are_labelled(node: OneNode) -> None:
     await asyncio.gather(
-        *(node.log.queue_admin.configure(f"q{each}", {}) for each in range(LAG_COUNT_MAX + 1))
+        *(node.log.queue_admin.configure(f"q{each}", {}) for each in range(LABEL_COUNT_MAX + 1))
     )
     await node.log.queues.join("q0", "m", ["default"], subject="")
     await node.append(b"a", b"b")
     samples = MetricSamples()
     QueueTotals().put(samples, node.log)
     jobs = dict(samples.values["distlog_queue_jobs"])
-    assert (len(jobs), jobs["q0", "waiting"]) == (4 * LAG_COUNT_MAX, 2)
+    assert (len(jobs), jobs["q0", "waiting"]) == (4 * LABEL_COUNT_MAX, 2)
     assert (("lost",), 0) in samples.values["distlog_queue_events_total"]
 
 
@@ -260,11 +260,11 @@ async def test_groups_are_scanned_and_top_lags_labelled(node: OneNode) -> None:
     )
     survey = GroupTotals()
     samples = MetricSamples()
-    survey.put(samples, node.log.groups)
+    survey.put(samples, node.log)
     assert "distlog_groups" not in samples.values
-    survey.put(samples, node.log.groups)
+    survey.put(samples, node.log)
     lags = {name: lag for (name,), lag in samples.values["distlog_group_lag_records"]}
     greatest = 2 * GROUP_REFRESH_COUNT
-    assert lags == {f"g{number}": greatest - number for number in range(LAG_COUNT_MAX)}
+    assert lags == {f"g{number}": greatest - number for number in range(LABEL_COUNT_MAX)}
     states = {state: count for (state,), count in samples.values["distlog_groups"]}
     assert states["Empty"] == sum(states.values()) == GROUP_REFRESH_COUNT + 1
