@@ -9,7 +9,7 @@ all workers.  Each producer starts at another partition.
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import OrderedDict, defaultdict
 
 from distlog.errors import InvalidRequest
 from distlog.records.partitions import partition_of_key
@@ -21,6 +21,8 @@ SPREAD_COUNT_MAX = 1000
 OPEN_COUNT = 8
 # The most records of one turn.
 RUN_COUNT_MAX = 16
+# A client remembers this many topics with several partitions: as many as a cluster can have.
+TOPIC_COUNT_MAX = 5000
 
 
 class Turns:
@@ -53,12 +55,13 @@ class KnownPartitions:
     """The known number of partitions of each topic, which decides the partition of a record.
 
     The client does not ask before it sends a record: the leader refuses a wrong number of
-    partitions, and returns the right one.
+    partitions, and returns the right one.  So the client may forget a topic at any time.
     """
 
     def __init__(self) -> None:
-        # The known numbers of partitions, by topic.
-        self._counts: dict[str, int] = {}
+        # The known numbers of partitions, by topic, the least recently used first.
+        # Invariants: every number is above 1, and `_turns` has no other topics.
+        self._counts: OrderedDict[str, int] = OrderedDict()
         self._turns: dict[str, Turns] = defaultdict(Turns)
 
     def count(self, topic: str) -> int:
@@ -67,13 +70,24 @@ class KnownPartitions:
 
     def learn(self, topic: str, partition_count: int) -> None:
         """Store the number of partitions of a topic."""
+        if partition_count == 1:
+            self._forget(topic)
+            return
         self._counts[topic] = partition_count
+        self._counts.move_to_end(topic)
+        if len(self._counts) > TOPIC_COUNT_MAX:
+            self._forget(next(iter(self._counts)))
+
+    def _forget(self, topic: str) -> None:
+        self._counts.pop(topic, None)
+        self._turns.pop(topic, None)
 
     def choose(self, topic: str, key: bytes | None, producer_id: int, open_count: int) -> int:
         """Return the partition of a key.  Without a key, `Turns.choose` decides."""
         partition_count = self._counts.get(topic, 1)
         if partition_count == 1:
             return 0
+        self._counts.move_to_end(topic)
         if key is not None:
             return partition_of_key(key, partition_count)
         return self._turns[topic].choose(producer_id, partition_count, open_count)

@@ -8,7 +8,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 from kafka.partitioner.default import murmur2 as murmur2_of_kafka_python
 
-from distlog.client.producing.partitioning import SPREAD_COUNT_MAX, Turns
+from distlog.client.producing.partitioning import (
+    SPREAD_COUNT_MAX,
+    TOPIC_COUNT_MAX,
+    KnownPartitions,
+    Turns,
+)
 from distlog.records.partitions import murmur2, partition_of_key
 
 # From Kafka's own tests, where the numbers are signed.
@@ -54,3 +59,15 @@ def test_wide_topic_batches_bursts_and_spreads_files() -> None:
             assert 16 <= len(counts) <= 25
     assert len(counts) == 100
     assert max(counts.values()) <= 64
+
+
+def test_client_forgets_the_topics_that_it_no_longer_uses() -> None:
+    known = KnownPartitions()
+    known.learn("busy", 3)
+    for number in range(TOPIC_COUNT_MAX):
+        known.learn(f"single-{number}", 1)
+        known.learn(f"day-{number}", 2)
+        known.choose(f"day-{number}", None, 1, 0)
+        known.choose("busy", None, 1, 0)
+    assert [known.count(each) for each in ("busy", "day-0", "day-1")] == [3, 1, 2]
+    assert len(known._counts) == len(known._turns) == TOPIC_COUNT_MAX
