@@ -9,7 +9,7 @@ cuts             the pauses of four clients while nodes are cut off, in network 
 celery_brokers   Celery on distlog, RabbitMQ and Redis; writes a table of docs/reference/celery.md
 celery_faults    the tasks that Celery loses or repeats on distlog and Redis; also writes there
 clients          the other ways in which one client writes and reads
-many_clients     hundreds of producers, and the commits of a consumer group
+many_clients     hundreds of producers or readers, and the commits of a consumer group
 overhead         the cost of TLS, permissions, metrics, traces, a long history and many topics
 storage          one log on one core, without a node
 compaction       the disk size of a compacted topic; the speed and memory of the cleaner

@@ -5,6 +5,8 @@ producers  1 to 300 producers of distlog's client, each with its own connection,
 kafka      The same with librdkafka.
 large      100 concurrent calls of one client, each with a record of 30 MiB.
 commits    40 members of a group commit 1,000 single offsets a second in all, with librdkafka.
+replay     100 librdkafka consumers read 8 partitions from the start, again and again, while a
+           Python reader asks for the first record.  The batches are large, or small.
 
 Each number of producers gets a new cluster.
 Memory is the resident set of the largest node, including mapped files.
@@ -15,6 +17,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from typing import Any
 
@@ -29,6 +32,7 @@ RECORD = b"r" * 1000
 CHUNK = [RECORD] * 1000
 LARGE_SIZE = 30 << 20
 COMMITS_PER_S = 1000
+REPLAYED_COUNT = 8
 POLL_PAUSE_S = 0.02
 
 # load(cluster, producer count, seconds) returns the acknowledged bytes of each producer.
@@ -123,6 +127,77 @@ def large(bench: Bench) -> list[Figure]:
     return producers("large records", load, (100,), bench, ("--record-size-max", "32MiB"))
 
 
+def replay(bench: Bench) -> list[Figure]:
+    figures = []
+    for name, batch in (("large", CHUNK), ("small", CHUNK[:2])):
+        with running_cluster(bench.directory) as cluster, cluster.topic(REPLAYED_COUNT) as topic:
+            cluster.call(partial(_fill, topic, batch, bench.size(1, 2000 // len(batch))))
+            with ThreadPoolExecutor(1) as pool:
+                count = bench.size(2, 100)
+                crowd = pool.submit(_replay, cluster, topic, count, bench.size(0.1, SECONDS))
+                python_s = cluster.call(partial(_longest_read_s, topic, crowd))
+            label = f"replay of {name} batches"
+            figures += [
+                Figure(f"{label}: longest wait of a Kafka reader", "s", [crowd.result()]),
+                Figure(f"{label}: longest wait of the Python reader", "s", [python_s]),
+                Figure(
+                    f"{label}: peak memory", "MiB", [_memory_mib(cluster, "VmHWM")], at_most=512
+                ),
+            ]
+    return figures
+
+
+async def _fill(topic: str, batch: list[bytes], batch_count: int, client: Client) -> None:
+    async def fill(partition: int) -> None:
+        async with await client.open_producer(topic, partition=partition) as producer:
+            for _ in range(batch_count):
+                await producer.produce_many(batch)
+                await producer.flush()
+
+    await asyncio.gather(*map(fill, range(REPLAYED_COUNT)))
+
+
+def _replay(cluster: BenchCluster, topic: str, count: int, seconds: float) -> float:
+    """Let consumers start over after each response.  Return the longest wait for a response."""
+    from confluent_kafka import Consumer, TopicPartition
+
+    settings = {
+        "bootstrap.servers": cluster.addresses("kafka"),
+        "group.id": topic,
+        "enable.auto.commit": False,
+        "queued.min.messages": 1,
+    }
+    starts = [TopicPartition(topic, each, 0) for each in range(REPLAYED_COUNT)]
+    consumers = [Consumer(settings) for _ in range(count)]
+    began_at = time.monotonic()
+    waiting = dict.fromkeys(consumers, began_at)
+    for consumer in consumers:
+        consumer.assign(starts)
+    longest_s = 0.0
+    while waiting and longest_s < TIMEOUT_S:
+        time.sleep(POLL_PAUSE_S)
+        longest_s = max(longest_s, time.monotonic() - min(waiting.values()))
+        for consumer in [each for each in waiting if each.poll(0)]:
+            del waiting[consumer]
+            consumer.unassign()
+            if time.monotonic() < began_at + seconds:
+                consumer.assign(starts)
+                waiting[consumer] = time.monotonic()
+    for consumer in consumers:
+        consumer.close()
+    return longest_s
+
+
+async def _longest_read_s(topic: str, crowd: Future[float], client: Client) -> float:
+    longest_s = 0.0
+    while not crowd.done():
+        began_at = time.monotonic()
+        await client.read(0, topic=topic, partition=0)
+        longest_s = max(longest_s, time.monotonic() - began_at)
+        await asyncio.sleep(POLL_PAUSE_S)
+    return longest_s
+
+
 def _spent_s(cluster: BenchCluster) -> float:
     return sum(cluster.processor_s().values()) + time.process_time()
 
@@ -215,6 +290,7 @@ SECTIONS = {
     "kafka": partial(producers, "Kafka producers", write_kafka, (1, 100, 300)),
     "large": large,
     "commits": commits,
+    "replay": replay,
 }
 
 if __name__ == "__main__":

@@ -14,6 +14,7 @@ For `read_committed`, a partition ends at its last stable offset.
 The node removes aborted batches itself, so it lists no aborted transactions.
 
 Every request belongs to a session, and reads only its due partitions (`fetch_sessions.py`).
+For partitions in which its client is behind, it waits for a turn (`backlog_turns.py`).
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Hashable, Iterable
+from contextlib import closing
 from functools import partial
 from operator import attrgetter
 
@@ -82,9 +84,8 @@ DROPPED_SIZE_MIN = 64 << 10
 UNUSED_PART_MAX = 1 / 8
 # A read takes at most this many bytes more than fit, to allow for the prefixes in the store.
 READ_MARGIN_MAX = 8 << 10
-# A request lets other tasks run after reading this many parts, which takes some milliseconds.
-# Each batch has two parts.
-PARTS_PER_STEP = 1000
+# A request lets other tasks run after reading for this long.
+STEP_S = 0.002
 
 
 async def fetch(context: KafkaContext, request: Request, body: PackedFetchRequest) -> Parts:
@@ -94,7 +95,8 @@ async def fetch(context: KafkaContext, request: Request, body: PackedFetchReques
         return ResponseWriter(request).finish(request.note(session), 0)
     session.is_in_use = True
     try:
-        return await Fetch(context, request, body, session).run()
+        with closing(Fetch(context, request, body, session)) as running:
+            return await running.run()
     except BaseException:
         # The session may have counted data as sent that the client will never get.
         sessions.remove(session.key)
@@ -156,9 +158,13 @@ class Fetch:
         self._cold: list[SessionPartition] = []
         # Bytes of records so far.  Only the first batch may exceed `_size_max`.
         self._size = 0
-        is_tight = context.stats.unread_size >= context.limits.unread_size_max
-        size_max = SMALL_FETCH_SIZE if is_tight else context.limits.fetch_size_max
-        self._size_max = min(size_max, body.max_bytes)
+        self._size_max = min(context.limits.fetch_size_max, body.max_bytes)
+        # Since when the request has its turn; None: it has none.
+        self._turn_began_at_s: float | None = None
+        # The turn is over, or has not come in time.  The request reads no more backlog.
+        self._is_turn_over = False
+        # When the request next lets other tasks run.
+        self._step_ends_at_s = 0.0
         # The client has used up a quota, so the response has no records.
         self._is_throttled = False
         # The request waits no longer: its time is over, or a partition has an error or more records
@@ -200,6 +206,11 @@ class Fetch:
             context.stats.redirect_count += 1
         await self._check_again()
         return await self._respond()
+
+    def close(self) -> None:
+        """Release the turn and the memory.  From now on, the connection counts the response."""
+        self._release_turn()
+        self._context.stats.unread_size -= self._size
 
     # --- The session ---
 
@@ -285,13 +296,12 @@ class Fetch:
         refusals = RefusalConfirmer(context.log, context.limits.read_timeout_s)
         dropped_size = 0
         last_size = 0
-        part_count = 0
+        self._step_ends_at_s = context.clock.monotonic() + STEP_S
         async for each in paced(self._take_due()):
             self._read[each] = None
             size_before = each.size
-            part_count_before = len(each.parts)
             each.download = None
-            size_left = self._size_max - self._size
+            size_left = self._size_left()
             is_nearly_full = size_left < min(last_size, self._size_max * UNUSED_PART_MAX)
             drops_too_much = dropped_size > max(DROPPED_SIZE_MIN, self._size * DROPPED_PART_MAX)
             if is_nearly_full or drops_too_much:
@@ -305,21 +315,27 @@ class Fetch:
                 each.has_more = False
                 self._cold.append(each)
             except DistlogError as error:
+                # The confirmation may take seconds.
+                self._release_turn()
                 each.code = code_of(await refusals.confirmed(error) if is_leader else error)
             if each.code and not is_leader:
                 # A follower may lack the topic, the permission or an intact copy, so only the
                 # leader reports such errors.
                 each.refuse(Code.NOT_LEADER_OR_FOLLOWER)
             added_size = each.size - size_before
-            self._size += added_size
             if added_size:
                 last_size = added_size
             if each.code or each.has_more or each.preferred_replica >= 0:
                 self._is_ready = True
-            part_count += len(each.parts) - part_count_before
-            if part_count >= PARTS_PER_STEP:
-                part_count = 0
-                await asyncio.sleep(0)
+            if added_size and context.clock.monotonic() >= self._step_ends_at_s:
+                await self._end_step()
+        self._release_turn()
+
+    def _size_left(self) -> int:
+        """Return the room in the response, which shrinks if all responses take much memory."""
+        if self._context.stats.unread_size >= self._context.limits.unread_size_max:
+            return min(self._size_max, SMALL_FETCH_SIZE) - self._size
+        return self._size_max - self._size
 
     def _may_read(self, wanted: SessionPartition) -> bool:
         """Check the topic, the permission and this node's role; on failure, set `wanted.code`."""
@@ -361,23 +377,35 @@ class Fetch:
             return 0
         if self._is_committed:
             end = wanted.stable_offset
+        is_behind = wanted.known_end is None or wanted.offset < wanted.known_end
+        wanted.known_end = end
         if wanted.offset >= end:
             return 0
         size_left = min(response_left, wanted.size_max - wanted.size)
         wanted.has_more = True
         if size_left <= 0 and not is_first:
             return 0
+        if is_behind and self._is_turn_over:
+            return 0
+        if is_behind and self._turn_began_at_s is None:
+            await self._take_turn()
+            # The log and the free memory may have changed meanwhile.
+            return await self._read_one(wanted, self._size_left())
         # The store adds less than an eighth to the smallest Kafka batch.
         size_max = max(size_left + min(size_left // 8, READ_MARGIN_MAX), 1)
         batches = await context.log.reads.read(
             wanted.log,
             wanted.offset,
-            size_max=size_max,
+            size_max=context.backlog_turns.read_size(size_max) if is_behind else size_max,
             consistency=Consistency.LOCAL,
             uncommitted=not self._is_committed,
             waits=False,
         )
         for number, batch in enumerate(batches):
+            if number and context.clock.monotonic() >= self._step_ends_at_s:
+                await self._end_step()
+                if is_behind and self._is_turn_over:
+                    return 0
             if batch.attributes & ATTRIBUTE_KAFKA:
                 with batch.guard():
                     parts = kafka_frames(
@@ -406,6 +434,11 @@ class Fetch:
                 # Some clients would deliver the records of the overlap twice.
                 return 0
             size = sum(map(len, parts))
+            if size < len(batch.frames) // 2:
+                # A view would keep the whole stored batch in memory, uncounted.
+                parts = [bytes(each) for each in parts]
+            self._size += size
+            context.stats.unread_size += size
             wanted.parts += parts
             wanted.size += size
             wanted.offset = end_of(parts)
@@ -444,6 +477,33 @@ class Fetch:
     def _time_out(self) -> None:
         self._is_ready = True
         self._session.watch.wake()
+
+    # --- Sharing the node ---
+
+    async def _take_turn(self) -> None:
+        context = self._context
+        limits = context.limits
+
+        def has_memory() -> bool:
+            return context.stats.unread_size < limits.backlog_unread_size_max
+
+        if await context.backlog_turns.take(has_memory, limits.read_timeout_s):
+            self._turn_began_at_s = context.clock.monotonic()
+        else:
+            self._is_turn_over = True
+
+    async def _end_step(self) -> None:
+        """Let other tasks run, and note whether the turn is over."""
+        await asyncio.sleep(0)
+        now_s = self._context.clock.monotonic()
+        self._step_ends_at_s = now_s + STEP_S
+        if self._turn_began_at_s is not None:
+            self._is_turn_over = self._context.backlog_turns.is_over(now_s - self._turn_began_at_s)
+
+    def _release_turn(self) -> None:
+        if self._turn_began_at_s is not None:
+            self._turn_began_at_s = None
+            self._context.backlog_turns.release()
 
     # --- The response ---
 

@@ -17,6 +17,7 @@ from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.server.common.deadlines import expire_now
 from distlog.server.common.gate import Gate
 from distlog.server.common.quotas import Meters
+from distlog.server.kafka.handling.backlog_turns import BacklogTurns
 from distlog.server.kafka.handling.caller import Caller
 from distlog.server.kafka.handling.fetch_sessions import FetchSessions, SessionPartition
 from distlog.server.kafka.handling.limits import KafkaLimits
@@ -49,7 +50,7 @@ class KafkaStats:
         # Bytes of requests and of responses.
         self.received_size = 0
         self.sent_size = 0
-        # Bytes of the responses that clients have not read yet.
+        # Bytes of the responses that clients have not read yet, including unfinished ones.
         self.unread_size = 0
         # By the name of the API.
         self.by_api: defaultdict[str, ApiStats] = defaultdict(ApiStats)
@@ -88,6 +89,7 @@ class KafkaContext:
     stats: KafkaStats = field(default_factory=KafkaStats)
     # Requests take turns to parse large bodies, and to match regular expressions.
     turns: Turns = field(default_factory=Turns)
+    backlog_turns: BacklogTurns = field(default_factory=BacklogTurns)
     # The latest searches for the topics of subscriptions, the oldest first.
     searches: dict[Hashable, Search] = field(default_factory=dict)
     role_change_count: int = 0

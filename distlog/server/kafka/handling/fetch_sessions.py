@@ -51,6 +51,7 @@ class SessionPartition:
         "has_more",
         "head",
         "high_watermark",
+        "known_end",
         "log",
         "offset",
         "partition",
@@ -79,6 +80,8 @@ class SessionPartition:
         self.size_max = 0
         # The fields before the records, as they were last sent.
         self.head = b""
+        # The readable end at the last read; None: there was none.  A client below it is behind.
+        self.known_end: int | None = None
         self.reset()
 
     def reset(self) -> None:

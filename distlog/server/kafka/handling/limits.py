@@ -44,6 +44,8 @@ class KafkaLimits:
     # The size of the responses that clients have not read, over all connections.
     # Above this size, responses to Fetch are small.
     unread_size_max: int = 64 * MIB
+    # Even a small response has a whole batch.  Above this size, consumers that are behind wait.
+    backlog_unread_size_max: int = 192 * MIB
     # A Fetch waits at most this long for new records, whatever the client asks for.
     fetch_wait_max_s: float = 30.0
     # The memory of all fetch sessions.  At the limit, a new session evicts idle sessions.  If no
@@ -69,7 +71,7 @@ class KafkaLimits:
     # An administrative request waits at most this long for a leader, whatever the client asks for.
     # It then gets NOT_CONTROLLER.
     leader_wait_max_s: float = 25.0
-    # A read waits at most this long for the leader.
+    # A read waits at most this long for the leader, or for its turn.
     read_timeout_s: float = 10.0
     # A member with group.protocol=consumer may be silent this long.  Its partitions then move.
     group_session_s: float = 45.0
