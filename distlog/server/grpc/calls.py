@@ -277,6 +277,10 @@ class Calls:
                 )
                 code = CODES[type(refusal)].name
                 outcome = refusal.reason
+                _free_frames(error)
+            except asyncio.CancelledError as error:
+                _free_frames(error)
+                raise
             except grpc.aio.AbortError:
                 # Only the health service aborts calls itself: for services that it does not know.
                 code = grpc.StatusCode.NOT_FOUND.name
@@ -298,7 +302,11 @@ class Calls:
                     access.ended(outcome)
                     if name == LEAVE and outcome in NO_RESULT:
                         self._may_have_left = True
-            return await self.refuse(context, refusal)
+            try:
+                return await self.refuse(context, refusal)
+            except grpc.aio.AbortError as error:
+                _free_frames(error)
+                raise
 
         return guarded
 
@@ -421,6 +429,15 @@ class Calls:
             method,
         )
         return InternalError(incident_id=incident_id)
+
+
+def _free_frames(error: BaseException) -> None:
+    """Drop the traceback of an error that ends a call.
+
+    Its frames hold the call's messages, and often the error itself.  Such a cycle would keep the
+    messages until a full collection.
+    """
+    error.__traceback__ = None
 
 
 def _no_time() -> float:

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import sys
 from dataclasses import dataclass
 from enum import IntEnum
 from http import HTTPStatus
@@ -190,6 +191,12 @@ class HttpConnection(H11Protocol):
         # Interrupt only reads.  Other requests run to their end, so the audit log has the outcome.
         if self._scope is not None and self.scope["method"] == "GET":
             self.interrupt()
+        # After a reset, uvicorn leaves its timer running, which would keep this connection.
+        self._unset_keepalive_if_required()
+        # These refer back to the connection.  A running request has its own references.
+        self.app_state = {}
+        self.scope = None  # type: ignore[assignment]
+        self.cycle = None  # type: ignore[assignment]
 
     def eof_received(self) -> bool:  # type: ignore[override]
         """Keep the connection open for the response.  Some tools half-close after the request."""
@@ -235,6 +242,9 @@ class HttpConnection(H11Protocol):
 
     def send_400_response(self, msg: str) -> None:
         self._refuse(HTTPStatus.BAD_REQUEST, "the request is not valid HTTP/1.1")
+        if error := sys.exception():
+            # h11's error is in a cycle with its traceback, whose frames hold this connection.
+            error.__traceback__ = None
 
     def _refuse(self, status: HTTPStatus, problem: str) -> None:
         if self.conn.our_state in (h11.IDLE, h11.SEND_RESPONSE):
@@ -246,9 +256,13 @@ class HttpConnection(H11Protocol):
             self.transport.write(
                 f"{head}content-length: {len(problem) + 1}\r\n\r\n{problem}\n".encode()
             )
+        self._drop_response()
+        self.transport.close()
+
+    def _drop_response(self) -> None:
+        """Tell uvicorn to send nothing more for the request under way, if there is one."""
         if self.cycle is not None:
             self.cycle.disconnected = True
-        self.transport.close()
 
     async def serve(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Run the application for one request."""
@@ -278,7 +292,7 @@ class HttpConnection(H11Protocol):
             await send({"type": BODY})
 
         if self.transport.is_closing():
-            self.cycle.disconnected = True
+            self._drop_response()
             return
         interruption = asyncio.timeout(None)
         self._scope = interruption
@@ -288,7 +302,7 @@ class HttpConnection(H11Protocol):
         except TimeoutError:
             if not interruption.expired():
                 raise
-            self.cycle.disconnected = True
+            self._drop_response()
         finally:
             if self._scope is interruption:
                 self._scope = None

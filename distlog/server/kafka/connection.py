@@ -46,6 +46,9 @@ SIZE = INT32.size
 SCRATCH_SIZE = 1 << 16
 # Up to this size, one write of the joined parts is cheaper than a write for each part.
 JOINED_SIZE_MAX = 1 << 16
+# TLS gets a response in pieces of this size.  It takes a single write of any size without pausing
+# the connection, and keeps a buffer of that size for as long as the connection lasts.
+TLS_PIECE_SIZE = 1 << 17
 # The memory that a connection reserves to begin its small requests: the size of one read.
 TURN_SIZE = SMALL_SIZE_MAX
 # The buffer for the rest of a request has at least this size, so that one read gets more than the
@@ -91,6 +94,10 @@ class Connections:
         self.open.discard(connection)
         if not self.open:
             self.emptied.set()
+
+    def check_timeouts(self, now_s: float) -> None:
+        for connection in tuple(self.open):
+            connection.check_timeouts(now_s)
 
 
 class KafkaConnection(asyncio.BufferedProtocol):
@@ -144,6 +151,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._unread_since_s: float | None = None
         # The size of the responses that were sent while the client was behind.
         self._unread_size = 0
+        # The pieces of responses that TLS has not got yet.  Empty unless the client is behind.
+        self._pieces: deque[memoryview] = deque()
         # The size of the transport's buffer at the last check.  A smaller buffer at the next check
         # shows that the client reads.
         self._unsent_size = 0
@@ -186,6 +195,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._transport = None
+        self._pieces.clear()
         self._drained()
         if self._is_closed:
             self._release()
@@ -221,8 +231,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._unread_since_s = self._loop.time()
 
     def resume_writing(self) -> None:
-        self._drained()
-        self._wait_ended()
+        self._unread_since_s = None
+        self._write_pieces()
+        if self._unread_since_s is None:
+            self._drained()
+            self._wait_ended()
 
     def _wait_ended(self) -> None:
         """Continue after the client has read its responses, or after a throttling pause.
@@ -538,7 +551,12 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def _send(self, transport: asyncio.Transport, parts: list[bytes | memoryview]) -> None:
         size = sum(map(len, parts))
-        if size <= JOINED_SIZE_MAX:
+        if self._pieces or (self._tls is not None and size > TLS_PIECE_SIZE):
+            joined = memoryview(b"".join(parts))
+            starts = range(0, size, TLS_PIECE_SIZE)
+            self._pieces.extend(joined[start : start + TLS_PIECE_SIZE] for start in starts)
+            self._write_pieces()
+        elif size <= JOINED_SIZE_MAX:
             transport.write(b"".join(parts))
         else:
             transport.writelines(parts)
@@ -547,6 +565,15 @@ class KafkaConnection(asyncio.BufferedProtocol):
             self._unread_size += size
             self._stats.unread_size += size
             self._unsent_size = transport.get_write_buffer_size()
+
+    def _write_pieces(self) -> None:
+        """Write the waiting pieces, until the transport pauses the connection."""
+        transport = self._transport
+        while self._pieces and self._unread_since_s is None:
+            if transport is None or transport.is_closing():
+                self._pieces.clear()
+            else:
+                transport.write(self._pieces.popleft())
 
     def _drained(self) -> None:
         """Note that no responses are waiting for the client to read them."""
@@ -632,6 +659,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def _close(self) -> None:
         """Close after the last response."""
         self._is_closed = True
+        if self._transport is not None and self._pieces:
+            self._transport.writelines(self._pieces)
+            self._pieces.clear()
         if self._transport is None:
             self._loop.call_soon(self._release)
         elif self._caller is not None and self._may_still_send(self._caller):
@@ -659,7 +689,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def _release(self) -> None:
         """Release the memory, the task and the sessions of a closed connection."""
-        self._throttling.stop()
+        self._throttling.close()
         if self._task is not None:
             self._task.cancel()
         self._budget.small.withdraw(self._turn_granted)
@@ -672,6 +702,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._context.fetch_sessions.remove(self._caller)
         if self._caller is not None:
             self._context.share_sessions.disconnected(self._caller)
+            # A cycle would keep the connection's memory until a full collection.
+            self._caller.end_connection = lambda: None
         self._connections.discard(self)
 
     def _refuse(self, reason: str, problem: str) -> None:

@@ -144,6 +144,4 @@ class KafkaListener:
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(POLL_INTERVAL_S)
-            now_s = loop.time()
-            for connection in tuple(self._connections.open):
-                connection.check_timeouts(now_s)
+            self._connections.check_timeouts(loop.time())

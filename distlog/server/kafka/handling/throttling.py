@@ -106,6 +106,11 @@ class Throttling:
             self._pause(caller, meter, TIME, request.throttle_s)
         return True
 
+    def close(self) -> None:
+        """Stop, and let go of the connection, so that no cycle keeps its memory."""
+        self.stop()
+        self._resume = lambda: None
+
     def stop(self) -> None:
         """End the pause, and begin no further pauses, because the connection reads no more."""
         self._is_stopped = True
