@@ -184,7 +184,7 @@ class Writes:
             if is_long and not self.proposals.repeats(command):
                 self._check_journal(replica)
             if producer is not None and self._refused_batches:
-                self._check_restart(producer, partition)
+                self._check_restart(producer, found)
             self.proposals.add(command, waiter)
             if has_delays:
                 self._count_delays(found, block)
@@ -201,13 +201,17 @@ class Writes:
         """Note that a Kafka batch was refused before its proposal (`RefusedBatches`)."""
         self._refused_batches.answer(stamp, partition, error)
 
-    def _check_restart(self, stamp: ProducerStamp, partition: TopicPartition) -> None:
-        """Refuse a batch that only seems to continue the sequence of a deleted topic.
+    def _check_restart(self, stamp: ProducerStamp, partition: Partition) -> None:
+        """Refuse a batch that only seems to continue an orphan or a dormant window.
 
         The client of such a batch has begun again at sequence 0.
         """
-        is_restart = self._refused_batches.follows_first(stamp, partition)
-        if is_restart and self._attachment.state.kafka_producers.orphan(stamp, partition):
+        if not self._refused_batches.follows_first(stamp, partition.name):
+            return
+        state = self._attachment.state
+        windows = state.kafka_producers
+        is_dormant = windows.is_dormant(stamp.producer_id, partition.partition_id, state.now_ms)
+        if is_dormant or windows.orphan(stamp, partition.name):
             raise ProducerUnknown(stamp.producer_id)
 
     async def append_atomically(

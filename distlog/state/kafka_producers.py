@@ -13,6 +13,10 @@ When a topic is deleted, its windows become *orphans*, which are kept under the 
 If the topic is created again, a client may continue its sequence there, either with its next batch
 or with a batch whose response it has lost (docs/decisions/0040).
 
+A window that was idle for 7 days is *dormant*.  Its producer may continue, but sequence 0 begins
+anew, so that HTTP's idempotency keys expire.  Below cluster level 8, no window is dormant: new
+windows drop the idle ones (docs/decisions/0107).
+
 The table is replicated state: it depends only on the entries and their timestamps.  Each window is
 one immutable row of bytes, which the checkpoint stores unchanged (docs/change/formats.md).
 """
@@ -20,6 +24,7 @@ one immutable row of bytes, which the checkpoint stores unchanged (docs/change/f
 from __future__ import annotations
 
 import struct
+from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
@@ -57,6 +62,9 @@ ROW_SIZE = ROW_START.size + len(NO_BATCHES)
 
 # Adding a window drops at most this many expired windows, so that no entry costs milliseconds.
 EXPIRED_AT_ONCE_COUNT = 16
+# A window is *expiring* this long before its time is over: one day.  The leader then raises the
+# cluster level.  The margin covers the time between a proposal and its entry.
+EXPIRING_MS = 24 * 3600 * 1000
 # {producer_id, log_id}, packed as bytes.
 # Clients choose the producer id, and could pick integers whose hashes collide.
 # The hash of bytes is unpredictable.
@@ -75,7 +83,7 @@ class KafkaProducerLimits:
     """
 
     window_count_max: int = 200_000
-    # An unused window expires after this much replicated time: 7 days.
+    # An unused window becomes dormant, or expires, after this much replicated time: 7 days.
     idle_ms_max: int = 7 * 24 * 3600 * 1000
     # A client may retry a batch for this long, so its window is not evicted even if the table is
     # full: 10 minutes.  By default, clients give up after 2 to 5 minutes.
@@ -97,6 +105,8 @@ class KafkaProducerTable:
         self._limits = limits
         # KEY -> row.  Invariants: the order is that of last use; at most window_count_max rows.
         self._rows: dict[bytes, bytes] = {}
+        # True from cluster level 8 on: idle windows become dormant, and do not expire.
+        self.keeps_idle = False
 
     @classmethod
     def restore(
@@ -120,6 +130,30 @@ class KafkaProducerTable:
     def capture(self) -> list[bytes]:
         """Return a snapshot of the immutable rows, the least recently used first."""
         return list(self._rows.values())
+
+    def active(self, now_ms: int) -> list[bytes]:
+        """Return the rows of `capture` that are not dormant."""
+        rows = self.capture()
+        first = bisect_left(rows, True, key=lambda row: not self._is_dormant(row, now_ms))
+        return rows[first:]
+
+    def is_dormant(self, producer_id: int, log_id: int, now_ms: int) -> bool:
+        """Tell whether a producer has a dormant window in a log."""
+        row = self._rows.get(KEY.pack(producer_id, log_id))
+        return row is not None and self._is_dormant(row, now_ms)
+
+    def _is_dormant(self, row: bytes, now_ms: int) -> bool:
+        return self.keeps_idle and self._is_idle(row, now_ms)
+
+    def _is_idle(self, row: bytes, now_ms: int) -> bool:
+        return now_ms - _last_used_ms(row) > self._limits.idle_ms_max
+
+    def may_expire_others(self, producer_id: int, log_id: int, now_ms: int) -> bool:
+        """Tell whether an append would add a window while another window is expiring."""
+        if not self._rows or KEY.pack(producer_id, log_id) in self._rows:
+            return False
+        oldest = next(iter(self._rows.values()))
+        return self._is_idle(oldest, now_ms + EXPIRING_MS)
 
     def check(
         self,
@@ -161,7 +195,12 @@ class KafkaProducerTable:
         # was refused, and this is the retry.
         if stamp.sequence in (next_sequence, expected):
             return None
-        if stamp.epoch == epoch:
+        is_dormant = self._is_dormant(row, now_ms)
+        if is_dormant and stamp.sequence == 0:
+            return None
+        # Once sequence 0 is in flight, the old batches say nothing about the sequences behind it.
+        may_have_restarted = is_dormant and expected is not None
+        if stamp.epoch == epoch and not may_have_restarted:
             for sequence, count, base_offset in BATCH.iter_unpack(row[ROW_START.size :]):
                 if sequence == stamp.sequence and count == record_count:
                     return int(base_offset)
@@ -204,13 +243,14 @@ class KafkaProducerTable:
                 return Overloaded("windows of Kafka producers", limit)
         return None
 
-    def find(self, producer_id: int, log_ids: Iterable[int]) -> tuple[int, int] | None:
-        """Find the first of these logs in which a producer has a window.
+    def find(self, producer_id: int, log_ids: Iterable[int], now_ms: int) -> tuple[int, int] | None:
+        """Find the first of these logs in which a producer has a window that is not dormant.
 
         Returns the log's place in `log_ids` and the window's epoch, or None.
         """
         for place, log_id in enumerate(log_ids):
-            if row := self._rows.get(KEY.pack(producer_id, log_id)):
+            row = self._rows.get(KEY.pack(producer_id, log_id))
+            if row and not self._is_dormant(row, now_ms):
                 return place, _epoch(row)
         return None
 
@@ -238,7 +278,8 @@ class KafkaProducerTable:
                 self._rows.pop(KEY.pack(stamp.producer_id, _orphan_id(name)), None)
             self._make_room(now_ms)
         elif _epoch(row) == stamp.epoch:
-            batches = row[ROW_START.size :]
+            begins_anew = stamp.sequence == 0 and self._is_dormant(row, now_ms)
+            batches = NO_BATCHES if begins_anew else row[ROW_START.size :]
         next_sequence = stamp.next_sequence(record_count)
         start = ROW_START.pack(
             stamp.producer_id, now_ms, stamp.epoch, ROW_MARK, log_id, next_sequence
@@ -259,11 +300,20 @@ class KafkaProducerTable:
 
         `names` maps the ids of the deleted partitions to their names.
         """
+        dormant = []
         for log_id, row in self._take(names):
             orphan_id = _orphan_id(names[log_id])
-            producer_id, _, epoch, _, _, next_sequence = ROW_START.unpack_from(row)
-            start = ROW_START.pack(producer_id, now_ms, epoch, ROW_MARK, orphan_id, next_sequence)
-            self._rows[KEY.pack(producer_id, orphan_id)] = start + row[ROW_START.size :]
+            producer_id, used_ms, epoch, _, _, next_sequence = ROW_START.unpack_from(row)
+            # Dormant windows may fill the table.  As recent orphans, they would keep new ones out.
+            is_dormant = self._is_dormant(row, now_ms)
+            time_ms = used_ms if is_dormant else now_ms
+            start = ROW_START.pack(producer_id, time_ms, epoch, ROW_MARK, orphan_id, next_sequence)
+            orphan = start + row[ROW_START.size :]
+            if is_dormant:
+                dormant.append(orphan)
+            else:
+                self._rows[KEY.pack(producer_id, orphan_id)] = orphan
+        self.add_windows(dormant)
 
     def _take(self, log_ids: Iterable[int]) -> list[tuple[int, bytes]]:
         """Remove all windows of these logs, and return each with its log id."""
@@ -298,8 +348,8 @@ class KafkaProducerTable:
         """Drop some expired windows, and the least recently used one if the table is still full."""
         surplus = len(self._rows) + 1 - self._limits.window_count_max
         for key in list(islice(self._rows, EXPIRED_AT_ONCE_COUNT)):
-            is_idle = now_ms - _last_used_ms(self._rows[key]) > self._limits.idle_ms_max
-            if not is_idle and surplus <= 0:
+            is_expired = not self.keeps_idle and self._is_idle(self._rows[key], now_ms)
+            if not is_expired and surplus <= 0:
                 break
             del self._rows[key]
             surplus -= 1

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 # The first release supports only level 1.
 FIRST_LEVEL = 1
-HIGHEST_LEVEL = 7
+HIGHEST_LEVEL = 8
 # From this level on, committed offsets have a replicated lifetime, and a full table of consumer
 # groups evicts idle groups.
 GROUP_LIFETIME_LEVEL = 4
@@ -29,6 +29,8 @@ SEALING_LEVEL = 5
 FENCING_LEVEL = 7
 # From this level on, admitting a producer again in its epoch counts as a use of its id.
 KEEP_ALIVE_LEVEL = 7
+# From this level on, the idle windows of Kafka producers stay while their table has room.
+DORMANT_WINDOWS_LEVEL = 8
 
 
 class Need(NamedTuple):

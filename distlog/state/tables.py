@@ -21,7 +21,12 @@ from distlog.state.groups.stored import GroupTable
 from distlog.state.groups.timing import TimingTable
 from distlog.state.ids import LOCAL_ID, PARTITION_ID_SHIFT
 from distlog.state.kafka_producers import KafkaProducerTable
-from distlog.state.levels import FIRST_LEVEL, GROUP_LIFETIME_LEVEL, ORPHANS_LEVEL
+from distlog.state.levels import (
+    DORMANT_WINDOWS_LEVEL,
+    FIRST_LEVEL,
+    GROUP_LIFETIME_LEVEL,
+    ORPHANS_LEVEL,
+)
 from distlog.state.producers import ProducerTable
 from distlog.state.queues.table import QueueTable
 from distlog.state.quotas import QuotaTable
@@ -202,6 +207,7 @@ class State:
     def set_level(self, level: int) -> None:
         self.level = level
         self.groups.is_legacy = level < GROUP_LIFETIME_LEVEL
+        self.kafka_producers.keeps_idle = level >= DORMANT_WINDOWS_LEVEL
         self.level_raised.notify()
 
     def trim(self, partition: Partition, start_offset: int) -> None:

@@ -93,6 +93,7 @@ LEVELS = {
     "0.4.0": 5,
     "0.5.0": 6,
     "0.6.0": 7,
+    "0.7.0": 8,
 }
 RELEASES = DATA / "releases"
 BEGIN_MS = 1_700_000_000_000
@@ -320,6 +321,19 @@ def write_level_7(writer: Writer, subject: str) -> None:
     writer.commit(DrainShard(0, is_draining=is_first))
 
 
+def write_level_8(writer: Writer) -> None:
+    """Let a Kafka producer go on after eight quiet days, in which a new window has appeared."""
+    writer.commit(RaiseLevel(8))
+    writer.create("refunds")
+    quiet_id, other_id = (new_producer_id(Random(seed)) for seed in (8, 9))
+    for producer_id in (quiet_id, other_id):
+        writer.producers[producer_id] = {"epoch": 0, "next_sequence": {}, "is_kafka": True}
+    writer.append_kafka("refunds", [b"day 0"], ProducerStamp(quiet_id, 0, 0, is_kafka=True))
+    writer.now_ms += 8 * 24 * 3600 * 1000
+    writer.append_kafka("refunds", [b"other"], ProducerStamp(other_id, 0, 0, is_kafka=True))
+    writer.append_kafka("refunds", [b"day 8"], ProducerStamp(quiet_id, 0, 1, is_kafka=True))
+
+
 def write(path: Path, name: str) -> dict[str, Any]:
     """Write the directory with this name; return what it holds."""
     version = name.partition("-")[0]
@@ -327,6 +341,9 @@ def write(path: Path, name: str) -> dict[str, Any]:
     writer = Writer(path, version)
     node = writer.node
     node.elect(1)
+    if level >= 8:
+        # First, because the quiet days would expire the other producers.
+        write_level_8(writer)
     orders = writer.create("orders")
     events = writer.create("events")
     gone = writer.create("gone")

@@ -299,8 +299,9 @@ class TransactionCoordinator:
         )
 
     def windows(self) -> list[bytes]:
-        """Return the rows of `KafkaProducerTable` as they are now."""
-        return self._state().kafka_producers.capture()
+        """Return the rows of `KafkaProducerTable` as they are now, without the dormant ones."""
+        state = self._state()
+        return state.kafka_producers.active(state.now_ms)
 
     async def abort(self, transactional_id: str) -> None:
         """Abort the open transaction of an id, and fence its producer.

@@ -224,7 +224,8 @@ class TopicReads:
         Raises TopicNotFound.
         """
         log_ids = (each.partition_id for each in self._attachment.topic(topic).partitions)
-        return self._attachment.state.kafka_producers.find(producer_id, log_ids)
+        state = self._attachment.state
+        return state.kafka_producers.find(producer_id, log_ids, state.now_ms)
 
     def committed_ms(self, group: str, name: TopicPartition) -> int | None:
         """Return when a group last committed in a partition; None if it never did.

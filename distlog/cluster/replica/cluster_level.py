@@ -5,7 +5,7 @@ newer kind of command only when every member has reported support for it, and pr
 first.  The level never falls, and it rises only when a client uses a new feature.  Until then every
 node can be downgraded.  A command that works better at a higher level raises the cluster to it as
 soon as all members support it.  The table in distlog/state/commands.py has both levels of each
-command.
+command, unless they depend on the leader's disk or clock.
 
     command -> check: a member is too old       -> UpgradeNeeded
                       a member has not reported -> wait for its report, and check again;
@@ -21,8 +21,16 @@ from contextvars import ContextVar
 
 from distlog.cluster.raft.read_index import no_leader
 from distlog.errors import UpgradeNeeded
-from distlog.state.commands import Command, ReplaceShards, TrimTopic, kind_of, need_of
-from distlog.state.levels import FIRST_LEVEL, SEALING_LEVEL
+from distlog.state.commands import (
+    Append,
+    Atomic,
+    Command,
+    ReplaceShards,
+    TrimTopic,
+    kind_of,
+    need_of,
+)
+from distlog.state.levels import DORMANT_WINDOWS_LEVEL, FIRST_LEVEL, SEALING_LEVEL
 from distlog.state.machine import StateMachine
 from distlog.state.shards.records import ShardInfo
 
@@ -45,6 +53,7 @@ class ClusterLevel:
         state_machine: StateMachine,
         lacking: Callable[[int], Sequence[str]],
         is_full: Callable[[], bool],
+        wall_ms: Callable[[], int] = lambda: 0,
     ) -> None:
         """Create the view.
 
@@ -52,7 +61,9 @@ class ClusterLevel:
             lacking: Returns the members that have not reported support for a level, each with the
                 reason.
             is_full: Tells whether this leader refuses writes for lack of space.
+            wall_ms: Returns the time that this leader would give to an entry.
         """
+        self._wall_ms = wall_ms
         self._is_full = is_full
         self._state_machine = state_machine
         self._lacking = lacking
@@ -68,6 +79,8 @@ class ClusterLevel:
 
     def missing(self, command: Command) -> int:
         """Return the level that the cluster must reach before `command` is proposed, or 0."""
+        if self._may_expire_windows(command) and self._all_shards_support(DORMANT_WINDOWS_LEVEL):
+            return DORMANT_WINDOWS_LEVEL
         kind = kind_of(command)
         if kind.better_level is not None:
             better = kind.better_level(self._state_machine, command)
@@ -78,6 +91,29 @@ class ClusterLevel:
                 return better
         need = kind.need(command)
         return need.level if need.level > FIRST_LEVEL and need.level > self.reached else 0
+
+    def _may_expire_windows(self, command: Command) -> bool:
+        """Tell whether, at the present level, a command may drop a quiet producer's window."""
+        if isinstance(command, Atomic):
+            return any(map(self._may_expire_windows, command.appends))
+        if not isinstance(command, Append):
+            return False
+        stamp = command.producer
+        if stamp is None or not stamp.is_kafka or self.reached >= DORMANT_WINDOWS_LEVEL:
+            return False
+        state = self._state_machine
+        # Replicated time stands still in an idle cluster, until the entry of this very command.
+        now_ms = max(state.now_ms, self._wall_ms())
+        windows = state.kafka_producers
+        return windows.may_expire_others(stamp.producer_id, command.partition_id, now_ms)
+
+    def _all_shards_support(self, level: int) -> bool:
+        """Tell whether all members support a level, also those of other shards.
+
+        So a single old node keeps the way back open for the whole cluster.
+        """
+        infos = list(self._state_machine.shards.by_number.values())
+        return not self.lacking(level, infos)
 
     def check(self, command: Command) -> UpgradeNeeded | None:
         """Return an error if the cluster cannot reach the level that `command` needs, or None."""

@@ -207,7 +207,10 @@ class Replica:
         self._transfer = LeadershipTransfer(self.raft, transfer_timeout_s, self.kick)
         self.membership = self._make_membership()
         self.level: ClusterLevel = ClusterLevel(
-            state_machine, self.membership.lacking, lambda: self.space.refuses_writes
+            state_machine,
+            self.membership.lacking,
+            lambda: self.space.refuses_writes,
+            interfaces.leader_clock.wall_ms,
         )
         self.inbox = Inbox(4 * _window_size(settings.raft))
         # The time at which the pending step was requested; None if no step is pending.

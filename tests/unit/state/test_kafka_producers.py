@@ -16,6 +16,7 @@ from distlog.errors import (
     ProducerFenced,
     ProducerUnknown,
 )
+from distlog.records.partitions import TopicPartition
 from distlog.state.commands import ProducerStamp
 from distlog.state.entry import KAFKA_SEQUENCE_COUNT
 from distlog.state.kafka_producers import (
@@ -327,3 +328,52 @@ def test_table_matches_kafka_broker_model(seed: int) -> None:
             table = KafkaProducerTable.restore(table.capture())
     assert outcomes[None] > 100
     assert outcomes.keys() >= {"a repeat", OutOfSequence, ProducerFenced}
+
+
+# --- Dormant windows ------------------------------------------------------------------------------
+
+LATER_MS = 7 * DAY_MS + 1
+
+
+def with_idle_window(window_count_max: int = 10) -> KafkaProducerTable:
+    """Return a table of level 8, in which producer 7 has written the sequences 0 to 2 at time 0."""
+    table = KafkaProducerTable(KafkaProducerLimits(window_count_max))
+    table.keeps_idle = True
+    for sequence in range(3):
+        write(table, stamp(sequence), 1, 100 + sequence)
+    return table
+
+
+def test_dormant_window_keeps_the_order() -> None:
+    table = with_idle_window()
+    write(table, stamp(0, producer_id=8), 1, now_ms=LATER_MS)
+    assert table.active(LATER_MS) == table.capture()[1:]
+    assert write(table, stamp(4), 1, now_ms=LATER_MS) is OutOfSequence
+    assert write(table, stamp(2), 1, now_ms=LATER_MS) == 102
+    assert write(table, stamp(3), 1, now_ms=LATER_MS) is None
+
+
+def test_sequence_0_begins_a_dormant_window_anew() -> None:
+    table = with_idle_window()
+    assert write(table, stamp(0), 1, now_ms=LATER_MS - 1) == 100
+    behind_a_gap = table.check(stamp(2), LOG, 1, now_ms=LATER_MS, expected=1)
+    assert isinstance(behind_a_gap, OutOfSequence)
+    assert write(table, stamp(0), 1, 200, now_ms=LATER_MS) is None
+    assert write(table, stamp(0), 1, now_ms=LATER_MS) == 200
+    assert write(table, stamp(2), 1, now_ms=LATER_MS) is OutOfSequence
+
+
+def test_dormant_window_makes_room() -> None:
+    table = with_idle_window(window_count_max=1)
+    assert write(table, stamp(0, producer_id=8), 1, now_ms=LATER_MS) is None
+    assert write(table, stamp(3), 1, now_ms=LATER_MS) is ProducerUnknown
+
+
+def test_dormant_orphan_goes_first() -> None:
+    table = with_idle_window(window_count_max=2)
+    name = TopicPartition("t", 0)
+    write(table, stamp(0), 1, log=OTHER_LOG, now_ms=LATER_MS)
+    table.deleted({LOG: name}, now_ms=LATER_MS)
+    assert table.check(stamp(3), LOG + 1, 1, now_ms=LATER_MS, name=name) is None
+    assert write(table, stamp(0, producer_id=8), 1, log=OTHER_LOG, now_ms=LATER_MS) is None
+    assert table.orphan(stamp(3), name) is None
