@@ -76,7 +76,7 @@ class SharedInstant:
     async def _call_leader(self, shard: int) -> NodeCall:
         routing = self._routings[shard]
         leader = await routing.leader()
-        return NodeCall(routing, leader.address, shard)
+        return NodeCall(routing, leader.name, shard)
 
     async def _ask(self, calls: Calls, step: Any, timeout_s: float) -> Responses:
         return await self._at_each(

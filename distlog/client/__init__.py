@@ -27,7 +27,7 @@ Each package imports only those below it: `sync`, then `tables` and `frames`, th
            -> Scan -- Source -- PartitionReader of one partition at a time
            -> Consumer -- PartitionReader -- BatchStream (one ConsumeBatch call, read ahead)
                   +-----------+--> retries -> Routing (chooses the node) -> NodePool (stubs)
-                                   -> Connections -> a Channel: grpcio, h2, or in this process
+                                   -> the rest of `transport`, which has its own picture
 
 Invariants
 - The log holds each record at most once.  Records of one producer keep their order in each

@@ -14,8 +14,6 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, Literal, TypeVar
 
-import grpc.aio
-
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER, data_shards_in
 from distlog.client.arguments import (
@@ -51,15 +49,14 @@ from distlog.client.move_admin import (
     drain_move,
     topics_move,
 )
+from distlog.client.node_admin import leave_cluster, membership_of_node, status_of_node
 from distlog.client.producing.partitioning import KnownPartitions
 from distlog.client.queue_admin import QueueAdmin, QueueDescription, QueueSummary, RedriveResult
 from distlog.client.quota_admin import ClientQuota, QuotaAdmin, QuotaUsage
 from distlog.client.responses import (
     check_created,
     member_of,
-    membership_of,
     merged,
-    node_status_of,
     rule_message,
     rule_of,
     topic_range_of,
@@ -91,8 +88,6 @@ from distlog.client.transaction_admin import (
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import (
     Deadline,
-    read_error,
-    write_error,
 )
 from distlog.client.transport.placement import (
     TopicPart,
@@ -101,7 +96,7 @@ from distlog.client.transport.placement import (
     describe_partition,
     placement_of,
 )
-from distlog.client.transport.routing import ASK_TIMEOUT_S, Routing
+from distlog.client.transport.routing import Routing
 from distlog.client.transport.shards import Placement
 from distlog.client.users import user_request
 from distlog.client.values import (
@@ -1215,7 +1210,8 @@ class AdminMethods:
             NotAuthorized: The caller may not see the usage.
             Unreachable: No node answers.
         """
-        return await QuotaAdmin(self._routing).usage(await all_servers(self))
+        await all_servers(self)
+        return await QuotaAdmin(self._routing).usage()
 
     # --- Nodes and members ---
 
@@ -1236,19 +1232,14 @@ class AdminMethods:
         """Return the status of the node at `address`, with a single attempt.
 
         Args:
-            address: The node's host:port for clients.
+            address: One of the client's own addresses, which means the node that answers there; or
+                the host:port that a member advertises.
 
         Raises:
             Unreachable: The node does not answer.
         """
         check_type("address", address, str, "a str")
-        try:
-            response = await self._routing.node(address).cluster.Status(
-                log_pb2.StatusRequest(), timeout=ASK_TIMEOUT_S
-            )
-        except grpc.aio.AioRpcError as error:
-            raise read_error(error, address) from None
-        return node_status_of(response)
+        return await status_of_node(await self._routing.node_meant_by(address))
 
     async def transfer_leadership(self, node_id: str = "") -> str:
         """Transfer leadership to a node.
@@ -1290,19 +1281,14 @@ class AdminMethods:
         """Return the members, and the nodes that discovery sees, with a single attempt at one node.
 
         Args:
-            address: The node's host:port for clients.
+            address: One of the client's own addresses, which means the node that answers there; or
+                the host:port that a member advertises.
 
         Raises:
             Unreachable: The node does not answer.
         """
         check_type("address", address, str, "a str")
-        try:
-            response = await self._routing.node(address).cluster.Members(
-                log_pb2.MembersRequest(), timeout=ASK_TIMEOUT_S
-            )
-        except grpc.aio.AioRpcError as error:
-            raise read_error(error, address) from None
-        return membership_of(response)
+        return await membership_of_node(await self._routing.node_meant_by(address))
 
     async def leave(self, address: str) -> str:
         """Make the node at `address` leave the cluster for good.
@@ -1310,7 +1296,8 @@ class AdminMethods:
         The node then stops.
 
         Args:
-            address: The node's host:port for clients.
+            address: One of the client's own addresses, which means the node that answers there; or
+                the host:port that a member advertises.
 
         Returns:
             The id of the node.
@@ -1322,13 +1309,9 @@ class AdminMethods:
             NoLeader: The cluster has no leader.
             OutcomeUnknown: The node may have left.
         """
-        node_id = (await self.node_status(address)).node_id
-        request = log_pb2.LeaveRequest(node_id=node_id)
-        try:
-            await self._routing.node(address).cluster.Leave(request, timeout=self._timeout_s)
-        except grpc.aio.AioRpcError as error:
-            raise write_error(error, address) from None
-        return node_id
+        check_type("address", address, str, "a str")
+        node = await self._routing.node_meant_by(address)
+        return await leave_cluster(self._routing, node, self._timeout_s)
 
     async def set_target(self, voter_count: int) -> None:
         """Set the number of voters of the cluster.  Further members become learners.

@@ -16,10 +16,10 @@ from distlog.api.log.v1 import log_pb2
 from distlog.client.arguments import optional_number
 from distlog.client.environment import client_id_in_environment
 from distlog.client.transport import retries
+from distlog.client.transport.address_book import Advertiser
 from distlog.client.transport.attempts import RETRIED, Deadline, read_error
 from distlog.client.transport.nodes import feature_attempt
 from distlog.client.transport.routing import POLL_TIMEOUT_S, Routing
-from distlog.client.values import Server
 from distlog.errors import AnswerInvalid, InvalidRequest
 
 # The characters that gRPC allows in metadata.
@@ -121,14 +121,16 @@ class QuotaAdmin:
         )
         return [quota_of(each) for each in response.quotas]
 
-    async def usage(self, servers: Sequence[Server]) -> Sequence[QuotaUsage]:
-        answers = await asyncio.gather(*(self._usage_at(each) for each in servers if each.address))
+    async def usage(self) -> Sequence[QuotaUsage]:
+        """Ask the known members of all shards."""
+        answers = await asyncio.gather(*map(self._usage_at, self._routing.book.members))
         found = [each for answer in answers for each in answer]
         return sorted(found, key=lambda each: (-each.throttled_percentage, -each.time_percentage))
 
-    async def _usage_at(self, server: Server) -> Sequence[QuotaUsage]:
+    async def _usage_at(self, server: Advertiser) -> Sequence[QuotaUsage]:
+        node = self._routing.node(self._routing.book.name(*server))
         try:
-            response = await self._routing.node(server.address).cluster.GetQuotaUsage(
+            response = await node.cluster.GetQuotaUsage(
                 log_pb2.GetQuotaUsageRequest(), timeout=POLL_TIMEOUT_S
             )
         except grpc.aio.AioRpcError as failure:

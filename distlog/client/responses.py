@@ -200,15 +200,11 @@ def servers_of(response: log_pb2.GetServersResponse) -> list[Server]:
     ]
 
 
-def leader_of(responses: Iterable[Sequence[Server]]) -> str:
-    """Return the leader's address according to most of the responses, "" if none names a leader."""
-    votes = Counter(
-        server.address
-        for servers in responses
-        for server in servers
-        if server.is_leader and server.address
-    )
-    return votes.most_common(1)[0][0] if votes else ""
+def leader_of(responses: Iterable[Sequence[Server]]) -> Server | None:
+    """Return the leader according to most of the responses; None if none has its address."""
+    named = [each for servers in responses for each in servers if each.is_leader and each.address]
+    votes = Counter((each.node_id, each.address) for each in named)
+    return max(named, key=lambda each: votes[each.node_id, each.address], default=None)
 
 
 def merged(responses: Iterable[Sequence[Server]]) -> list[Server]:
@@ -223,7 +219,7 @@ def merged(responses: Iterable[Sequence[Server]]) -> list[Server]:
         known = by_id.get(server.node_id)
         address = server.address or (known.address if known else "")
         connected = server.is_connected or (known is not None and known.is_connected)
-        is_leader = bool(address) and address == leader
+        is_leader = leader is not None and server.node_id == leader.node_id
         by_id[server.node_id] = Server(server.node_id, address, is_leader, connected)
     return [by_id[node_id] for node_id in sorted(by_id)]
 

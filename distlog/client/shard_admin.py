@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from dataclasses import dataclass
 
-import grpc.aio
-
 from distlog.api.log.v1 import log_pb2
+from distlog.client.node_admin import servers_at
 from distlog.client.responses import member_of
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.routing import Routing
 from distlog.client.transport.shards import view_of
 from distlog.client.values import Member
-from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable
+from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable, Unreachable
 
 # A node that does not answer within this time counts as gone.
 PROBE_TIMEOUT_S = 3.0
@@ -124,21 +124,34 @@ async def discard_stale_copies(routing: Routing, number: int, deadline: Deadline
 
 
 async def replace_shard(
-    routing: Routing, number: int, plan_id: str, deadline: Deadline, *, allows_empty: bool = False
+    routing: Routing,
+    number: int,
+    plan_id: str,
+    deadline: Deadline,
+    *,
+    allows_empty: bool = False,
+    on_unreached: Callable[[list[str]], object] | None = None,
 ) -> log_pb2.ReplaceShardResponse:
     """Return the plan to replace a shard, or execute the plan that has this id.
 
     Raises InvalidRequest while a node of an old group answers.  The controller may be cut off from
     a group that clients still reach, so this client looks for itself.
+
+    Args:
+        on_unreached: Gets the advertised addresses at which no node has answered.
     """
     plan = await _call_replace(routing, log_pb2.ReplaceShardRequest(number=number), deadline)
     if plan.is_done:
         return plan
-    addresses = dict.fromkeys((*plan.announced_addresses, *routing.addresses))
+    known = map(routing.book.address_of, routing.addresses)
+    addresses = dict.fromkeys((*plan.announced_addresses, *known))
     answers = await asyncio.gather(*(_group_at(routing, each) for each in addresses))
     for address, group in zip(addresses, answers, strict=True):
         if group.cluster_id in plan.old_cluster_ids:
             raise _still_runs(address, group)
+    if on_unreached is not None:
+        groups = dict(zip(addresses, answers, strict=True))
+        on_unreached([each for each in plan.announced_addresses if not groups[each].cluster_id])
     request = log_pb2.ReplaceShardRequest(
         number=number, plan_id=plan_id, allow_empty_partitions=allows_empty
     )
@@ -159,9 +172,8 @@ async def _call_replace(
 async def _group_at(routing: Routing, address: str) -> log_pb2.GetServersResponse:
     """Return the group of the node at an address, without an id if no node answers."""
     try:
-        node = routing.node(address)
-        response = await node.log.GetServers(log_pb2.GetServersRequest(), timeout=PROBE_TIMEOUT_S)
-    except grpc.aio.AioRpcError:
+        response = await servers_at(routing, address, PROBE_TIMEOUT_S)
+    except Unreachable:
         return log_pb2.GetServersResponse()
     return view_of(response, response.shard)
 

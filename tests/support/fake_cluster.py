@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_right
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from types import TracebackType
@@ -22,12 +23,14 @@ import grpc
 import grpc.aio
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
+from distlog.api.route import ROUTE, member_route
 from distlog.api.wake_ups import all_wake_ups_read
 from distlog.errors import (
     DistlogError,
     InvalidRequest,
     NoLeader,
     NotLeader,
+    NotRelayed,
     OffsetMismatch,
     OffsetOutOfRange,
     OutcomeUnknown,
@@ -96,7 +99,7 @@ class FakeCluster:
         # Whether the nodes belong to a cluster.
         self.is_formed = True
         # The cluster id that the nodes report.
-        self.cluster_id = ""
+        self.cluster_id = "c1"
         # The reason that the nodes give for not being ready.
         self.problem = ""
         # The number of consumer groups that the nodes report.
@@ -224,7 +227,7 @@ class FakeCluster:
             raise NoLeader("election", 0.1)
         if self.nodes[self.leader] is not node:
             leader = self.nodes[self.leader]
-            raise NotLeader(leader.node_id, leader.address)
+            raise NotLeader(leader.node_id, leader.advertised or leader.address)
 
     def topic(self, name: str, partition: int = 0) -> FakeTopic:
         if (name or "default") not in self.topics:
@@ -496,6 +499,12 @@ class FakeNode:
         self._cluster = cluster
         self.node_id = node_id
         self.address = ""
+        # The address that the node advertises; "" for its own.
+        self.advertised = ""
+        # False for a node before 0.7.0, which sends no id and ignores the route of a call.
+        self.relays = True
+        # The method and the metadata of the latest calls at this node's port.
+        self.arrivals: deque[tuple[str, dict[str, str]]] = deque(maxlen=1000)
         # The calls received, by method name, and "block" for each block on a stream.
         self.calls: list[str] = []
         self._has_call = asyncio.Event()
@@ -515,6 +524,7 @@ class FakeNode:
         self.delusion: str | None = None
         # How many of the next batches arrive damaged.
         self.damage_count = 0
+        self.is_stopped = False
         self._server: Any = None
 
     def next_damage(self) -> int:
@@ -536,16 +546,20 @@ class FakeNode:
                     ("grpc.max_concurrent_streams", self._cluster.stream_count_max),
                 ]
             )
-        log_pb2_grpc.add_LogServicer_to_server(FakeLogService(self._cluster, self), self._server)
+        log_pb2_grpc.add_LogServicer_to_server(
+            FakeEntry(FakeLogService, self._cluster, self), self._server
+        )
         log_pb2_grpc.add_ClusterServicer_to_server(
-            FakeClusterService(self._cluster, self), self._server
+            FakeEntry(FakeClusterService, self._cluster, self), self._server
         )
         host = self._cluster.host
         self.address = f"{host}:{self._server.add_insecure_port(f'{host}:{port}')}"
         await self._server.start()
+        self.is_stopped = False
 
     async def stop(self) -> None:
         """Close all connections and stop listening."""
+        self.is_stopped = True
         await self._server.stop(None)
 
     async def called(self, method: str, count: int = 1) -> None:
@@ -565,3 +579,42 @@ class FakeNode:
             await context.abort(grpc.StatusCode.UNAVAILABLE, "the fake is down")
         if method in self.refusals:
             await fail(context, self.refusals[method])
+
+
+class FakeEntry:
+    """A service of a node, which passes each call to the node that its route names."""
+
+    def __init__(self, service: Any, cluster: FakeCluster, node: FakeNode) -> None:
+        self._service = service
+        self._own = service(cluster, node)
+        self._cluster = cluster
+        self._node = node
+
+    def __getattr__(self, method: str) -> Any:
+        own = getattr(self._own, method)
+        if not asyncio.iscoroutinefunction(own):
+            return own
+
+        async def handle(request: Any, context: Any) -> Any:
+            metadata = dict(context.invocation_metadata())
+            self._node.arrivals.append((method, metadata))
+            target = self._target(metadata.get(ROUTE))
+            if target is None:
+                await fail(context, NotRelayed("the member is not connected"))
+            if target is self._node:
+                return await own(request, context)
+            return await getattr(self._service(self._cluster, target), method)(request, context)
+
+        return handle
+
+    def _target(self, route: str | None) -> FakeNode | None:
+        entry = self._node
+        if route is None or not entry.relays or entry.is_down:
+            return entry
+        cluster_id = entry.other_cluster_id or self._cluster.cluster_id
+        for node in self._cluster.nodes:
+            is_lost = node.is_down or node.is_stopped or node.other_cluster_id
+            is_connected = node is entry or not (is_lost or entry.is_cut_off)
+            if is_connected and route == member_route(cluster_id, node.node_id):
+                return node
+        return None

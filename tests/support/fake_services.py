@@ -157,6 +157,7 @@ class FakeLogService(log_pb2_grpc.LogServicer):
         if self._node.delusion is not None:
             named = self._node.delusion
         return log_pb2.GetServersResponse(
+            node_id=self._node.node_id if self._node.relays else "",
             cluster_id=self._node.other_cluster_id or self._cluster.cluster_id,
             problem=self._cluster.problem,
             record_size_max=self._cluster.record_size_max,
@@ -164,7 +165,7 @@ class FakeLogService(log_pb2_grpc.LogServicer):
             servers=[
                 log_pb2.Server(
                     id=node.node_id,
-                    rpc_addr=node.address,
+                    rpc_addr=node.advertised or node.address,
                     is_leader=node.address == named,
                     connected=node is self._node or not (node.is_down or self._node.is_cut_off),
                 )
@@ -253,7 +254,7 @@ class FakeClusterService(log_pb2_grpc.ClusterServicer):
         return log_pb2.StatusResponse(
             node_id=self._node.node_id,
             problem=self._cluster.problem,
-            cluster_id=self._node.other_cluster_id or "c1",
+            cluster_id=self._node.other_cluster_id or self._cluster.cluster_id,
             role="leader" if is_leader else "follower",
             term=self._cluster.term,
             leader_id=self._cluster.nodes[leader].node_id if leader is not None else "",
@@ -263,7 +264,7 @@ class FakeClusterService(log_pb2_grpc.ClusterServicer):
             members=[
                 log_pb2.MemberStatus(
                     node_id=node.node_id,
-                    client_address=node.address,
+                    client_address=node.advertised or node.address,
                     is_leader=node is self._node and is_leader,
                     connected=not node.is_down,
                     lag=(2 if node is not self._node else 0) if is_leader else None,

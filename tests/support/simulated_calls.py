@@ -350,7 +350,10 @@ class SimulatedNode:
     def __init__(self, host: SimulatedHost, address: str) -> None:
         name, _, port = address.rpartition(":")
         self.host = host
-        self.address = self.title = address
+        self.address = self.title = self.name = address
+        # The client neither probes nor routes.
+        self.is_in_process = True
+        self.route = None
         self.target: Address = (name, int(port))
         self.log: Any = _LogStub(self)
         self.connections = SimulatedConnections()
@@ -372,7 +375,7 @@ class SimulatedRouting(Routing):
         self._host = network.host(client)
         self.attempt_s = RESPONSE_TIMEOUT_S
 
-    def _connection(self, address: str) -> Any:
+    def _connection(self, address: str, *, at_address: bool = False) -> Any:
         known: dict[str, Any] = self.pool.nodes
         if address not in known:
             known[address] = SimulatedNode(self._host, address)

@@ -21,6 +21,10 @@ from distlog.cli.common.arguments import server_addresses
 from distlog.cli.common.connecting import tls_credentials_of
 from distlog.client import Client
 from distlog.client.admin import routing_of
+from distlog.client.node_admin import servers_at
+from distlog.client.responses import servers_of
+from distlog.client.transport.address_book import Advertiser
+from distlog.client.transport.nodes import RemoteNode
 from distlog.client.transport.routing import ADDRESS_COUNT_MAX, ASK_TIMEOUT_S, Routing
 from distlog.client.transport.shards import view_of
 from distlog.errors import InvalidRequest, Unreachable
@@ -101,21 +105,25 @@ async def _ask_hosts(routing: Routing, address: str) -> list[tuple[str, str]]:
     return await asyncio.gather(*map(ask, places))
 
 
-async def addresses_in(shard: int, routing: Routing, addresses: Iterable[str]) -> list[str]:
-    """Replace the address of each node of another shard by those that it has for `shard`.
+async def nodes_in(shard: int, routing: Routing, given: Iterable[str]) -> list[RemoteNode]:
+    """Return the nodes at the given addresses, with the members of `shard` for other shards' nodes.
 
     An address stays if no node answers there.
     """
 
-    async def translate(address: str) -> list[str]:
-        request = log_pb2.GetServersRequest()
+    async def translate(address: str) -> list[RemoteNode]:
         try:
-            answer = await routing.node(address).log.GetServers(request, timeout=ASK_TIMEOUT_S)
-        except AioRpcError:
-            return [address]
+            answer = await servers_at(routing, address)
+        except Unreachable:
+            return [routing.pool.at(address)]
         if answer.shard == shard:
-            return [address]
-        return [each.rpc_addr for each in view_of(answer, shard).servers if each.rpc_addr]
+            return [routing.pool.at(address)]
+        view = view_of(answer, shard)
+        return [
+            routing.pool.member(view.cluster_id, Advertiser(shard, each.node_id, each.address))
+            for each in servers_of(view)
+            if each.address
+        ]
 
-    found = await asyncio.gather(*map(translate, addresses))
-    return list(dict.fromkeys(address for each in found for address in each))
+    found = await asyncio.gather(*map(translate, given))
+    return list(dict.fromkeys(node for each in found for node in each))

@@ -6,7 +6,6 @@ import argparse
 import asyncio
 import dataclasses
 import json
-from collections import Counter
 from collections.abc import Sequence
 from itertools import zip_longest
 from typing import TYPE_CHECKING, Any
@@ -311,19 +310,17 @@ async def fetch_status(namespace: argparse.Namespace) -> list[dict[str, Any]]:
         from distlog.client.admin import routing_of
 
         servers = await client.servers()
+        cluster_id = routing_of(client).cluster_id
         is_sharded = bool(routing_of(client).shards.by_number)
         results = await asyncio.gather(*(status_of(client, server) for server in servers))
+        others = {server: _other_cluster(client, server) for server in servers}
     answers = [each for each in results if each is not None and not isinstance(each, DistlogError)]
     denials = [each for each in results if isinstance(each, NotAuthorized | NotAuthenticated)]
     if denials and not answers:
         raise denials[0]
 
-    # A member that lost its disk may have started a cluster of its own.  Ignore its status.
-    cluster_id = _most_common_cluster(answers)
-    statuses = [each for each in answers if each.cluster_id in ("", cluster_id)]
-
     # Only the leader knows the progress of the others.
-    leader = next((each for each in statuses if each.role == "leader"), None)
+    leader = next((each for each in answers if each.role == "leader"), None)
     members = {member.node_id: member for member in leader.members} if leader else {}
 
     nodes = []
@@ -331,21 +328,29 @@ async def fetch_status(namespace: argparse.Namespace) -> list[dict[str, Any]]:
         node = _unknown_node(server)
         if server.node_id in members:
             node |= _reported_by_leader(members[server.node_id])
-        status = next((each for each in statuses if each is result), None)
-        if status is None:
-            node["role"], node["problem"] = why_no_status(result, cluster_id)
+        if result is None or isinstance(result, DistlogError):
+            node["role"], node["problem"] = why_no_status(result, others[server], cluster_id)
         else:
-            node |= _reported_by_node(server.node_id, status)
+            node |= _reported_by_node(server.node_id, result)
         if is_sharded:
             node["shard"] = namespace.shard or CONTROLLER
         nodes.append(node)
     return nodes
 
 
-def _most_common_cluster(statuses: Sequence[NodeStatus]) -> str:
-    """Return the cluster id that most nodes report; "" if none reports an id."""
-    counts = Counter(each.cluster_id for each in statuses if each.cluster_id)
-    return counts.most_common(1)[0][0] if counts else ""
+def _other_cluster(client: Client, server: Server) -> str:
+    """Return the id of another cluster that has answered at a member's address; "" if none has.
+
+    A member that lost its disk may have started a cluster of its own.
+    """
+    from distlog.client.admin import routing_of
+
+    routing = routing_of(client)
+    # Behind a tunnel no address is proven, and the node at an address may be a healthy stranger.
+    if not (server.address and routing.book.proven):
+        return ""
+    responder = routing.pool.connections_at(server.address).last_responder
+    return "" if not responder or routing.book.is_in_cluster(responder) else responder.cluster_id
 
 
 def _unknown_node(server: Server) -> dict[str, Any]:
@@ -435,14 +440,14 @@ def _reported_by_node(node_id: str, status: NodeStatus) -> dict[str, Any]:
     return fields
 
 
-def why_no_status(result: NodeStatus | DistlogError | None, cluster_id: str) -> tuple[str, str]:
+def why_no_status(refusal: DistlogError | None, other_id: str, cluster_id: str) -> tuple[str, str]:
     """Return the role and the problem to show for a node without a status in this cluster."""
-    if result is None:
+    if refusal is not None:
+        return "unknown", str(refusal)
+    if not other_id:
         return "unreachable", "it does not answer"
-    if isinstance(result, DistlogError):
-        return "unknown", str(result)
     problem = (
-        f"it is in cluster {result.cluster_id}, the others in {cluster_id}: stop it, empty its "
+        f"it is in cluster {other_id}, the others in {cluster_id}: stop it, empty its "
         "data directory, start it with --join"
     )
     return "other cluster", problem
@@ -466,10 +471,14 @@ async def status_of(client: Client, server: Server) -> NodeStatus | DistlogError
 
     Returns None if the node does not answer, or its address is unknown.
     """
+    from distlog.client.admin import routing_of
+    from distlog.client.node_admin import status_of_node
+
     if not server.address:
         return None
+    routing = routing_of(client)
     try:
-        return await client.node_status(server.address)
+        return await status_of_node(routing.node(routing.name_of(server.node_id, server.address)))
     except (NotAuthorized, NotAuthenticated, NoLeader) as error:
         # NoLeader: the node cannot check the permission yet.
         return error

@@ -29,8 +29,9 @@ from distlog.errors import (
 
 if TYPE_CHECKING:
     from distlog.api.log.v1.log_pb2 import ListGroupsResponse, ListQueuesResponse
+    from distlog.client.transport.nodes import RemoteNode
     from distlog.client.transport.routing import Routing
-    from distlog.server.common.findings import Finding, NodeAnswer
+    from distlog.server.common.findings import Finding, NodeAnswer, Survey
 
 EXAMPLES = ("distlog doctor", "distlog doctor --server 10.0.0.1:8400 --json")
 TIMEOUT_S = 3.0
@@ -74,7 +75,7 @@ async def examine_cluster(namespace: argparse.Namespace) -> list[Finding]:
     async with connected(namespace, timeout_s=TIMEOUT_S, first_contact_timeout_s=0) as client:
         routing = routing_of(client)
         if not routing.shards.by_number:
-            return await examine_nodes(routing, addresses)
+            return await examine_nodes(routing, [routing.pool.at(each) for each in addresses])
         results = await asyncio.gather(
             *(
                 examine_unless_down(routing.of_shard(number), addresses)
@@ -88,21 +89,21 @@ async def examine_unless_down(routing: Routing, given: list[str]) -> list[Findin
     """As `examine_nodes`, for one of several shards.  If no node answers, that is the finding."""
     from distlog.server.common.findings import unanswering_shard
 
-    known = routing.shards
-    own = [each for each in given if known.at.get(each) == routing.shard]
-    addresses = [*own, *known.addresses(routing.shard)]
-    if not addresses:
+    own = [routing.pool.at(each) for each in given if routing.shard_at(each) == routing.shard]
+    nodes = [*own, *map(routing.node, routing.shards.addresses(routing.shard))]
+    if not nodes:
         return [unanswering_shard(routing.shard, "no other node knows their addresses")]
     try:
-        return await examine_nodes(routing, list(dict.fromkeys(addresses)))
+        return await examine_nodes(routing, nodes)
     except (Unreachable, NoLeader, InvalidRequest) as error:
         return [unanswering_shard(routing.shard, error.problem)]
 
 
-async def examine_nodes(routing: Routing, first: list[str]) -> list[Finding]:
-    """Ask the nodes at `first`, then each member at its advertised address, as clients do."""
+async def examine_nodes(routing: Routing, first: list[RemoteNode]) -> list[Finding]:
+    """Ask the nodes in `first`, then each member by its id, and check the advertised addresses."""
     from distlog.base.runtime import TcpNetwork
-    from distlog.client.responses import merged
+    from distlog.client.responses import merged, normalized_address
+    from distlog.client.transport.address_book import Advertiser
     from distlog.server.common.findings import (
         Survey,
         examine,
@@ -111,11 +112,12 @@ async def examine_nodes(routing: Routing, first: list[str]) -> list[Finding]:
         unreachable_addresses,
     )
 
-    given = await ask_all(routing, first)
+    given = await ask_all(first)
     if all(isinstance(each, NoLeader) for each in given.values()):
         # A stale node refuses to show its status, but still names the others.
-        others = {each.address for each in merged(await routing.ask_all())} - {""}
-        given |= await ask_all(routing, others)
+        servers = merged(await routing.ask_all())
+        names = [routing.name_of(each.node_id, each.address) for each in servers if each.address]
+        given |= await ask_all(map(routing.node, names))
     answers = [each for each in given.values() if not isinstance(each, DistlogError)]
     if not answers:
         raise next(each for each in given.values() if isinstance(each, DistlogError))
@@ -123,42 +125,63 @@ async def examine_nodes(routing: Routing, first: list[str]) -> list[Finding]:
     # The first answer decides which cluster is examined.  `own` has its answers by node id.
     cluster_id = answers[0].status.cluster_id
     own = {each.status.node_id: each for each in answers if each.status.cluster_id == cluster_id}
-    # The node id of each advertised address.
-    members = {
-        each.client_address: each.node_id for each in Survey(own).members if each.client_address
-    }
-    results = given | await ask_all(routing, members.keys() - given.keys())
+    # The id of each member.
+    members = {}
+    for each in Survey(own).members:
+        if address := normalized_address(each.client_address):
+            member = Advertiser(routing.shard, each.node_id, address)
+            members[routing.pool.member(cluster_id, member)] = each.node_id
+    results, problems = await asyncio.gather(
+        ask_all(members.keys() - given.keys()), address_problems(routing, Survey(own))
+    )
+    results = given | results
 
-    # What is wrong at each address, and the address at which each node has answered.
-    problems = {}
-    addresses = {}
-    for address, result in results.items():
-        if isinstance(result, Unreachable):
-            problems[address] = result.problem
-        elif not isinstance(result, DistlogError):
-            node_id = result.status.node_id
-            is_own = result.status.cluster_id in ("", cluster_id)
-            if is_own:
-                own[node_id] = result
-                addresses[node_id] = address
-            if not is_own or members.get(address, node_id) != node_id:
-                problems[address] = f"another node answers there, {node_id}"
+    # The nodes that have answered, by id.
+    nodes = {}
+    for node, result in results.items():
+        if not isinstance(result, DistlogError) and result.status.cluster_id in ("", cluster_id):
+            own[result.status.node_id] = result
+            nodes[result.status.node_id] = node
     survey = Survey(own)
     problems |= await unreachable_addresses(survey, TcpNetwork())
-    keyless = (
-        missing_key(members.get(address, address))
-        for address, result in results.items()
-        if isinstance(result, TokenKeyMissing)
-    )
+    ids = {node.address: node_id for node, node_id in members.items()}
+    refusing = [node for node, result in results.items() if isinstance(result, TokenKeyMissing)]
+    keyless_ids = {members.get(each) or ids.get(each.address, each.address) for each in refusing}
+    keyless = map(missing_key, sorted(keyless_ids))
     if routing.shard != CONTROLLER:
         return [*keyless, *examine_shard(routing.shard, survey, problems)]
-    leader_address = addresses.get(survey.status.leader_id)
-    groups, queues = await groups_and_queues(routing, leader_address)
-    of_shards = await examine_metadata(routing, leader_address)
+    leader = nodes.get(survey.status.leader_id)
+    groups, queues = await groups_and_queues(leader)
+    of_shards = await examine_metadata(leader)
     return [*keyless, *of_shards, *examine(survey, problems, groups.groups, queues.queues)]
 
 
-async def examine_metadata(routing: Routing, leader_address: str | None) -> list[Finding]:
+async def address_problems(routing: Routing, survey: Survey) -> dict[str, str]:
+    """Ask each advertised address itself, without a login; return what is wrong at which."""
+    from distlog.client.node_admin import servers_at
+    from distlog.client.responses import normalized_address
+    from distlog.client.transport.address_book import Responder
+
+    problems = {}
+
+    async def check(address: str) -> None:
+        try:
+            found = Responder.of(await servers_at(routing, normalized_address(address), TIMEOUT_S))
+        except Unreachable as error:
+            problems[address] = error.problem
+            return
+        expected = [each.node_id for each in survey.members if each.client_address == address]
+        is_in_shard = found.cluster_id in ("", survey.status.cluster_id)
+        if not is_in_shard or found.node_id not in ("", *expected):
+            name = found.node_id or f"of cluster {found.cluster_id}"
+            problems[address] = f"another node answers there, {name}"
+
+    addresses = {each.client_address for each in survey.members}
+    await asyncio.gather(*map(check, filter(normalized_address, addresses)))
+    return problems
+
+
+async def examine_metadata(leader: RemoteNode | None) -> list[Finding]:
     """Ask the leader of shard 0 whether the shards apply its metadata, and about moves."""
     from grpc.aio import AioRpcError
 
@@ -166,10 +189,10 @@ async def examine_metadata(routing: Routing, leader_address: str | None) -> list
     from distlog.server.common.findings import examine_move, examine_shards
 
     found = []
-    if leader_address:
+    if leader:
         # A released node lacks the calls, and other findings report a leader that fails.
         with contextlib.suppress(AioRpcError):
-            cluster = routing.node(leader_address).cluster
+            cluster = leader.cluster
             response = await cluster.ListShards(log_pb2.ListShardsRequest(), timeout=TIMEOUT_S)
             found += examine_shards(response.shards)
             if len(response.shards) > 1:
@@ -179,7 +202,7 @@ async def examine_metadata(routing: Routing, leader_address: str | None) -> list
 
 
 async def groups_and_queues(
-    routing: Routing, leader_address: str | None
+    leader: RemoteNode | None,
 ) -> tuple[ListGroupsResponse, ListQueuesResponse]:
     """Ask the leader for its groups and queues.  A response is empty if there is no answer."""
     from grpc.aio import AioRpcError
@@ -188,8 +211,7 @@ async def groups_and_queues(
 
     groups = log_pb2.ListGroupsResponse()
     queues = log_pb2.ListQueuesResponse()
-    if leader_address:
-        leader = routing.node(leader_address)
+    if leader:
         with contextlib.suppress(AioRpcError):
             request = log_pb2.ListGroupsRequest(finds_stalls=True, partial=True)
             groups = await leader.groups.ListGroups(request, timeout=10 * TIMEOUT_S)
@@ -199,10 +221,8 @@ async def groups_and_queues(
     return groups, queues
 
 
-async def ask_all(
-    routing: Routing, addresses: Iterable[str]
-) -> dict[str, NodeAnswer | DistlogError]:
-    """Return the answer or the error of each address.
+async def ask_all(nodes: Iterable[RemoteNode]) -> dict[RemoteNode, NodeAnswer | DistlogError]:
+    """Return the answer or the error of each node.
 
     Raises NotAuthenticated and NotAuthorized.
     """
@@ -213,17 +233,17 @@ async def ask_all(
     from distlog.client.transport.attempts import read_error
     from distlog.server.common.findings import NodeAnswer
 
-    async def ask(address: str) -> tuple[str, NodeAnswer | DistlogError]:
+    async def ask(node: RemoteNode) -> tuple[RemoteNode, NodeAnswer | DistlogError]:
         request = log_pb2.StatusRequest(without_topics=True)
         clock = SystemClock()
         asked_ms = clock.wall_ms()
         try:
-            status = await routing.node(address).cluster.Status(request, timeout=TIMEOUT_S)
+            status = await node.cluster.Status(request, timeout=TIMEOUT_S)
         except AioRpcError as raised:
-            error = read_error(raised, address)
+            error = read_error(raised, node.name)
             if isinstance(error, NotAuthenticated | NotAuthorized):
                 raise error from None
-            return address, error
-        return address, NodeAnswer(status, asked_ms, clock.wall_ms())
+            return node, error
+        return node, NodeAnswer(status, asked_ms, clock.wall_ms())
 
-    return dict(await asyncio.gather(*map(ask, addresses)))
+    return dict(await asyncio.gather(*map(ask, nodes)))

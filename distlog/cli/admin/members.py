@@ -44,21 +44,23 @@ async def fetch_status(namespace: argparse.Namespace) -> Membership:
     addresses = server_addresses(namespace)
     async with connected_to_shard(namespace, timeout_s=TIMEOUT_S) as client:
         # Imported here, because they load gRPC.
-        from distlog.cli.admin.addresses import addresses_in
+        from distlog.cli.admin.addresses import nodes_in
         from distlog.client.admin import routing_of
+        from distlog.client.node_admin import membership_of_node
 
         routing = routing_of(client)
+        nodes = [routing.pool.at(each) for each in addresses]
         if routing.shards.by_number:
-            addresses = await addresses_in(routing.shard, routing, addresses)
-            if not addresses:
+            nodes = await nodes_in(routing.shard, routing, addresses)
+            if not nodes:
                 raise ShardUnavailable("no node at --server knows its nodes", 0.0, routing.shard)
         # Try an isolated node last: it may have started a cluster of its own.
         in_cluster = {each.address for each in await client.servers() if each.is_connected}
-        addresses.sort(key=lambda address: address not in in_cluster)
+        nodes.sort(key=lambda node: node.address not in in_cluster)
         problem: DistlogError = Unreachable(addresses=", ".join(addresses), problem="no answer")
-        for address in addresses:
+        for node in nodes:
             try:
-                return await client.membership(address)
+                return await membership_of_node(node)
             except DistlogError as error:
                 problem = error
         raise problem

@@ -192,6 +192,7 @@ def _replace(runner: asyncio.Runner, client: Client, namespace: argparse.Namespa
             plan_id,
             Deadline(namespace.timeout),
             allows_empty=namespace.allow_empty_partitions,
+            on_unreached=None if plan_id else _note_unreached,
         )
 
     plan = runner.run(call(""))
@@ -220,3 +221,11 @@ def _replace(runner: asyncio.Runner, client: Client, namespace: argparse.Namespa
                 print(f"- {printable(effect)}")
         print(f"shard {number} is now cluster {result.cluster_id}. Next: restart its clients")
     return 0
+
+
+def _note_unreached(addresses: list[str]) -> None:
+    if addresses:
+        print_warning(
+            f"no answer from {', '.join(addresses)}: if a tunnel or a firewall hides these "
+            "addresses, check yourself that the old nodes have stopped"
+        )

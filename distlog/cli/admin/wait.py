@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import contextlib
 import os
 import sys
 import time
@@ -23,7 +24,9 @@ from distlog.cli.common.connecting import WaitNotice, identity_of
 from distlog.errors import DistlogError, NoLeader, ShardUnavailable
 
 if TYPE_CHECKING:
-    from distlog.client import Client, NodeStatus
+    from distlog.client import NodeStatus
+    from distlog.client.transport.nodes import RemoteNode
+    from distlog.client.transport.routing import Routing
 
 PAUSE_S = 0.1
 TIMEOUT_S = 60.0
@@ -76,30 +79,22 @@ async def wait_for_leader(
     The nodes of a data shard count only once they take clients.
     """
     # Imported here, so that a mistake in the flags is reported without loading gRPC.
-    from distlog.cli.admin.addresses import addresses_in
     from distlog.client import Client
     from distlog.client.admin import routing_of
 
     deadline = time.monotonic() + timeout_s
     waiting = WaitNotice(time.monotonic)
-    # The nodes at the given addresses report the others.
-    known = dict.fromkeys(addresses)
+    # The members that the nodes have reported, by cluster id and node id.
+    members: dict[tuple[str, str], RemoteNode] = {}
     settled: NodeStatus | None = None
     async with Client(addresses, **(identity or {})) as client:
         while True:
-            own = await addresses_in(shard, routing_of(client), known)
-            responses = await ask(client, own)
+            responses = await ask(routing_of(client), shard, members)
             statuses = [
                 response
                 for response in responses.values()
                 if not isinstance(response, DistlogError)
             ]
-            known.update(
-                (member.address, None)
-                for status in statuses
-                for member in status.members
-                if member.address
-            )
             agreeing = voting(
                 agreement([each for each in statuses if each.is_ready or shard == CONTROLLER])
             )
@@ -110,9 +105,8 @@ async def wait_for_leader(
                     return leader.leader_id, len(agreeing)
                 settled = leader
             else:
-                answers = "; ".join(
-                    f"{address}: {opinion(response)}" for address, response in responses.items()
-                )
+                opinions = (f"{node.name}: {opinion(each)}" for node, each in responses.items())
+                answers = "; ".join(dict.fromkeys(opinions))
                 answers = answers or f"no node at --server knows the nodes of shard {shard}"
                 problem = NoLeader(problem=answers, retry_delay_s=1.0)
                 if time.monotonic() >= deadline:
@@ -121,17 +115,36 @@ async def wait_for_leader(
             await asyncio.sleep(PAUSE_S)
 
 
-async def ask(client: Client, addresses: Sequence[str]) -> dict[str, NodeStatus | DistlogError]:
-    """Return the answer of the node at each address, or why there is none."""
+async def ask(
+    routing: Routing, shard: int, members: dict[tuple[str, str], RemoteNode]
+) -> dict[RemoteNode, NodeStatus | DistlogError]:
+    """Return the answer of each given node and each member, or why there is none.
 
-    async def one(address: str) -> NodeStatus | DistlogError:
+    Adds the members in these answers to `members`.
+    """
+    from distlog.cli.admin.addresses import nodes_in
+    from distlog.client.node_admin import status_of_node
+    from distlog.client.transport.address_book import Advertiser
+
+    async def one(node: RemoteNode) -> NodeStatus | DistlogError:
         try:
-            return await client.node_status(address)
+            status = await status_of_node(node)
         except DistlogError as error:
             return error
+        for each in status.members:
+            if each.address and status.cluster_id:
+                member = Advertiser(shard, each.node_id, each.address)
+                key = status.cluster_id, each.node_id
+                members[key] = routing.pool.member(status.cluster_id, member)
+        return status
 
-    responses = await asyncio.gather(*map(one, addresses))
-    return dict(zip(addresses, responses, strict=True))
+    if not routing.cluster_id or shard not in routing.book.cluster_ids:
+        # Only the nodes of a known cluster relay calls.
+        with contextlib.suppress(DistlogError):
+            await routing.ask_all()
+    given = await nodes_in(shard, routing, routing.book.given)
+    nodes = dict.fromkeys((*given, *members.values()))
+    return dict(zip(nodes, await asyncio.gather(*map(one, nodes)), strict=True))
 
 
 def agreement(statuses: Sequence[NodeStatus]) -> list[NodeStatus]:

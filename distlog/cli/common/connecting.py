@@ -72,12 +72,13 @@ async def connected_to_shard(
     async with connected(namespace, timeout_s=timeout_s, first_contact_timeout_s=0) as client:
         from distlog.client.admin import at_shard, routing_of
 
-        known = routing_of(client).shards
+        routing = routing_of(client)
         shard = namespace.shard or CONTROLLER
-        if shard not in (CONTROLLER, *known.by_number):
+        if shard not in (CONTROLLER, *routing.shards.by_number):
             problem = f"there is no shard {shard}: see `distlog shard list`"
             raise ConfigurationInvalid("--shard", problem)
-        given = {known.at[each] for each in server_addresses(namespace) if each in known.at}
+        found = map(routing.shard_at, server_addresses(namespace))
+        given = {each for each in found if each is not None}
         if namespace.shard is None and changes_members and given and CONTROLLER not in given:
             problem = f"is required, because --server names nodes of shard {min(given)}"
             raise ConfigurationInvalid("--shard", problem)

@@ -229,7 +229,7 @@ class PartitionReader:
         self._request.offset = self.next_offset
         self._opened_at = asyncio.get_running_loop().time()
         return BatchStream(
-            await self._routing.verified_node(address),
+            await self._routing.verified_node(address, prefer=self._settings.prefer),
             self._request,
             end=self._end,
             prefetch_size=self._prefetch_size,

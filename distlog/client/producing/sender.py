@@ -255,7 +255,10 @@ class Sender:
                     f"a quota has held the records back for {self._delivery_timeout_s:g} s"
                 )
 
-        stream = ProduceStream(node, note_quota)
+        try:
+            stream = ProduceStream(node, note_quota)
+        except DistlogError as error:
+            return error
         end = await self._exchange(stream)
         # After PartitionCountChanged, the producer itself has left the stream.
         self.window.restart(may_be_written=isinstance(end, (*AMBIGUOUS, PartitionCountChanged)))

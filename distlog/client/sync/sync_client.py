@@ -1619,7 +1619,8 @@ class SyncClient(SyncBase):
         """Return the status of the node at `address`, with a single attempt.
 
         Args:
-            address: The node's host:port for clients.
+            address: One of the client's own addresses, which means the node that answers there; or
+                the host:port that a member advertises.
 
         Raises:
             Unreachable: The node does not answer.
@@ -1653,7 +1654,8 @@ class SyncClient(SyncBase):
         """Return the members, and the nodes that discovery sees, with a single attempt at one node.
 
         Args:
-            address: The node's host:port for clients.
+            address: One of the client's own addresses, which means the node that answers there; or
+                the host:port that a member advertises.
 
         Raises:
             Unreachable: The node does not answer.
@@ -1666,7 +1668,8 @@ class SyncClient(SyncBase):
         The node then stops.
 
         Args:
-            address: The node's host:port for clients.
+            address: One of the client's own addresses, which means the node that answers there; or
+                the host:port that a member advertises.
 
         Returns:
             The id of the node.

@@ -16,7 +16,7 @@ import grpc
 import grpc.aio
 
 from distlog.api.status import DETAILS_KEY, error_from_status
-from distlog.client.transport.channel import CallFailed
+from distlog.client.transport.channel import CallFailed, NoRoute
 from distlog.client.transport.lines import LATE_MAX_S
 from distlog.errors import (
     AnswerInvalid,
@@ -29,6 +29,7 @@ from distlog.errors import (
     MembershipChangeUnderWay,
     NoLeader,
     NotLeader,
+    NotRelayed,
     ObjectStoreFailed,
     OutcomeUnknown,
     Overloaded,
@@ -55,6 +56,7 @@ RETRIED = (
     OutcomeUnknown,
     InternalError,
     Unreachable,
+    NotRelayed,
     LoginExpired,
 )
 # After these errors the log may hold the record.  After any other error this attempt wrote nothing.
@@ -185,10 +187,29 @@ def read_error(error: grpc.aio.AioRpcError, address: str) -> DistlogError:
     return _refusal(error, address) or Unreachable(addresses=address, problem=_problem(error))
 
 
-def _refusal(error: grpc.aio.AioRpcError, address: str) -> DistlogError | None:
+def problem_of(error: grpc.aio.AioRpcError) -> str:
+    """Return why a read has failed, in words that do not name the node."""
+    found = read_error(error, "")
+    return str(getattr(found, "problem", found))
+
+
+def is_not_relayed(error: grpc.aio.AioRpcError) -> bool:
+    """Return whether an entry has refused to relay a call."""
+    return isinstance(_error_in_status(error), NotRelayed)
+
+
+def _error_in_status(error: grpc.aio.AioRpcError) -> DistlogError | None:
     trailers = error.trailing_metadata()
     details = trailers.get(DETAILS_KEY) if trailers is not None else None
-    refusal = error_from_status(details if isinstance(details, bytes) else None)
+    return error_from_status(details if isinstance(details, bytes) else None)
+
+
+def _refusal(error: grpc.aio.AioRpcError, address: str) -> DistlogError | None:
+    if isinstance(error, NoRoute):
+        return Unreachable(address, error.details())
+    refusal = _error_in_status(error)
+    if isinstance(refusal, NotRelayed):
+        return Unreachable(address, f"not relayed: {refusal.problem}")
     if refusal is not None:
         return refusal
     if error.code() is grpc.StatusCode.UNIMPLEMENTED:

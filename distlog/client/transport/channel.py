@@ -15,6 +15,8 @@ from typing import Any, NamedTuple, Protocol
 import grpc
 import grpc.aio
 
+from distlog.api.log.v1 import log_pb2
+
 MESSAGE_SIZE_MAX = 64 << 20
 # gRPC's limit for the answer to a ping, if a `Line` finds dead connections.  gRPC also pings while
 # data flows, and the answer waits behind all buffers of the node.
@@ -110,3 +112,12 @@ class CallFailed(grpc.aio.AioRpcError):  # type: ignore[misc]
         super().__init__(code, grpc.aio.Metadata(), grpc.aio.Metadata(*trailers), details=details)
         # False only if the node has certainly processed no request of the call.
         self.is_sent = is_sent
+
+
+class NoRoute(CallFailed):
+    """A call has not reached its member, neither at the advertised address nor through an entry."""
+
+    def __init__(self, problem: str, other: log_pb2.GetServersResponse | None = None) -> None:
+        super().__init__(grpc.StatusCode.UNAVAILABLE, problem, is_sent=False)
+        # The answer of the node that runs at the advertised address instead, if there is one.
+        self.other = other

@@ -1,4 +1,4 @@
-"""The connections to one node: opens as many as the calls need, and drops any that seem dead.
+"""The connections to one address: opens as many as the calls need, and drops any that seem dead.
 
 HTTP/2 limits the calls on a connection, and gRPC silently queues further calls until one ends.
 Consumers and producers keep their calls open, so a call that would have to wait gets a new
@@ -21,24 +21,27 @@ import math
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 import grpc
 import grpc.aio
 
+from distlog.api.log.v1 import log_pb2
 from distlog.api.record_size import SMALL_SIZE_MAX, told_size
 from distlog.api.shards import KNOWS_SHARDS
 from distlog.api.status import DETAILS_KEY
 from distlog.base.tcp_counters import MarkedSocket, Traffic, has_counters
 from distlog.client.forks import FORKS
 from distlog.client.monkey_patches import is_wall_clock_patched
+from distlog.client.transport.address_book import Responder
 from distlog.client.transport.attempts import read_error
 from distlog.client.transport.channel import (
     PING_TIMEOUT_MAX_S,
     CallFailed,
     CertificateSource,
     Channel,
+    Metadata,
     Stream,
     Timeouts,
 )
@@ -57,7 +60,9 @@ SLOW_MEMORY_S = 60.0
 SEARCH_COUNT_MAX = 3
 # A call that times out sooner than this is no sign of a dead connection.
 SILENCE_MIN_S = 0.9
-# This call needs no login, and finds the nodes also while the issuer of tokens is down.
+# The timeout for asking which node answers on a connection.  It includes connecting.
+IDENTIFY_TIMEOUT_S = 3.0
+# This call carries no login, and finds the nodes also while the issuer of tokens is down.
 GET_SERVERS = "/log.v1.Log/GetServers"
 # Without KNOWS_SHARDS, a node does not refuse these calls, but places partitions differently.
 PLACING = {f"/log.v1.Cluster/{each}" for each in ("CreateTopic", "AddPartitions", "ConfigureTopic")}
@@ -67,6 +72,23 @@ WITH_RECORDS = {CONSUME, "/log.v1.Log/Produce", "/log.v1.Log/Transact"}
 HEARTBEAT = "/log.v1.Groups/AttendGroup"
 # Nodes of all versions answer this call at once, and without a login.
 PROBE = "/grpc.health.v1.Health/Check"
+
+
+class Rpc(NamedTuple):
+    """A method of a service, as a stub declares it to its channel."""
+
+    kind: str
+    path: str
+    serializers: tuple[Any, ...]
+    options: dict[str, Any]
+
+
+IDENTIFY = Rpc(
+    "unary_unary",
+    GET_SERVERS,
+    (log_pb2.GetServersRequest.SerializeToString, log_pb2.GetServersResponse.FromString),
+    {},
+)
 
 
 def channel_timeouts(
@@ -105,12 +127,25 @@ class ClientConnection:
     call_count: int = 0
     # When the node answered last, on the loop's clock.
     heard_at: float = float("-inf")
-    # Whether new calls use another connection.
-    is_given_up: bool = False
+    # Whether a call has failed without a response.  New calls then use another connection.
+    seems_dead: bool = False
     # The channel's callable for each method, by path.
     methods: dict[str, Any] = field(default_factory=dict)
     # The calls or tasks of the heartbeats that may wait behind records.
     heartbeats: set[Any] = field(default_factory=set)
+    # The node that has answered `GetServers` since the channel last connected; None if unknown.
+    responder: Responder | None = None
+
+    def check_responder(self) -> None:
+        """Forget the responder if the next call would connect again, perhaps to another node."""
+        if self.responder is not None and not self.is_ready:
+            self.responder = None
+
+    def method(self, rpc: Rpc) -> Any:
+        if rpc.path not in self.methods:
+            make = getattr(self.channel, rpc.kind)
+            self.methods[rpc.path] = make(rpc.path, *rpc.serializers, **rpc.options)
+        return self.methods[rpc.path]
 
     def excuses(self, timeout_s: float, late_s: float) -> bool:
         return self.line is not None and self.line.excuses(timeout_s, late_s)
@@ -141,6 +176,7 @@ class ClientConnection:
         return found
 
     async def probe(self, timeout_s: float) -> None:
+        self.check_responder()
         with contextlib.suppress(grpc.aio.AioRpcError, TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await self.channel.unary_unary(PROBE, None, None)(b"")
@@ -177,11 +213,13 @@ class Connections:
         # assume that bytes move unseen.
         self._slow_until = -math.inf
         self._unseen_until = -math.inf
-        self._login = login
+        self.login = login
         self._open_channel = open_channel
         # Whether unary calls leave out KNOWS_SHARDS, which costs time.  Streams always have it,
         # because they may be open when the cluster gains a shard.
         self.assumes_no_shards = False
+        # The node that has last answered `GetServers` here, on any connection.
+        self.last_responder: Responder | None = None
         # Connections for new calls.  The first one with room gets the next call.
         self._connections: list[ClientConnection] = []
         # The connection of each stream, also after its end.
@@ -195,6 +233,15 @@ class Connections:
     def is_ready(self) -> bool:
         """Whether there is an established connection for new calls."""
         return any(connection.is_ready for connection in self._connections)
+
+    @property
+    def responder(self) -> Responder | None:
+        """The node on an established connection for new calls; None if unknown."""
+        for connection in self._connections:
+            connection.check_responder()
+            if connection.responder is not None:
+                return connection.responder
+        return None
 
     async def close(self) -> None:
         """Close every connection, and end its calls."""
@@ -219,80 +266,117 @@ class Connections:
     # --- What the stubs call ---
 
     def unary_unary(self, path: str, *serializers: Any, **options: Any) -> Callable[..., Any]:
-        has_records = path in WITH_RECORDS
+        rpc = Rpc("unary_unary", path, serializers, options)
 
-        async def call(*arguments: Any, **given: Any) -> Any:
-            if self._login.is_due and path != GET_SERVERS:
-                await self._login.renew()
-            began_at = asyncio.get_running_loop().time()
-            knows_shards = not self.assumes_no_shards or path in PLACING
-            settings = self._with_metadata(given, knows_shards=knows_shards)
-            is_slow = began_at < self._slow_until
-            stays_aside = path == HEARTBEAT and any(each.is_side for each in self._connections)
-            connection = self._take(is_side=stays_aside or (is_slow and not has_records))
-            try:
-                method = self._method(connection, "unary_unary", path, serializers, options)
-                may_take_long = self._lines is not None and (
-                    is_slow or self._lines.allowance_s or (has_records and _is_large(path, given))
-                )
-                if may_take_long or is_wall_clock_patched():
-                    answer = _with_own_timer(connection, method, *arguments, **settings)
-                else:
-                    answer = method(*arguments, **settings)
-                if path == HEARTBEAT and connection.line is not None and not connection.is_side:
-                    answer = _as_heartbeat(connection, answer)
-                response = await answer
-            except grpc.aio.AioRpcError as failure:
-                # The traceback holds the call.
-                FORKS.keep_in_children(failure)
-                self._learn_from(failure, connection, began_at)
-                if knows_shards or not _is_refused_as_older(failure):
-                    raise
-                # The cluster has just gained a shard.  The refused call had no effect.
-                self.assumes_no_shards = False
-                return await call(*arguments, **given)
-            except asyncio.CancelledError:
-                task = asyncio.current_task()
-                if task is None or task.cancelling():
-                    raise
-                # gRPC's task for the call was cancelled, not the caller.
-                raise cancelled_elsewhere() from None
-            else:
-                connection.heard_at = asyncio.get_running_loop().time()
-                return response
-            finally:
-                self._release(connection)
+        async def call(request: Any, **settings: Any) -> Any:
+            if self.login.is_due and path != GET_SERVERS:
+                await self.login.renew()
+            return await self.call(self.choose(path), rpc, request, settings)
 
         return call
 
     def unary_stream(self, path: str, *serializers: Any, **options: Any) -> Callable[..., Any]:
-        return self._stream("unary_stream", path, serializers, options)
+        return self._stream(Rpc("unary_stream", path, serializers, options))
 
     def stream_unary(self, path: str, *serializers: Any, **options: Any) -> Callable[..., Any]:
-        return self._stream("stream_unary", path, serializers, options)
+        return self._stream(Rpc("stream_unary", path, serializers, options))
 
     def stream_stream(self, path: str, *serializers: Any, **options: Any) -> Callable[..., Any]:
-        return self._stream("stream_stream", path, serializers, options)
+        return self._stream(Rpc("stream_stream", path, serializers, options))
 
-    def _stream(self, kind: str, path: str, serializers: Any, options: Any) -> Callable[..., Any]:
-        def call(*arguments: Any, **settings: Any) -> Any:
-            settings = self._with_metadata(settings, knows_shards=True)
-            connection = self._take()
-            try:
-                method = self._method(connection, kind, path, serializers, options)
-                stream = method(*arguments, **settings)
-            except BaseException:
-                self._release(connection)
+    def _stream(self, rpc: Rpc) -> Callable[..., Any]:
+        return lambda *arguments, **settings: self.open(self.choose(), rpc, arguments, settings)
+
+    # --- Calls on a chosen connection ---
+
+    async def identify(self, connection: ClientConnection) -> Responder:
+        """Ask which node answers on a connection.  Raises AioRpcError."""
+        request = log_pb2.GetServersRequest()
+        settings = {"timeout": IDENTIFY_TIMEOUT_S}
+        return Responder.of(await self.call(connection, IDENTIFY, request, settings))
+
+    async def call(
+        self,
+        connection: ClientConnection,
+        rpc: Rpc,
+        request: Any,
+        given: dict[str, Any],
+        route: Metadata = (),
+        *,
+        has_login: bool = True,
+    ) -> Any:
+        """Make a unary call.
+
+        Args:
+            given: The timeout and the metadata, as a stub takes them.
+            route: The header that names a member; empty for the node at this address.
+        """
+        path = rpc.path
+        began_at = asyncio.get_running_loop().time()
+        knows_shards = not self.assumes_no_shards or path in PLACING
+        has_login = has_login and path != GET_SERVERS
+        settings = self._with_metadata(given, route, knows_shards=knows_shards, has_login=has_login)
+        connection.call_count += 1
+        try:
+            method = connection.method(rpc)
+            may_take_long = self._lines is not None and (
+                began_at < self._slow_until
+                or self._lines.allowance_s
+                or (path in WITH_RECORDS and _is_large(path, given))
+            )
+            if may_take_long or is_wall_clock_patched():
+                answer = _with_own_timer(connection, method, request, **settings)
+            else:
+                answer = method(request, **settings)
+            if path == HEARTBEAT and connection.line is not None and not connection.is_side:
+                answer = _as_heartbeat(connection, answer)
+            response = await answer
+        except grpc.aio.AioRpcError as failure:
+            # The traceback holds the call.
+            FORKS.keep_in_children(failure)
+            self._learn_from(failure, connection, began_at)
+            if knows_shards or not _is_refused_as_older(failure):
                 raise
-            FORKS.keep_in_children(stream)
-            self._streams[stream] = connection
-            stream.add_done_callback(self._ended)
-            return stream
+            # The cluster has just gained a shard.  The refused call had no effect.
+            self.assumes_no_shards = False
+            return await self.call(connection, rpc, request, given, route, has_login=has_login)
+        except asyncio.CancelledError:
+            task = asyncio.current_task()
+            if task is None or task.cancelling():
+                raise
+            # gRPC's task for the call was cancelled, not the caller.
+            raise cancelled_elsewhere() from None
+        else:
+            connection.heard_at = asyncio.get_running_loop().time()
+            if path == GET_SERVERS and not route and self._lines is not None:
+                connection.responder = Responder.of(response)
+                self.last_responder = connection.responder
+            return response
+        finally:
+            self._release(connection)
 
-        return call
+    def open(
+        self,
+        connection: ClientConnection,
+        rpc: Rpc,
+        arguments: tuple[Any, ...],
+        given: dict[str, Any],
+        route: Metadata = (),
+    ) -> Any:
+        """Open a stream.  `call` explains the arguments."""
+        settings = self._with_metadata(given, route, knows_shards=True, has_login=True)
+        stream = connection.method(rpc)(*arguments, **settings)
+        connection.call_count += 1
+        FORKS.keep_in_children(stream)
+        self._streams[stream] = connection
+        stream.add_done_callback(self._ended)
+        return stream
 
-    def _with_metadata(self, settings: dict[str, Any], *, knows_shards: bool) -> dict[str, Any]:
-        added = self._login.metadata + self._login.client_id
+    def _with_metadata(
+        self, settings: dict[str, Any], route: Metadata, *, knows_shards: bool, has_login: bool
+    ) -> dict[str, Any]:
+        login = self.login.metadata if has_login else ()
+        added = (*login, *self.login.client_id, *route)
         if knows_shards:
             added += (KNOWS_SHARDS,)
         if not added:
@@ -303,6 +387,46 @@ class Connections:
         self._release(self._streams[stream])
 
     # --- Which connection ---
+
+    def choose(self, path: str = "") -> ClientConnection:
+        """Return the connection for a unary call or, without a path, for a stream."""
+        if self._tls is not None:
+            self._give_up_outdated(self._tls)
+        is_side = self._goes_aside(path)
+        connection = self._with_room(is_side=is_side)
+        if connection is None:
+            FORKS.opened(self)
+            certificates = None if self._tls is None else self._tls.newest()
+            connection = self._connect(is_side=is_side)
+            connection.certificates = certificates
+            self._connections.append(connection)
+        return connection
+
+    def identified(self, path: str = "") -> ClientConnection | None:
+        """Like `choose`, but return None unless that connection has a known responder."""
+        connection = self._with_room(is_side=self._goes_aside(path))
+        return connection if connection is not None and connection.responder else None
+
+    def _goes_aside(self, path: str) -> bool:
+        if not path or path in WITH_RECORDS:
+            return False
+        if path == HEARTBEAT and any(each.is_side for each in self._connections):
+            return True
+        return asyncio.get_running_loop().time() < self._slow_until
+
+    def _with_room(self, *, is_side: bool) -> ClientConnection | None:
+        for connection in self._connections:
+            if connection.call_count < CALL_COUNT_MAX and connection.is_side == is_side:
+                connection.check_responder()
+                return connection
+        return None
+
+    def give_up(self, connection: ClientConnection) -> None:
+        """Stop using a connection for new calls."""
+        if connection in self._connections:
+            self._connections.remove(connection)
+            self._given_up.add(connection)
+            self._close_unused(connection)
 
     def doubt(self, stream: Stream, silent_s: float = 0.0) -> None:
         """Stop using the connection of `stream`, which failed or is silent, for new calls.
@@ -320,7 +444,7 @@ class Connections:
 
     def has_given_up(self, stream: Stream) -> bool:
         """Return whether the connection of `stream` seems dead."""
-        return self._streams[stream].is_given_up
+        return self._streams[stream].seems_dead
 
     def heard(self, stream: Stream) -> None:
         """Record that the node has sent a message on `stream`."""
@@ -364,32 +488,15 @@ class Connections:
                 heartbeat.cancel()
 
     def _doubt(self, connection: ClientConnection, silent_since: float) -> None:
-        if not connection.is_given_up and connection.heard_at <= silent_since:
-            connection.is_given_up = True
-            self._connections.remove(connection)
-            self._given_up.add(connection)
-            self._close_unused(connection)
+        if connection.heard_at <= silent_since:
+            connection.seems_dead = True
+            self.give_up(connection)
 
     def _give_up_outdated(self, tls: CertificateSource) -> None:
         """Keep channels from connecting again with certificates that have been renewed since."""
         for connection in tuple(self._connections):
             if not connection.is_ready and connection.certificates != tls.newest():
-                self._doubt(connection, math.inf)
-
-    def _take(self, *, is_side: bool = False) -> ClientConnection:
-        if self._tls is not None:
-            self._give_up_outdated(self._tls)
-        for connection in self._connections:
-            if connection.call_count < CALL_COUNT_MAX and connection.is_side == is_side:
-                break
-        else:
-            FORKS.opened(self)
-            certificates = None if self._tls is None else self._tls.newest()
-            connection = self._connect(is_side=is_side)
-            connection.certificates = certificates
-            self._connections.append(connection)
-        connection.call_count += 1
-        return connection
+                self.give_up(connection)
 
     def _connect(self, *, is_side: bool) -> ClientConnection:
         if self._lines is None:
@@ -420,15 +527,6 @@ class Connections:
             closing = asyncio.get_running_loop().create_task(connection.channel.close())
             self._closing.add(closing)
             closing.add_done_callback(self._closing.discard)
-
-    @staticmethod
-    def _method(
-        connection: ClientConnection, kind: str, path: str, serializers: Any, options: Any
-    ) -> Any:
-        if path not in connection.methods:
-            make = getattr(connection.channel, kind)
-            connection.methods[path] = make(path, *serializers, **options)
-        return connection.methods[path]
 
 
 def _is_refused_as_older(failure: grpc.aio.AioRpcError) -> bool:

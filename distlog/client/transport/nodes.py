@@ -15,11 +15,13 @@ from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.base.addresses import host_and_port, split_address
 from distlog.client.forks import FORKS
 from distlog.client.monkey_patches import check_threads, check_timers
+from distlog.client.transport.address_book import AddressBook, Advertiser
 from distlog.client.transport.channel import Channel, Stream, Timeouts, source_of
 from distlog.client.transport.connections import Connections
 from distlog.client.transport.grpcio_channel import grpcio_channel
 from distlog.client.transport.lines import Lines
 from distlog.client.transport.login import NO_LOGIN, Login
+from distlog.client.transport.member_route import MemberRoute
 from distlog.errors import (
     InvalidRequest,
     UpgradeNeeded,
@@ -63,7 +65,7 @@ class InProcessTransport(Protocol):
 
 
 class RemoteNode:
-    """The connections to one node, with a generated stub for each of its services."""
+    """A member, or whichever node answers at an address, with a stub for each of its services."""
 
     def __init__(
         self,
@@ -75,6 +77,7 @@ class RemoteNode:
         login: Login = NO_LOGIN,
         lines: Lines | None = None,
         avoids_grpcio: bool = False,
+        route: MemberRoute | None = None,
     ) -> None:
         """Prepare the stubs.  The first call connects.
 
@@ -86,9 +89,14 @@ class RemoteNode:
             login: The metadata of each call.
             lines: The client's other lines, if it has any.
             avoids_grpcio: Whether to use the channel on h2 even where grpcio works.
+            route: Carries the calls to a member; None for connections to the address.
         """
         self.address = address
         self.title = title or address
+        # The name by which a routing has last asked for the node (see `address_book`).
+        self.name = address
+        self.route = route
+        self.is_in_process = in_process is not None
 
         def open_channel(timeouts: Timeouts) -> Channel:
             if in_process is not None:
@@ -105,7 +113,9 @@ class RemoteNode:
             return grpcio_channel(address, credentials, known_as, timeouts)
 
         observed = (lines or Lines()) if in_process is None else None
-        self.connections = Connections(open_channel, login, observed, source_of(credentials))
+        self.connections = route or Connections(
+            open_channel, login, observed, source_of(credentials)
+        )
         # By open stream of records: the function that makes its reader leave this node.
         self.readers: dict[Any, Callable[[], None]] = {}
         self.log: Any = log_pb2_grpc.LogStub(self.connections)
@@ -174,6 +184,9 @@ class NodePool:
         self._in_process = in_process
         # By address.
         self.nodes: dict[str, RemoteNode] = {}
+        # By the cluster id of the member's shard, and the member.
+        self.members: dict[tuple[str, Advertiser], RemoteNode] = {}
+        self.book = AddressBook()
         self.lines = Lines()
         # The event loop of the first use, to which the connections belong.
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -184,26 +197,54 @@ class NodePool:
         self.avoids_grpcio = False
 
     def copy(self) -> NodePool:
-        """Return an empty pool with the same credentials and login."""
+        """Return an empty pool with the same credentials, login and known addresses."""
         pool = NodePool(self._credentials, self.login)
         pool.avoids_grpcio = self.avoids_grpcio
+        pool.book = self.book.copy()
         return pool
 
-    def node(self, address: str, title_of: Callable[[str], str]) -> RemoteNode:
-        """Return the node at `address`.  Raises the errors of `check_use`."""
+    def at(self, address: str) -> RemoteNode:
+        """Return whichever node answers at `address`.  Raises the errors of `check_use`.
+
+        Nothing checks that node.  Call only `GetServers`, unless the address is from the program.
+        """
         self.check_use()
         if address not in self.nodes:
             check_address(address)
             self.nodes[address] = RemoteNode(
                 address,
                 self._credentials,
-                title=title_of(address),
                 in_process=self._in_process,
                 login=self.login,
                 lines=self.lines,
                 avoids_grpcio=self.avoids_grpcio,
             )
         return self.nodes[address]
+
+    def connections_at(self, address: str) -> Connections:
+        """Return the connections of `at(address)`."""
+        connections = self.at(address).connections
+        assert isinstance(connections, Connections), "only members have routes"
+        return connections
+
+    def member(self, cluster_id: str, member: Advertiser) -> RemoteNode:
+        """Return a member of the shard with this cluster id.  Its calls reach no other node."""
+        node = self.at(member.address)
+        if node.is_in_process:
+            return node
+        if (cluster_id, member) not in self.members:
+            route = MemberRoute(cluster_id, member, self.book, self.connections_at, self.lines)
+            self.members[cluster_id, member] = RemoteNode(member.address, route=route)
+        return self.members[cluster_id, member]
+
+    def is_confirmed(self, node: RemoteNode) -> bool:
+        """Return whether a node of the cluster has answered on the node's present connection."""
+        if node.is_in_process:
+            return True
+        if isinstance(node.connections, MemberRoute):
+            return node.connections.is_confirmed
+        responder = node.connections.responder
+        return responder is not None and self.book.is_in_cluster(responder)
 
     def separate_node(self, address: str, known_as: str) -> RemoteNode:
         """Return a node outside the pool, which the caller must close."""
@@ -241,6 +282,8 @@ class NodePool:
         return not self.is_inherited and self._loop in (None, asyncio.get_running_loop())
 
     async def close(self) -> None:
+        # The routes end first, because their searches open connections.
+        await asyncio.gather(*(node.close() for node in self.members.values()))
         await asyncio.gather(*(node.close() for node in self.nodes.values()))
         if self._in_process is not None:
             await self._in_process.close()

@@ -251,7 +251,7 @@ async def describe_partition(
         if partition >= len(placement.shards):
             raise PartitionNotFound(topic, partition)
         owner = placement.shards[partition]
-        if owner == routing.shards.at.get(node.address):
+        if owner == routing.shards.at.get(node.name):
             raise not_served(topic, partition, owner)
         raise WrongShard(topic, partition, owner)
 

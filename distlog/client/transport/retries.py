@@ -171,7 +171,7 @@ async def read(
         addresses = chosen.read_order(prefer)
         address = addresses[index % len(addresses)]
         try:
-            node = await chosen.verified_node(address)
+            node = await chosen.verified_node(address, prefer=prefer)
             return await call(node, min(routing.attempt_s, deadline.remaining_s()))
         except grpc.aio.AioRpcError as failure:
             error = read_error(failure, routing.node(address).title)

@@ -5,8 +5,11 @@ It remembers the leader until a node refuses a call or does not answer.
 Then it follows the hint in the refusal, or asks all known nodes at once.
 The majority decides, because a partitioned node may still name itself.
 
-A client talks to one cluster: the cluster of most nodes at its addresses.
+A client talks to one cluster: the cluster of most nodes at its given addresses.
 So it ignores a node that lost its disk and formed a new cluster.
+
+The addresses in this file are the names of `address_book`: an advertised address stands for its
+member, wherever the client reaches that member.  Only `pool.at` means the address itself.
 
 Each shard has a routing of its own (`of_shard`).  The client's first routing is that of shard 0,
 whichever nodes it was given.  All routings share one NodePool.  `retries` repeats calls.
@@ -34,6 +37,7 @@ from distlog.client.transport.attempts import (
     RetryPauses,
     read_error,
 )
+from distlog.client.transport.channel import NoRoute
 from distlog.client.transport.nodes import NodePool, RemoteNode, check_address
 from distlog.client.transport.shards import (
     KnownShard,
@@ -110,18 +114,23 @@ class Routing:
         # The addresses that the nodes announce; empty until one has answered.
         self._announced: tuple[str, ...] = ()
         self._leader_address = ""
+        # The latest result of `leader`; None after a failure.
+        self._leader: RemoteNode | None = None
         # The cluster that this client talks to; "" until a node has answered.
         self.cluster_id = ""
         # Addresses where a node of another cluster answered last, with the id of that cluster.
         self._foreign: dict[str, str] = {}
         # Whether the cluster is identified: by one node's clear answer, or by asking all nodes.
         self._is_identified = False
-        # By address: when that node last proved to be in the cluster, on the loop's clock.  Either
-        # it answered, or another member reported a connection to it.
+        # By address: when that node was last known to be in the cluster, on the loop's clock.
+        # Either it answered, or another member reported a connection to it.  This proves no
+        # address: the pool does that for each connection.
         self._verified: dict[str, float] = {}
         # By address: when that node last let `GetServers` time out, on the loop's clock.
         self._silent_at: dict[str, float] = {}
         self.pool = pool or NodePool()
+        self.book = self.pool.book
+        self.book.given = self._given
         self.lines = self.pool.lines
         self.attempt_s = ATTEMPT_TIMEOUT_S
         self._retry_pause_s = retry_pause_s
@@ -197,23 +206,58 @@ class Routing:
             return tuple(dict.fromkeys((*self._announced, *self.shards.addresses(self.shard))))
         return tuple(dict.fromkeys((*self._given, *self._announced)))
 
+    def name_of(self, node_id: str, address: str) -> str:
+        """Return the name of a member of this shard; "" if its address is unknown."""
+        return self.book.name(self.shard, node_id, address)
+
     def node(self, address: str) -> RemoteNode:
-        """Return the node at `address`.  The first call connects."""
+        """Return the member with this name, or else the node at this address."""
         node = self._connection(address)
+        self._note_use()
+        return node
+
+    async def node_meant_by(self, address: str) -> RemoteNode:
+        """Return the node that a program means by an address.
+
+        That is the member which advertises the address, unless the address was given.
+        Raises Unreachable if several members advertise it, and none of them answers there.
+        """
+        node = self.pool.at(address)
+        self._note_use()
+        if address in self._given:
+            return node
+        await self.discover()
+        members = [each for each in self.book.members if each.address == address]
+        if len(members) > 1:
+            node_id = (await self._get_servers(address, at_address=True)).node_id
+            members = [each for each in members if node_id in ("", each.node_id)]
+            if not members:
+                raise Unreachable(address, f"another node answers there, {node_id}")
+        return self.node(self.book.name(*members[0])) if members else node
+
+    def _note_use(self) -> None:
         self._use.set()
         if self._polling is None or self._polling.done():
             self._polling = asyncio.create_task(self._poll_for_ever())
-        return node
 
-    def _connection(self, address: str) -> RemoteNode:
-        if self._controller is not None:
-            node = self._controller._connection(address)
-            if self.shards.at.get(address) == self.shard:
-                node.title = f"{address} of shard {self.shard}"
-            return node
-        node = self.pool.node(address, self._title_of)
-        has_shards = self.shards.by_number or self._data_shards
-        node.connections.assumes_no_shards = self.has_answered and not has_shards
+    def _connection(self, address: str, *, at_address: bool = False) -> RemoteNode:
+        controller = self._controller or self
+        member = self.book.named.get(address)
+        chooses_cluster = not self.cluster_id and address in self._given
+        if member is None or at_address or chooses_cluster:
+            node = self.pool.at(address)
+        else:
+            # A routing stays with its group of nodes, even if another one replaces the shard.
+            own_id = self.cluster_id if member.shard == self.shard else ""
+            node = self.pool.member(own_id or self.book.cluster_ids.get(member.shard, ""), member)
+            node.name = address
+            if not node.is_in_process:
+                node.title = controller._title_of(address)
+        if self.shard != CONTROLLER and self.shards.at.get(address) == self.shard:
+            node.title = f"{address} of shard {self.shard}"
+        has_shards = self.shards.by_number or controller._data_shards
+        connections = self.pool.connections_at(node.address)
+        connections.assumes_no_shards = controller.has_answered and not has_shards
         return node
 
     def _title_of(self, address: str) -> str:
@@ -222,26 +266,47 @@ class Routing:
         node_id, announcer = self._announced_by[address]
         return f"{address}, the --advertise address of {node_id} according to {announcer}"
 
-    async def verified_node(self, address: str, *, is_idle: bool = False) -> RemoteNode:
+    async def verified_node(
+        self, address: str, *, is_idle: bool = False, prefer: str = ""
+    ) -> RemoteNode:
         """Return the node at `address` after checking that it belongs to the cluster and shard.
 
-        Raises the errors of `servers`.
+        Open a stream to it before the next await.  Raises the errors of `servers`.
 
         Args:
             is_idle: The call is periodic, and does not count as a use of the client.
+            prefer: The program's choice.  A given address then means the node that answers there.
         """
         await self._identify_cluster()
+        if self.shard == CONTROLLER and not self.cluster_id and address not in self._given:
+            await self.ask_all()
+        at_address = address == prefer and address in self._given
+        node = self._connection(address, at_address=at_address)
         now = asyncio.get_running_loop().time()
-        if now - self._verified.get(address, float("-inf")) > POLL_AGE_MAX_S:
-            await self.servers(address)
+        is_stale = now - self._verified.get(address, float("-inf")) > POLL_AGE_MAX_S
+        if is_stale or not self.pool.is_confirmed(node):
+            await self.servers(address, at_address=at_address)
+            node = self._connection(address, at_address=at_address)
         if self.shards.by_number and not self._may_be_own(address):
             problem = f"it is not a node of shard {self.shard}"
             if self._node_problem:
                 problem += f"; a node says: {self._node_problem}"
             raise Unreachable(address, problem)
-        # A stream opens without waiting, so its token must be ready.
+        # A stream opens without waiting, so its token and its connection must be ready.
         await self.pool.login.renew()
-        return self._connection(address) if is_idle else self.node(address)
+        if node.route is not None:
+            try:
+                await node.route.prepare_stream()
+            except NoRoute as failure:
+                raise read_error(failure, node.title) from None
+        if not is_idle:
+            self._note_use()
+        return node
+
+    def shard_at(self, address: str) -> int | None:
+        """Return the shard of the node that answers at a given address; None if unknown."""
+        responder = self.pool.connections_at(address).last_responder
+        return responder.response.shard if responder else self.shards.at.get(address)
 
     def _may_be_own(self, address: str) -> bool:
         """Return False if the node at an address is known to be in another shard."""
@@ -336,12 +401,16 @@ class Routing:
         if all(each.is_connected for each in members) or not _reaches_leader(members):
             return
         # Any other address may be a second name of the missing member.
-        connected = {each.address for each in members if each.is_connected}
-        for address, node in list(self.pool.nodes.items()):
+        connected = {
+            self.name_of(each.node_id, each.address) for each in members if each.is_connected
+        }
+        for node in (*self.pool.nodes.values(), *self.pool.members.values()):
+            address = node.name
             if not node.readers or address in connected or not self._may_be_own(address):
                 continue
             try:
-                is_lost = not _reaches_leader(servers_of(await self._get_servers(address)))
+                response = await self._get_servers(address, at_address=node.route is None)
+                is_lost = not _reaches_leader(servers_of(response))
             except DistlogError as error:
                 is_lost = isinstance(error, Unreachable)
             for stream, leave in list(node.readers.items()):
@@ -350,16 +419,16 @@ class Routing:
                     leave()
 
     def _announce(self, answers: Sequence[Sequence[Server]]) -> None:
-        announced = dict.fromkeys(
-            server.address for servers in answers for server in servers if server.address
-        )
-        self._announced = tuple(announced)[:ADDRESS_COUNT_MAX] or self._announced
+        announced: dict[str, None] = {}
         now = asyncio.get_running_loop().time()
-        for server in (server for servers in answers for server in servers):
+        for server in (server for servers in answers for server in servers if server.address):
+            name = self.name_of(server.node_id, server.address)
+            announced[name] = None
             # The address of a disconnected member may belong to another cluster by now.
-            if server.address and server.is_connected:
-                self._verified[server.address] = now
-                self._foreign.pop(server.address, None)
+            if server.is_connected:
+                self._verified[name] = now
+                self._foreign.pop(name, None)
+        self._announced = tuple(announced)[:ADDRESS_COUNT_MAX] or self._announced
 
     # --- The leader ---
 
@@ -372,9 +441,15 @@ class Routing:
             await self._identify_cluster()
             if not self._leader_address:
                 await self._find_leader()
-            return await self.verified_node(self._leader_address, is_idle=is_idle)
+            self._leader = await self.verified_node(self._leader_address, is_idle=is_idle)
         except DistlogError as error:
             raise self.naming_shard(error) from None
+        return self._leader
+
+    def leader_in(self, answers: Sequence[Sequence[Server]]) -> str:
+        """Return the name of the leader according to most answers; "" if none names a leader."""
+        leader = leader_of(answers)
+        return self.name_of(leader.node_id, leader.address) if leader else ""
 
     def known_leader(self) -> RemoteNode | None:
         """Return the leader if it was verified recently, otherwise None."""
@@ -386,16 +461,19 @@ class Routing:
         if polling.get_loop().time() - verified_at > POLL_AGE_MAX_S:
             return None
         self._use.set()
-        return self.pool.nodes.get(self._leader_address)
+        node = self._leader
+        if node is None or node.name != self._leader_address or not self.pool.is_confirmed(node):
+            return None
+        return node
 
     def note_answer(self, node: RemoteNode) -> None:
         """Note that a verified node has answered, so that the next call needs no new check."""
-        if node.address in self._verified:
-            self._verified[node.address] = asyncio.get_running_loop().time()
+        if node.name in self._verified:
+            self._verified[node.name] = asyncio.get_running_loop().time()
 
     async def _find_leader(self) -> None:
         answers = await self.ask_all()
-        self._leader_address = leader_of(answers)
+        self._leader_address = self.leader_in(answers)
         if not self._leader_address:
             nodes = "1 node" if len(answers) == 1 else f"{len(answers)} nodes"
             problem = f"{nodes} answered and none knows a leader"
@@ -411,11 +489,12 @@ class Routing:
         """
         if isinstance(error, RecordTooLarge) and error.size_max >= MESSAGE_SIZE_MIN:
             error.size_max = self.record_size_max(error.size_max)
-        self._leader_address = (
-            normalized_address(error.leader_address) if isinstance(error, NotLeader) else ""
-        )
-        if not self._may_be_own(self._leader_address):
-            self._leader_address = ""
+        self._leader = None
+        self._leader_address = ""
+        if isinstance(error, NotLeader):
+            address = normalized_address(error.leader_address)
+            if address in self.book.shared or self._may_be_own(address):
+                self._leader_address = self.name_of(error.leader_id, address)
         if self._leader_address:
             self._verified[self._leader_address] = asyncio.get_running_loop().time()
 
@@ -441,7 +520,7 @@ class Routing:
             return
         servers = self._record_response(address, response)
         self._announce([servers])
-        self._leader_address = leader_of([servers])
+        self._leader_address = self.leader_in([servers])
         self._is_identified = True
 
     async def _get_servers_patiently(self, address: str) -> log_pb2.GetServersResponse:
@@ -449,10 +528,10 @@ class Routing:
 
         Returns an empty response if the node is unreachable.
         """
-        asked = asyncio.ensure_future(self._get_servers(address, POLL_TIMEOUT_S))
+        asked = asyncio.ensure_future(self._get_servers(address, POLL_TIMEOUT_S, at_address=True))
         try:
             await asyncio.wait([asked], timeout=ASK_TIMEOUT_S)
-            if asked.done() or self._connection(address).connections.is_ready:
+            if asked.done() or self.pool.connections_at(address).is_ready:
                 return await asked
         except DistlogError:
             pass
@@ -470,7 +549,7 @@ class Routing:
         servers = servers_of(response)
         connected = {server.address for server in servers if server.is_connected}
         return (
-            leader_of([servers]) in connected
+            any(each.is_leader and each.address and each.is_connected for each in servers)
             and 2 * len(connected) > len(servers)
             and 2 * len(connected.intersection(self._given)) > len(self._given)
         )
@@ -484,8 +563,9 @@ class Routing:
         """
         answers, problems = await self._ask(self._announced)
         if not answers:
-            answers, problems = await self._ask(self._last_resort())
+            answers, problems = await self._ask(self._last_resort(), at_address=True)
         if not answers:
+            self._check_shard()
             raise Unreachable(addresses=", ".join(self.addresses), problem="; ".join(problems))
         self._is_identified = True
         self._announce(answers)
@@ -494,13 +574,15 @@ class Routing:
     def _last_resort(self) -> Sequence[str]:
         """Return the addresses to ask if no announced node answers.  Any shard knows the others."""
         others = (self.shards.addresses(number) for number in self.shards.by_number)
-        return tuple(dict.fromkeys(itertools.chain(self._given, *others)))
+        # Only the given addresses choose the cluster.
+        names = itertools.chain(*others) if self.of_shard(CONTROLLER).cluster_id else ()
+        return tuple(dict.fromkeys((*self._given, *map(self.book.address_of, names))))
 
     async def greet(self) -> None:
         """Get a first answer from any node.  Raises the errors of `ask_all`."""
         await self._identify_cluster()
         if not self.has_answered:
-            self._leader_address = leader_of(await self.ask_all())
+            self._leader_address = self.leader_in(await self.ask_all())
 
     async def discover(self) -> None:
         """Learn the other nodes once, so that the client can continue without the given nodes."""
@@ -508,14 +590,16 @@ class Routing:
             with contextlib.suppress(DistlogError):
                 await self.ask_all()
 
-    async def _ask(self, addresses: Sequence[str]) -> tuple[list[list[Server]], list[str]]:
+    async def _ask(
+        self, addresses: Sequence[str], *, at_address: bool = False
+    ) -> tuple[list[list[Server]], list[str]]:
         self.pool.check_use()
         answers: dict[str, log_pb2.GetServersResponse] = {}
         problems: list[str] = []
         votes: Counter[str] = Counter()
 
         async def ask(address: str) -> tuple[str, log_pb2.GetServersResponse]:
-            return address, await self._get_servers(address)
+            return address, await self._get_servers(address, at_address=at_address)
 
         asked = [asyncio.ensure_future(ask(address)) for address in addresses]
         try:
@@ -527,9 +611,7 @@ class Routing:
                     continue
                 answers[address] = response
                 votes.update(
-                    server.rpc_addr
-                    for server in response.servers
-                    if server.is_leader and server.rpc_addr
+                    server.id for server in response.servers if server.is_leader and server.rpc_addr
                 )
                 # If the nodes belong to several clusters, wait for all answers.
                 clusters = {each.cluster_id for each in answers.values() if each.cluster_id}
@@ -576,18 +658,30 @@ class Routing:
             raise Unreachable(addresses=", ".join(self.addresses), problem=problem)
         self.cluster_id = chosen
 
-    async def servers(self, address: str) -> list[Server]:
+    async def servers(self, address: str, *, at_address: bool = False) -> list[Server]:
         """Return the members as the node at `address` sees them.
 
         Raises the node's refusal, or Unreachable if the node is silent or in another cluster.
         Raises InvalidRequest if all known nodes belong to other clusters.
         """
-        return self._record_response(address, await self._get_servers(address))
+        try:
+            response = await self._get_servers(address, at_address=at_address)
+        except Unreachable:
+            self._check_shard()
+            raise
+        if not (self.cluster_id or address in self._given or address in self.book.named):
+            raise Unreachable(address, "no node at the given addresses knows its cluster yet")
+        return self._record_response(address, response)
 
     async def _get_servers(
-        self, address: str, timeout_s: float = ASK_TIMEOUT_S
+        self, address: str, timeout_s: float = ASK_TIMEOUT_S, *, at_address: bool = False
     ) -> log_pb2.GetServersResponse:
-        node = self._connection(address)
+        """Ask a node.  For a lost member, a node of another cluster at its address may answer.
+
+        Args:
+            at_address: Ask whichever node answers at the address, instead of its member.
+        """
+        node = self._connection(address, at_address=at_address)
         now = asyncio.get_running_loop().time
         began_at = now()
         try:
@@ -596,9 +690,18 @@ class Routing:
             # The timeout for connecting has the same code as a refusal, which costs no time.
             if now() - began_at > ASK_TIMEOUT_S / 2:
                 self._silent_at[address] = now()
-            raise read_error(error, node.title) from None
+            response = error.other if isinstance(error, NoRoute) else None
+            if response is None or not self._is_foreign(response):
+                raise read_error(error, node.title) from None
+        if not self.has_answered:
+            self.book.probe_wait_s = max(self.book.probe_wait_s, 2 * (now() - began_at))
         assert isinstance(response, log_pb2.GetServersResponse)
         return self._own_view(address, response) if self.shard != CONTROLLER else response
+
+    def _is_foreign(self, response: log_pb2.GetServersResponse) -> bool:
+        """Return whether a node knows another group of nodes as this shard."""
+        is_chosen = bool(self.cluster_id and self.of_shard(CONTROLLER).cluster_id)
+        return is_chosen and view_of(response, self.shard).cluster_id not in ("", self.cluster_id)
 
     def _own_view(
         self, address: str, response: log_pb2.GetServersResponse
@@ -627,13 +730,17 @@ class Routing:
             self._reject_foreign(address, response.cluster_id)
         if self.shard == CONTROLLER and (response.shards or self.shards.by_number):
             self._learn_shards(address, response)
+        elif self.shard == CONTROLLER:
+            self.book.learn(response)
         self._foreign.pop(address, None)
         self._verified[address] = asyncio.get_running_loop().time()
         self.has_answered = True
         self._node_problem = response.problem
         self._record_size_max = response.record_size_max or self._record_size_max
         servers = servers_of(response)
-        self._announced_by.update({server.address: (server.node_id, address) for server in servers})
+        for server in servers:
+            if self._announced_by.get(server.address, ("", ""))[0] != server.node_id:
+                self._announced_by[server.address] = server.node_id, address
         if response.shard != self.shard:
             self._announce([servers])
         return servers
@@ -644,24 +751,39 @@ class Routing:
             self.shards.at[address] = response.shard
             return
         earlier = set(self.shards.by_number)
-        self.shards.learn(address, response)
+        self.book.learn(response)
+        self.shards.learn(address, response, self.book.name)
         for removed in earlier - self.shards.by_number.keys():
             self.of_shard(removed)._forget_nodes()
 
     def _forget_nodes(self) -> None:
         """Forget a removed shard, so that a new shard with its number is not taken for replaced."""
+        self.book.forget(self.shard)
         self.cluster_id = ""
         self._announced = ()
         self._leader_address = ""
 
     async def is_replaced(self) -> bool:
         """Tell whether another cluster answers at all given addresses, and this one nowhere."""
-        if all(each in self._foreign for each in self._given):
+        if all(map(self._seems_foreign, self._given)):
             try:
                 await self.ask_all()
             except DistlogError:
                 return all(each in self._foreign for each in self._given)
         return False
+
+    def _seems_foreign(self, address: str) -> bool:
+        """Tell whether another cluster has answered at an address, perhaps only to a route."""
+        if address in self._foreign or address not in self.pool.nodes or self.pool.is_closed:
+            return address in self._foreign
+        responder = self.pool.connections_at(address).last_responder
+        return responder is not None and self._is_foreign(responder.response)
+
+    def _check_shard(self) -> None:
+        """Raise InvalidRequest if shard 0 has named another group for this silent data shard."""
+        known = self.shards.by_number.get(self.shard, KnownShard())
+        if known.is_authoritative and self.cluster_id not in ("", known.cluster_id):
+            raise self._replaced()
 
     def _replaced(self) -> InvalidRequest:
         problem = (

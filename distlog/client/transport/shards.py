@@ -6,13 +6,13 @@ No I/O.  Any node's response to `GetServers` names the nodes of all shards.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER
-from distlog.client.responses import normalized_address
+from distlog.client.responses import servers_of
 
 
 class Placement(NamedTuple):
@@ -36,8 +36,11 @@ class KnownShard(NamedTuple):
 
     # The id of the shard's own group of nodes; "" if the node does not know it.
     cluster_id: str = ""
+    # The names of its members (see `address_book`).
     addresses: tuple[str, ...] = ()
     has_leader: bool = False
+    # Whether that node was a ready one of shard 0.
+    is_authoritative: bool = False
 
 
 class KnownShards:
@@ -53,18 +56,24 @@ class KnownShards:
         # By topic: held while a call asks for its placement, so that concurrent calls ask once.
         self.lookups = WeakValueDictionary[str, asyncio.Lock]()
 
-    def learn(self, address: str, response: log_pb2.GetServersResponse) -> None:
-        """Store the response of the node at `address`."""
+    def learn(
+        self,
+        address: str,
+        response: log_pb2.GetServersResponse,
+        name_of: Callable[[int, str, str], str],
+    ) -> None:
+        """Store the response of the node at `address`.  `name_of` is `AddressBook.name`."""
         self.at[address] = response.shard
         listed = {CONTROLLER, *(each.shard for each in response.shards)}
         for number in sorted(listed):
             view = view_of(response, number)
             known = self.by_number.get(number, KnownShard())
-            addresses = [normalized_address(each.rpc_addr) for each in view.servers]
+            addresses = [name_of(number, each.node_id, each.address) for each in servers_of(view)]
             self.by_number[number] = KnownShard(
                 view.cluster_id or known.cluster_id,
                 tuple(filter(None, addresses)) or known.addresses,
                 has_leader=any(each.is_leader for each in view.servers),
+                is_authoritative=is_authoritative(response),
             )
             self.at.update(dict.fromkeys(filter(None, addresses), number))
         if is_authoritative(response):

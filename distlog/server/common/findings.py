@@ -337,6 +337,13 @@ def _addresses(survey: Survey, unreachable: Mapping[str, str]) -> Iterator[Findi
                 f"{name} advertises {address}, which only clients on its own machine can reach."
             )
             yield Finding("address", "warning", name, problem, remedy)
+        elif sum(each.client_address == address for each in survey.members) > 1:
+            problem = (
+                f"{name} advertises {address}, as another member does, so clients cannot connect "
+                "to it directly."
+            )
+            remedy = f"Restart {name} with its own address in `{flag}`, never that of a balancer."
+            yield Finding("address", "warning", name, problem, remedy)
 
 
 def _clocks(survey: Survey) -> Iterator[Finding]:

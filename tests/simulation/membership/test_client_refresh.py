@@ -15,9 +15,9 @@ async def test_idle_client_refreshes_with_backoff(cluster, *, monkeypatch):
     asked_at = []
     get_servers = Routing._get_servers
 
-    def watched(*arguments):
+    def watched(*arguments, **options):
         asked_at.append(asyncio.get_running_loop().time())
-        return get_servers(*arguments)
+        return get_servers(*arguments, **options)
 
     await led(cluster)
     async with client_of(cluster) as client:

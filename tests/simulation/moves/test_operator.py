@@ -172,7 +172,7 @@ async def test_stuck_move_shows_everywhere_until_resumed(shards, *, capsys):
         assert await typed(client, "topic move t --to 0") == 1
         assert "the move waits for you: the transaction 'billing'" in capsys.readouterr().err
         assert "stuck: the transaction 'billing'" in await listed(client)
-        (finding,) = await doctor.examine_metadata(routing_of(client), shards[0].leader().address)
+        (finding,) = await doctor.examine_metadata(await routing_of(client).leader())
         assert "is stuck: the transaction 'billing'" in finding.problem
         assert "--resume" in finding.remedy
         _, shown = await console.call("GET", "/v1/shards", {}, None)

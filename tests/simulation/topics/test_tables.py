@@ -12,7 +12,7 @@ import grpc
 import pytest
 
 from distlog import Client, Table
-from distlog.client.transport.connections import Connections
+from distlog.client.transport.connections import ClientConnection
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.errors import KeyChanged, OffsetInGap, TransactionOpen, Unreachable, WriteHeldBack
 from distlog.records.block import Block
@@ -254,13 +254,13 @@ def transactional_batch(key: bytes, value: bytes, stamp: ProducerStamp) -> bytes
 def count_calls(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     """Count the calls of all clients from now on, by their methods."""
     counts: Counter[str] = Counter()
-    find = Connections._method
+    find = ClientConnection.method
 
-    def counting(connection, kind, path, *rest):
-        counts[path.rpartition("/")[2]] += 1
-        return find(connection, kind, path, *rest)
+    def counting(connection, rpc):
+        counts[rpc.path.rpartition("/")[2]] += 1
+        return find(connection, rpc)
 
-    monkeypatch.setattr(Connections, "_method", staticmethod(counting))
+    monkeypatch.setattr(ClientConnection, "method", counting)
     return counts
 
 

@@ -136,6 +136,6 @@ def test_wait_names_an_unregistered_shard(monkeypatch):
     async def no_addresses(*_):
         return []
 
-    monkeypatch.setattr("distlog.cli.admin.addresses.addresses_in", no_addresses)
+    monkeypatch.setattr("distlog.cli.admin.addresses.nodes_in", no_addresses)
     with pytest.raises(NoLeader, match=r"^shard 2 is not available \(no node at --server knows"):
         asyncio.run(wait_for_leader(["127.0.0.1:1"], None, 0, shard=2))

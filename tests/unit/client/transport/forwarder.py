@@ -52,6 +52,10 @@ class Forwarder:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
+    def redirect(self, target: str) -> None:
+        """Lead new connections to another node, as a balancer does."""
+        self._target = host_and_port(target)
+
     def forget_connections(self) -> None:
         """Discard all traffic of the current connections, both ways, but keep them open."""
         self._forgotten.set()

@@ -28,8 +28,9 @@ def write_to_nowhere() -> None:
     async def scenario() -> None:
         names = NameServer()
         await names.start()
-        async with FakeCluster(node_count=1) as cluster:
+        async with FakeCluster(node_count=2) as cluster:
             typed = cluster.addresses[0]
+            cluster.nodes[0].relays = False
             cluster.nodes[0].address = f"{NAME}:8400"
             async with Client(typed, timeout_s=0.5) as client:
                 with pytest.raises(Unreachable, match="its name has no address"):

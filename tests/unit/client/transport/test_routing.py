@@ -73,12 +73,13 @@ async def test_doubtful_answer_queries_all_nodes(doubt: str) -> None:
         assert all("GetServers" in node.calls for node in others)
 
 
-async def test_named_nodes_are_not_asked_for_identity() -> None:
+async def test_advertised_address_is_probed_once() -> None:
     async with FakeCluster() as cluster:
         async with Client(cluster.addresses[0], retry_pause_s=0.001, timeout_s=20) as client:
             await client.produce(b"a")
-            await client.read(0, prefer=cluster.addresses[2])
-        assert cluster.nodes[2].calls == ["Consume"]
+            for _ in range(2):
+                await client.read(0, prefer=cluster.addresses[2])
+        assert cluster.nodes[2].calls == ["GetServers", "Consume", "Consume"]
 
 
 async def test_two_clusters_are_never_mixed() -> None:
@@ -210,7 +211,7 @@ async def test_leader_hint_is_followed_directly() -> None:
         await client.produce(b"b")
         assert [node.calls for node in cluster.nodes] == [
             ["block"],
-            ["ProduceBatch", "block"],
+            ["GetServers", "ProduceBatch", "block"],
             [],
         ]
 
@@ -318,14 +319,16 @@ async def test_error_names_source_of_learned_address() -> None:
     async with silent_address() as elsewhere:
         pass
     # Nobody listens there any more.
-    async with FakeCluster(node_count=1) as cluster:
+    async with FakeCluster(node_count=2) as cluster:
         typed = cluster.addresses[0]
+        cluster.nodes[0].relays = False
         cluster.nodes[0].address = elsewhere
         async with Client(typed, retry_pause_s=0.01, timeout_s=0.3) as client:
             with pytest.raises(Unreachable) as caught:
                 await client.produce(b"a")
     told = f"{elsewhere}, the --advertise address of n1 according to {typed}"
     assert told in str(caught.value)
+    assert "upgrade the cluster" in str(caught.value)
 
 
 def test_unbracketed_ipv6_of_old_node_is_parsed() -> None:

@@ -1,0 +1,75 @@
+"""The administrative calls to one particular node, each with a single attempt."""
+
+from __future__ import annotations
+
+import contextlib
+
+import grpc.aio
+
+from distlog.api.log.v1 import log_pb2
+from distlog.base.shard_roles import CONTROLLER
+from distlog.client.responses import membership_of, node_status_of
+from distlog.client.transport import retries
+from distlog.client.transport.attempts import Deadline, problem_of, read_error, write_error
+from distlog.client.transport.nodes import RemoteNode
+from distlog.client.transport.routing import ASK_TIMEOUT_S, Routing
+from distlog.client.values import Membership, NodeStatus
+from distlog.errors import DistlogError, OutcomeUnknown, Unreachable
+
+# How long the client asks the leader about a node whose answer to `Leave` is lost.
+CONFIRM_TIMEOUT_S = 5.0
+
+
+async def status_of_node(node: RemoteNode) -> NodeStatus:
+    """Return a node's status.  Raises its refusal, or Unreachable."""
+    try:
+        response = await node.cluster.Status(log_pb2.StatusRequest(), timeout=ASK_TIMEOUT_S)
+    except grpc.aio.AioRpcError as error:
+        raise read_error(error, node.name) from None
+    return node_status_of(response)
+
+
+async def membership_of_node(node: RemoteNode) -> Membership:
+    """Return the members as a node sees them.  Raises its refusal, or Unreachable."""
+    try:
+        response = await node.cluster.Members(log_pb2.MembersRequest(), timeout=ASK_TIMEOUT_S)
+    except grpc.aio.AioRpcError as error:
+        raise read_error(error, node.name) from None
+    return membership_of(response)
+
+
+async def servers_at(
+    routing: Routing, address: str, timeout_s: float = ASK_TIMEOUT_S
+) -> log_pb2.GetServersResponse:
+    """Ask whichever node answers at an address, without a login.  Raises Unreachable."""
+    try:
+        response: log_pb2.GetServersResponse = await routing.pool.at(address).log.GetServers(
+            log_pb2.GetServersRequest(), timeout=timeout_s
+        )
+    except grpc.aio.AioRpcError as error:
+        raise Unreachable(address, problem_of(error)) from None
+    return response
+
+
+async def leave_cluster(routing: Routing, node: RemoteNode, timeout_s: float) -> str:
+    """Make a node leave, and return its id.  Raises the errors of `Client.leave`."""
+    node_id = (await status_of_node(node)).node_id
+    shard = routing.of_shard(routing.shards.at.get(node.name, CONTROLLER))
+    try:
+        await node.cluster.Leave(log_pb2.LeaveRequest(node_id=node_id), timeout=timeout_s)
+    except grpc.aio.AioRpcError as failure:
+        error = write_error(failure, node.name)
+        # An entry drops its connection to a removed member, and with it the answer.
+        may_be_cut = node.route is not None and isinstance(error, OutcomeUnknown)
+        if not (may_be_cut and await _has_left(shard, node_id)):
+            raise error from None
+    return node_id
+
+
+async def _has_left(routing: Routing, node_id: str) -> bool:
+    with contextlib.suppress(DistlogError):
+        found = await retries.write(
+            routing, lambda node, _: membership_of_node(node), Deadline(CONFIRM_TIMEOUT_S)
+        )
+        return all(each.node_id != node_id for each in found.members)
+    return False

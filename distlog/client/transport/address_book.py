@@ -1,0 +1,145 @@
+"""The members that advertise each address, and the rules for trusting an address.  No I/O.
+
+A routing knows a member by its *name*.  That is the member's advertised address, with its id in
+front if several members advertise the same address.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections import Counter
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from distlog.api.log.v1 import log_pb2
+from distlog.base.shard_roles import CONTROLLER
+from distlog.client.responses import servers_of
+from distlog.client.transport.shards import view_of
+
+# The shortest wait for a probe, while no advertised address is known to be reachable.
+PROBE_WAIT_MIN_S = 0.2
+
+
+class Advertiser(NamedTuple):
+    """A member with its advertised address."""
+
+    shard: int
+    node_id: str
+    address: str
+
+
+class Responder(NamedTuple):
+    """The node that has answered `GetServers`."""
+
+    # The id of the node's own shard; "" while the node is forming.
+    cluster_id: str
+    # "" for a node before 0.7.0, which relays no calls.
+    node_id: str
+    response: log_pb2.GetServersResponse
+
+    @classmethod
+    def of(cls, response: log_pb2.GetServersResponse) -> Responder:
+        return cls(view_of(response, response.shard).cluster_id, response.node_id, response)
+
+    def is_member(self, cluster_id: str, node_id: str) -> bool:
+        """Return whether this is certainly that member.  An older node must be the only member."""
+        if not cluster_id or self.cluster_id != cluster_id:
+            return False
+        if self.node_id:
+            return self.node_id == node_id
+        members = view_of(self.response, self.response.shard).servers
+        return [each.id for each in members] == [node_id]
+
+
+class AddressBook:
+    """Shared by the routings and routes of one client and event loop."""
+
+    def __init__(self) -> None:
+        self.given: Sequence[str] = ()
+        # The id and the members of each shard, by the latest response of the cluster.
+        self.cluster_ids: dict[int, str] = {}
+        self._listed: dict[int, list[Advertiser]] = {}
+        # The addresses that several of these members advertise.
+        self.shared: set[str] = set()
+        # By name.  Former members stay, so that an outdated name still needs a proof.
+        self.named: dict[str, Advertiser] = {}
+        # The advertised addresses whose latest probe has succeeded.
+        self.proven: set[str] = set()
+        # Whether an advertised address that was not given has ever been proven.
+        self.reaches_advertised = False
+        # Until then, a call waits this long for a probe.  0 after one wait in vain.
+        self.probe_wait_s = PROBE_WAIT_MIN_S
+
+    def copy(self) -> AddressBook:
+        """Return a book with the same contents, for another event loop."""
+        book = copy.copy(self)
+        book.cluster_ids = dict(self.cluster_ids)
+        book._listed = dict(self._listed)
+        book.named = dict(self.named)
+        book.proven = set(self.proven)
+        return book
+
+    def learn(self, response: log_pb2.GetServersResponse) -> None:
+        """Store the members of all shards, from a response of the client's cluster."""
+        for shard in (CONTROLLER, *(each.shard for each in response.shards)):
+            view = view_of(response, shard)
+            if view.cluster_id:
+                self.cluster_ids[shard] = view.cluster_id
+            if view.servers:
+                self._listed[shard] = [
+                    Advertiser(shard, each.node_id, each.address) for each in servers_of(view)
+                ]
+        counts = Counter(each.address for each in self.members)
+        self.shared = {address for address, count in counts.items() if count > 1}
+        for member in self.members:
+            self.name(*member)
+
+    def forget(self, shard: int) -> None:
+        """Forget the members of a removed shard."""
+        self.cluster_ids.pop(shard, None)
+        self._listed.pop(shard, None)
+
+    @property
+    def members(self) -> list[Advertiser]:
+        """The members of all shards whose addresses are known."""
+        return [each for members in self._listed.values() for each in members if each.address]
+
+    def name(self, shard: int, node_id: str, address: str) -> str:
+        """Return the name of a member, and remember its meaning; "" if it has no address."""
+        if not address:
+            return ""
+        member = Advertiser(shard, node_id, address)
+        name = address
+        if address in self.shared:
+            name = f"{node_id}@{address}" if shard == CONTROLLER else f"{shard}/{node_id}@{address}"
+            if address not in self.given:
+                self.named.setdefault(address, member)
+        self.named[name] = member
+        return name
+
+    def address_of(self, name: str) -> str:
+        """Return the address in a name."""
+        return self.named[name].address if name in self.named else name
+
+    def is_in_cluster(self, responder: Responder) -> bool:
+        """Return whether a node belongs to one of the cluster's shards."""
+        return responder.cluster_id == self.cluster_ids.get(responder.response.shard)
+
+    def proves(self, responder: Responder, cluster_id: str, member: Advertiser) -> bool:
+        """Return whether the answer from a member's advertised address proves that address."""
+        if not cluster_id or responder.cluster_id != cluster_id:
+            return False
+        if not responder.node_id:
+            return True
+        return responder.node_id == member.node_id and member.address not in self.shared
+
+    def is_entry(self, address: str, responder: Responder) -> bool:
+        """Return whether the node at an address may relay calls."""
+        if not (responder.node_id and self.is_in_cluster(responder)):
+            return False
+        return address in self.given or self.is_own_address(address, responder)
+
+    def is_own_address(self, address: str, responder: Responder) -> bool:
+        """Return whether only this node advertises the address at which it has answered."""
+        member = Advertiser(responder.response.shard, responder.node_id, address)
+        return self.named.get(address) == member and address not in self.shared
