@@ -40,6 +40,8 @@ OVERHEAD_SIZE = 128
 HELD_SIZE_MAX = 64 * MIB
 # Messages of several pieces leave this much of the budget free, so that small calls still pass.
 SMALL_RESERVE_SIZE = 8 * MIB
+# Responses that pile up at the entry leave this much free, because a client may never read them.
+WRITE_RESERVE_SIZE = 24 * MIB
 # The roles of a node in a call, as the metrics name them.
 ENTRY = "entry"
 TARGET = "target"
@@ -112,9 +114,11 @@ class PipeHub:
         # The calls that ended because the budget was used up.
         self.no_room_count = 0
 
-    def has_room(self, size: int) -> bool:
+    def has_room(self, size: int, *, piles_up: bool = False) -> bool:
         """Tell whether a message fits into the budget.  An empty budget takes any message."""
         reserve_size = SMALL_RESERVE_SIZE if size > PIECE_SIZE_MAX else 0
+        if piles_up:
+            reserve_size = WRITE_RESERVE_SIZE
         return not self.held_size or self.held_size + size + reserve_size <= self.held_size_max
 
 
@@ -299,6 +303,7 @@ class Pipe:
         # The pieces of an incomplete message.
         self._arriving: list[Piece] = []
         self._unread: deque[tuple[Kind, bytes]] = deque()
+        self._unread_size = 0
         self._has_received_end = False
         # This pipe's part of the budget, and how much of that is for the message last returned.
         self._held_size = 0
@@ -353,6 +358,7 @@ class Pipe:
             await self._readable.wait()
             self._check_open()
         kind, data = self._unread.popleft()
+        self._unread_size -= _cost(data)
         self._returned_size = _cost(data)
         if kind is Kind.MESSAGE:
             self._owed_size += _cost(data)
@@ -402,8 +408,13 @@ class Pipe:
     def piece_received(self, piece: Piece) -> None:
         """Add a piece to its message.  Raises MalformedMessage."""
         self._check_order(piece)
-        if not self._arriving and not self._hold(_cost(piece.data) + piece.left_size):
-            return
+        if not self._arriving:
+            size = _cost(piece.data) + piece.left_size
+            is_bulky = size > PIECE_SIZE_MAX or self._unread_size > SMALL_PIECE_SIZE_MAX
+            is_response = self._role == ENTRY and piece.kind is Kind.MESSAGE
+            if not self._hold(size, piles_up=is_response and is_bulky):
+                return
+            self._unread_size += size
         self._arriving.append(piece)
         if piece.left_size:
             return
@@ -435,9 +446,9 @@ class Pipe:
         if self._closed_because:
             raise PipeBroken(self._closed_because)
 
-    def _hold(self, size: int) -> bool:
+    def _hold(self, size: int, *, piles_up: bool = False) -> bool:
         """Count a message against the budget.  If it does not fit, close and return False."""
-        if not self._hub.has_room(size):
+        if not self._hub.has_room(size, piles_up=piles_up):
             self._hub.no_room_count += 1
             self.close("this node has no room for its messages", lacks_room=True)
             return False

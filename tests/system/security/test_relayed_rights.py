@@ -57,7 +57,7 @@ async def start_and_connect(cluster):
 
     async def are_connected():
         lists = [await cluster.servers(node_id) for node_id in cluster.nodes]
-        return all(each.connected for servers in lists for each in servers)
+        return all(lists) and all(each.connected for servers in lists for each in servers)
 
     cluster.start()
     await cluster.all_ready()

@@ -133,6 +133,25 @@ def test_large_messages_leave_room_for_small_ones():
     assert not hub.has_room(1000)
 
 
+@pytest.mark.parametrize("size", [2000, 100_000])
+async def test_stalled_readers_leave_room_for_writers(size):
+    entry = End()
+    target = End()
+    entry.hub.held_size_max = pipes.WRITE_RESERVE_SIZE + MIB
+    for _ in range(20):
+        entry.open()
+        await settle(entry, target)
+        for _ in range(100_000 // size):
+            target.accepted[-1].send(Kind.MESSAGE, bytes(size))
+    await settle(entry, target)
+    assert entry.hub.no_room_count
+    writer = entry.open(bytes(2 * MIB))
+    await settle(entry, target)
+    target.accepted[-1].send(Kind.MESSAGE, b"acknowledged")
+    await settle(entry, target)
+    assert await writer.receive() == (Kind.MESSAGE, b"acknowledged")
+
+
 async def test_items_out_of_place_are_malformed():
     for items in (
         [Piece(1, Kind.OPEN, 0, b"")],

@@ -174,8 +174,9 @@ async def test_stopping_target_speaks_for_itself():
     async with relayed() as pair:
         tail = await open_tail(pair)
         call = await held_write(pair)
-        await pair.target.stop(0.05)
+        await pair.target.services.stop(0)
         assert isinstance((await refusal(read_all(tail))).error, ShuttingDown)
+        await pair.target.stop(0)
         await check_outcome_unknown(call, "n1 has cancelled it")
 
 
