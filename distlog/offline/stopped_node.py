@@ -49,9 +49,11 @@ DIRECTORY_NAMES = re.compile(
     r"FORMAT|LOCK|node\.json|journal\.json|store-mark|reserve|serf|groups|"
     r"audit\.log(\.[0-9]+)?|lost\+found|backup-.*"
 )
-GROUP_NAMES = re.compile(r"journal|checkpoint|topics|incoming")
+GROUP_NAMES = re.compile(r"journal|checkpoint|topics|topics\.times|incoming|scrub\.json")
 # Left behind by an interrupted replacement of a file.
-TEMPORARY_NAMES = re.compile(r"(FORMAT|node\.json|journal\.json|store-mark)\.tmp|checkpoint\.new")
+TEMPORARY_NAMES = re.compile(
+    r"(FORMAT|node\.json|journal\.json|scrub\.json|store-mark)\.tmp|checkpoint\.new"
+)
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,10 +18,11 @@ from __future__ import annotations
 import struct
 import sys
 from bisect import bisect_right
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from distlog.storage.listing import SegmentListing
+from distlog.storage.segment_summary import SegmentSummary
 
 # The limit on the archived segments of all partitions.  Each adds about 90 bytes to a checkpoint.
 ARCHIVED_COUNT_MAX = 100_000
@@ -54,9 +55,9 @@ class Archive:
 
     def __init__(self, start_offset: int, segments: Iterable[ArchivedSegment] = ()) -> None:
         self.start_offset = start_offset
+        # Searches share this list, so it only grows, or is replaced.
         self.segments: list[ArchivedSegment] = []
-        # The total size of the segments' store files.
-        self.size = 0
+        self._summary = SegmentSummary()
         # The encoded segments, so that a checkpoint only joins them.
         self._rows: list[bytes] = []
         for segment in segments:
@@ -66,26 +67,40 @@ class Archive:
     def end_offset(self) -> int:
         return self.segments[-1].listing.next_offset
 
+    @property
+    def size(self) -> int:
+        """The total size of the segments' store files."""
+        return self._summary.size_from(0)
+
     def number_at(self, offset: int) -> int:
         """Return how many segments lie wholly below `offset`."""
         return bisect_right(self.segments, offset, key=lambda each: each.listing.next_offset)
 
     def size_below(self, offset: int) -> int:
         """Return the size of the store files of the segments that lie wholly below `offset`."""
-        above = self.segments[self.number_at(offset) :]
-        return self.size - sum([each.listing.store_size for each in above])
+        return self.size - self._summary.size_from(self.number_at(offset))
+
+    def reaching(self, timestamp_ms: int, end_offset: int) -> Iterator[ArchivedSegment]:
+        """Return the segments below `end_offset` that have a record at or after a time.
+
+        Later changes of the archive do not change the result.
+        """
+        numbers = self._summary.reaching(timestamp_ms, range(self.number_at(end_offset)))
+        return map(self.segments.__getitem__, numbers)
 
     def add(self, segment: ArchivedSegment) -> None:
         self.segments.append(segment)
         self._rows.append(encode_segment(segment))
-        self.size += segment.listing.store_size
+        self._summary.append(segment.listing.store_size, segment.latest_ms)
 
     def trim(self, start_offset: int) -> None:
         """Drop the records below `start_offset`, which must be below `end_offset`."""
         self.start_offset = max(self.start_offset, start_offset)
         count = self.number_at(start_offset)
-        self.size -= sum([each.listing.store_size for each in self.segments[:count]])
-        del self.segments[:count], self._rows[:count]
+        if count:
+            self.segments = self.segments[count:]
+            self._summary = self._summary.without_first(count)
+            del self._rows[:count]
 
     def row(self, partition_id: int) -> bytes:
         """Return the row for the checkpoint."""

@@ -48,6 +48,7 @@ from distlog.storage.log_mark import MarkFile
 from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment import SegmentCache
 from distlog.storage.segment_files import SegmentLimits
+from distlog.storage.stored_times import StoredTimes
 from distlog.storage.write_buffers import WriteBuffers
 
 LOG_NAME = re.compile(r"[0-9]{20}")
@@ -240,8 +241,9 @@ class Topics:
         """Start with no topics.  The directory `path` must exist."""
         self._disk = disk
         self._path = path
+        self._times = StoredTimes(disk, path)
         # All logs share one cache, so that many topics do not exhaust the file descriptors.
-        self._cache = SegmentCache.within(disk.open_max())
+        self._cache = SegmentCache.within(disk.open_max(), self._times)
         # These five mappings are in the order of creation.
         self.by_id: dict[int, Topic] = {}
         self.by_name: dict[str, Topic] = {}
@@ -290,6 +292,7 @@ class Topics:
         for name in self._disk.list_directory(self._path):
             if LOG_NAME.fullmatch(name) and int(name) not in kept:
                 remove_log(self._disk, f"{self._path}/{name}")
+        self._times.remove_orphans()
         for number, image in enumerate(images):
             report_progress(f"{number} of {len(images)} partitions are opened")
             self._restore(image)
@@ -776,8 +779,8 @@ class Topics:
     def checkpointed(self, image: CheckpointImage) -> Callable[..., None]:
         """Release obsolete files, now that the checkpoint `image` is durable.
 
-        Returns a function that unlinks the files: run it once, in a worker.  That function takes an
-        optional callback, which it calls after each log.
+        Returns a function that stores the segments' new times, and unlinks the files: run it once,
+        in a worker.  That function takes an optional callback, which it calls after each step.
 
         Files that a reader holds stay, and `are_files_held` becomes true.
         A later call, which may pass the same image, releases those files.
@@ -814,14 +817,22 @@ class Topics:
                     unlinks.append(deleted.log.begin_remove_unpinned())
                 kept.append(deleted)
                 self.are_files_held = True
+        if len(kept) < len(self._deleted):
+            unlinks.append(self._times.remove_orphans)
         self._deleted = kept
 
         def unlink(progressed: Callable[[], None] = lambda: None) -> None:
+            self._times.write(progressed)
             for each in unlinks:
                 each()
                 progressed()
 
         return unlink
+
+    def pin_all(self) -> list[Callable[[], None]]:
+        """Pin all segments that the last checkpoint has.  Return the functions that unpin them."""
+        deleted = [each.log for each in self._deleted]
+        return [log.pin_all() for log in (*self.logs.values(), *deleted)]
 
     def close(self) -> None:
         """Close every log.
@@ -833,6 +844,7 @@ class Topics:
             log.close(gives_back=number < GIVING_BACK_MAX)
         for deleted in self._deleted:
             deleted.log.discard()
+        self._times.write()
 
 
 def synced_log(disk: Disk, path: str) -> str | None:

@@ -6,6 +6,8 @@
         index, batch_table, mapped_file, segment_files   the files of a segment, and their names
         write_buffers  lets the small batches of a busy node wait in memory, and share their writes
       read_plan      reads and searches that another thread may run
+      segment_summary   sums the sizes of sealed segments, and finds them by time
+      stored_times   keeps the greatest record time of each sealed segment across restarts
       retention      finds the segments that may be removed
       recovery       decides what to keep, cut, rebuild or set aside when a log is opened
       log_mark       a mark says how far a log was synced.  A checkpoint or the file `synced` has it

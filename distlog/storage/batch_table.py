@@ -135,6 +135,11 @@ class BatchTable:
             )
         return row
 
+    def last_checksum(self) -> int:
+        """Return the checksum that the last row carries."""
+        size = ROW_SIZE - _CHECKED_SIZE
+        return int.from_bytes(self._file.read(self.size - size, size), "little")
+
     def rows_within(self, first: int, end_position: int, count_max: int) -> list[BatchRow]:
         """Return up to `count_max` rows, from row `first` on, whose batches end by `end_position`.
 

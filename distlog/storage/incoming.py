@@ -13,7 +13,7 @@ leave any part of `parts`.  A file gets a name in `topics` only when all its byt
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Container, Mapping
 
 from distlog.base.disk import Disk, DiskFile, Octets, rewrite
 from distlog.errors import CorruptBatch, StorageFull
@@ -22,6 +22,7 @@ from distlog.storage.listing import (
     SegmentListing,
     first_fault,
     has_segment,
+    scan_segment,
     verified_prefix,
 )
 from distlog.storage.log_mark import LogMark
@@ -77,7 +78,7 @@ class Incoming:
         path = self.own_path(partition_id)
         return self.lists(partition_id, listing) and not first_fault(self.disk, path, listing)
 
-    def keep_only(self, wanted: dict[int, Collection[int]]) -> None:
+    def keep_only(self, wanted: Mapping[int, Container[int]]) -> None:
         """Remove all segments except `wanted`, which has the base offsets by partition id."""
         for kind in ("topics", "parts"):
             path = f"{self.path}/{kind}"
@@ -129,8 +130,8 @@ class Incoming:
         part.take_over(prefix, path)
         return part
 
-    def finish(self, part: SegmentPart) -> None:
-        """Sync a copied segment and check every byte of it.
+    def finish(self, part: SegmentPart) -> int:
+        """Sync a copied segment, check every byte of it, and return its greatest record time.
 
         Raises CorruptBatch, and then the segment is removed.
         """
@@ -138,7 +139,7 @@ class Incoming:
             part.sync()
         finally:
             part.close()
-        fault = first_fault(self.disk, self.part_path(part.partition_id), part.listing)
+        fault, scanned = scan_segment(self.disk, self.part_path(part.partition_id), part.listing)
         if fault is not None:
             remove_segment(self.disk, self.part_path(part.partition_id), part.listing.base_offset)
             raise CorruptBatch(fault.path, fault.position, fault.problem)
@@ -154,6 +155,7 @@ class Incoming:
             # A snapshot may be larger than the page cache, and must not push other data out.
             self.disk.drop_cache(new_path)
         self.disk.sync_directory(target)
+        return scanned.latest_ms
 
     def take_place(self, partition_id: int, listing: SegmentListing) -> bool:
         """Replace a damaged segment of the node's own log with the staged copy.

@@ -119,8 +119,9 @@ class LegacySegment:
         """Return 0 twice, since the legacy format stored no times."""
         return 0, 0
 
+    @property
     def latest_ms(self) -> int:
-        """Return 0 as the greatest time, since the legacy format stored no times."""
+        """Always 0, since the legacy format stored no times."""
         return 0
 
     def find_time(self, timestamp_ms: int, start_offset: int = 0) -> BatchRow:

@@ -34,7 +34,7 @@ from distlog.storage.segment_files import (
     list_segments,
     segment_path,
 )
-from distlog.storage.segment_scan import SegmentScan, TableScan, index_row_ends
+from distlog.storage.segment_scan import Scanned, SegmentScan, TableScan, index_row_ends
 
 READ_SIZE = 1 << 20
 ROWS_PER_READ = READ_SIZE // ROW_SIZE
@@ -88,21 +88,27 @@ def list_log(
 
     Blocks.  Raises CorruptBatch or DiskFailed if a segment is damaged, or was trimmed meanwhile.
     """
-    bases = [base for base in list_segments(disk, path) if base < mark.next_offset]
-    wanted = [
-        base
-        for base, end in pairwise([*bases, mark.next_offset])
-        if base >= from_base and (end > mark.start_offset or base == mark.segment_base_offset)
-    ]
+    base = _first_base(disk, path, mark, from_base)
     listings: list[SegmentListing] = []
     table_size = 0
-    for base in wanted[:count_max]:
-        listings.append(list_segment(disk, path, base, mark))
-        table_size += listings[-1].counts.table_size
-        if table_size > TABLES_SIZE_MAX:
-            # The rest comes with the next page, since the peer waits with a deadline.
-            break
-    return listings, len(listings) == len(wanted)
+    # A page is limited, since the peer waits with a deadline.
+    while base < mark.next_offset and len(listings) < count_max and table_size <= TABLES_SIZE_MAX:
+        listing = list_segment(disk, path, base, mark)
+        listings.append(listing)
+        table_size += listing.counts.table_size
+        base = listing.next_offset
+    return listings, base >= mark.next_offset
+
+
+def _first_base(disk: Disk, path: str, mark: LogMark, from_base: int) -> int:
+    """Return the base offset at which a page begins; the end of the log if the page is empty."""
+    base = max(from_base, min(mark.start_offset, mark.segment_base_offset))
+    if base >= mark.next_offset or disk.exists(segment_path(path, base, TABLE)):
+        return base
+    # Only the first page of a log that starts within a segment needs the whole directory.
+    bases = [each for each in list_segments(disk, path) if from_base <= each < mark.next_offset]
+    kept = (each for each, end in pairwise([*bases, mark.next_offset]) if end > mark.start_offset)
+    return next(kept, mark.next_offset)
 
 
 def list_segment(disk: Disk, path: str, base_offset: int, mark: LogMark) -> SegmentListing:
@@ -200,6 +206,12 @@ def first_fault(disk: Disk, path: str, listing: SegmentListing) -> Fault | None:
 
     Blocks.
     """
+    fault, _ = scan_segment(disk, path, listing)
+    return fault
+
+
+def scan_segment(disk: Disk, path: str, listing: SegmentListing) -> tuple[Fault | None, Scanned]:
+    """Like `first_fault`, but also return what the scan has seen."""
     scan = SegmentScan(disk, path, listing.base_offset, row_count=listing.batch_count)
     try:
         fault = next(scan.faults(), None)
@@ -207,7 +219,7 @@ def first_fault(disk: Disk, path: str, listing: SegmentListing) -> Fault | None:
     finally:
         scan.close()
     if fault is not None:
-        return fault
+        return fault, scanned
     found = (scanned.next_offset, scanned.store_size, scanned.batch_count, scanned.unindexed_count)
     listed = (listing.next_offset, listing.store_size, listing.batch_count, listing.unindexed_count)
     if found != listed:
@@ -217,7 +229,7 @@ def first_fault(disk: Disk, path: str, listing: SegmentListing) -> Fault | None:
             f"{listing.next_offset} and {listing.store_size}"
         )
         fault = Fault(store, scanned.store_size, scanned.next_offset, problem)
-    return fault
+    return fault, scanned
 
 
 class Prefix(NamedTuple):

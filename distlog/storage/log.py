@@ -8,11 +8,12 @@ and when to remove files.
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from operator import attrgetter
 
 from distlog.base.disk import Disk
 from distlog.errors import DataDirectoryUnusable, OffsetOutOfRange
@@ -26,13 +27,14 @@ from distlog.storage.read_plan import (
     FoundRecord,
     LatestSearch,
     ReadPlan,
+    SealedSegments,
     TimeSearch,
-    greatest_ahead_ms,
 )
 from distlog.storage.recovery import RecoveredLog, Recovery
 from distlog.storage.retention import RetentionPlan, start_by_offset, start_by_size
 from distlog.storage.segment import LogSync, Segment, SegmentCache, SegmentFiles, WrittenFiles
 from distlog.storage.segment_files import TABLE, SegmentLimits, list_segments, remove_segment
+from distlog.storage.segment_summary import SegmentSummary
 from distlog.storage.stored_batch import StoredBatch
 
 __all__ = [
@@ -47,6 +49,8 @@ __all__ = [
     "TimeSearch",
     "remove_log",
 ]
+
+_base_offset = attrgetter("base_offset")
 
 
 class Log:
@@ -68,12 +72,14 @@ class Log:
         self._path = path
         self._limits = limits
         self._cache = cache
-        # Ascending and without gaps.
+        # Ascending and without gaps.  Searches share this list, so it only grows, or is replaced.
         self._segments = list(segments)
         last = self._segments[-1] if segments else None
         # The last segment, the only one that is written.
         # None before there are files, and in a legacy directory, which is read-only.
         self._active = last if isinstance(last, Segment) else None
+        # Invariant: it covers all of `_segments` but the active one.
+        self._summary = self._summarize()
         # The first offset still kept.  Invariant: it is not before the first segment's base offset.
         self.start_offset = self._segments[0].base_offset if segments else 0
         # One past the last record.
@@ -90,8 +96,15 @@ class Log:
         self._last_sync: LogSync | None = None
         # The number of pins on a segment's files, by its base offset.  Invariant: none is 0.
         self._pins: Counter[int] = Counter()
+        # The base offsets that each `pin_all` keeps.
+        self._pinned_ranges: list[range] = []
         # The base offsets of the segments that have left `_segments`, and whose files still exist.
         self._dropped: list[int] = []
+
+    def _summarize(self) -> SegmentSummary:
+        sealed = self._segments if self._active is None else self._segments[:-1]
+        sizes = (each.store_size for each in sealed)
+        return SegmentSummary(sizes, (each.latest_ms for each in sealed))
 
     # --- Open -------------------------------------------------------------------------------------
 
@@ -302,7 +315,12 @@ class Log:
                 self._disk, self._path, self.next_offset, self._limits, self._cache.maps
             )
         )
-        self._unsynced.append(self._active.seal())
+        sealed = self._active
+        self._unsynced.append(sealed.seal())
+        self._summary.append(sealed.store_size, sealed.latest_ms)
+        # The next start takes this sum from the table, so only a lower time is worth storing.
+        if sealed.latest_ms < self.last_timestamp_ms + sealed.ahead_ms:
+            sealed.store_latest(sealed.latest_ms)
         active = Segment(self._disk, self._path, self.next_offset, self._cache, files)
         self._segments.append(active)
         self._active = active
@@ -323,7 +341,8 @@ class Log:
             return ReadPlan([first], offset, size_max, blocking=False)
         segments = [first]
         size = 0
-        for segment in self._segments[number + 1 :]:
+        for later in range(number + 1, len(self._segments)):
+            segment = self._segments[later]
             # Only the log's thread may read the active segment.
             if size >= size_max or segment is self._active:
                 break
@@ -348,10 +367,16 @@ class Log:
             raise OffsetOutOfRange(
                 offset=offset, start_offset=self.start_offset, high_watermark=self.next_offset
             )
-        last = len(self._segments) - 1
-        if offset >= self._segments[last].base_offset:
-            return last
-        return bisect_right(self._segments, offset, key=lambda segment: segment.base_offset) - 1
+        return self._number_at(offset)
+
+    def _number_at(self, offset: int) -> int:
+        """Return the number of the last segment that begins at or before `offset`, or else 0."""
+        segments = self._segments
+        if len(segments) < 2 or offset < segments[1].base_offset:
+            return 0
+        if offset >= segments[-1].base_offset:
+            return len(segments) - 1
+        return bisect_right(segments, offset, key=_base_offset) - 1
 
     def plan_time_search(self, timestamp_ms: int) -> TimeSearch:
         """Plan the search for the first record at or after `timestamp_ms` that is still kept.
@@ -359,35 +384,38 @@ class Log:
         Without such a record the search returns `next_offset`.
         Raises CorruptBatch if a damaged row of the active segment hides the record.
         """
-        segments = self._kept_segments()
         found = FoundRecord(self.next_offset, None)
-        latest_ms = self.last_timestamp_ms + greatest_ahead_ms(segments)
         frozen = None
-        if timestamp_ms > latest_ms or self.start_offset == self.next_offset:
-            segments = []
-        elif self._active is not None:
-            active = self._active
-            segments = segments[:-1]
-            if active.batch_count:
-                row = None
-                if latest_ms == self.last_timestamp_ms:
-                    row = active.find_time(timestamp_ms, self.start_offset)
-                if row is None or row.attributes & ATTRIBUTE_KAFKA:
-                    # The search may have to read any number of batches, so a worker does it.
-                    frozen = active.frozen(keeps_files=True)
-                else:
-                    found = FoundRecord(max(self.start_offset, row.base_offset), row.timestamp_ms)
-                    if row.base_offset > active.base_offset:
-                        segments = []
-        return TimeSearch(segments, frozen, timestamp_ms, self.start_offset, found)
+        active = self._active
+        is_empty = self.start_offset == self.next_offset
+        if active and active.batch_count and not is_empty and active.latest_ms >= timestamp_ms:
+            row = None if active.ahead_s else active.find_time(timestamp_ms, self.start_offset)
+            if row is None or row.attributes & ATTRIBUTE_KAFKA:
+                # The search may have to read any number of batches, so a worker does it.
+                frozen = active.frozen(keeps_files=True)
+            else:
+                found = FoundRecord(max(self.start_offset, row.base_offset), row.timestamp_ms)
+        return TimeSearch(self._kept_sealed(), frozen, timestamp_ms, self.start_offset, found)
 
     def plan_latest_search(self) -> LatestSearch:
         """Plan the search for the kept record with the greatest time.  Run it in a worker."""
-        segments = self._kept_segments()
-        if self._active is not None:
-            # The search may have to read any number of batches, so a worker does it.
-            segments[-1] = self._active.frozen()
-        return LatestSearch(segments, self.start_offset)
+        frozen = None if self._active is None else self._active.frozen()
+        return LatestSearch(self._kept_sealed(), frozen, self.start_offset)
+
+    def _kept_sealed(self) -> SealedSegments:
+        first = self._number_at(self.start_offset)
+        end = len(self._summary) if self.start_offset < self.next_offset else first
+        return SealedSegments(self._segments, self._summary, range(first, end))
+
+    def note_latest(self, base_offset: int, next_offset: int, latest_ms: int) -> None:
+        """Note the greatest time of the records in a range, if that range is a sealed segment."""
+        number = self._number_at(base_offset)
+        segment = self._segments[number] if number < len(self._summary) else None
+        if not isinstance(segment, Segment) or segment.quarantine is not None:
+            return
+        if (segment.base_offset, segment.next_offset) == (base_offset, next_offset):
+            segment.note_latest(latest_ms)
+            self._summary.lower(number, latest_ms)
 
     def frozen_segments(self) -> list[Segment]:
         """Return the kept segments as they are now, for another thread to read.
@@ -405,16 +433,23 @@ class Log:
     @property
     def size(self) -> int:
         """Bytes of store of the segments that are kept."""
-        return sum([segment.store_size for segment in self._kept_segments()])
+        return self._size_of_segments(self._number_at(self.start_offset))
+
+    def _size_of_segments(self, first_number: int) -> int:
+        active_size = 0 if self._active is None else self._active.store_size
+        return self._summary.size_from(first_number) + active_size
 
     def size_from(self, offset: int) -> int:
         """Estimate the bytes of store from an offset on, without a read."""
-        size = 0
-        for segment in self._overlapping(offset, self.next_offset):
-            offset_count = segment.next_offset - segment.base_offset
-            later_count = min(offset_count, segment.next_offset - offset)
-            size += segment.store_size * later_count // offset_count
-        return size
+        if offset >= self.next_offset or not self._segments:
+            return 0
+        number = self._number_at(offset)
+        first = self._segments[number]
+        size = self._size_of_segments(number)
+        if offset <= first.base_offset:
+            return size
+        later_size = first.store_size * (first.next_offset - offset) // first.record_count
+        return size - first.store_size + later_size
 
     @property
     def files_size(self) -> int:
@@ -423,10 +458,7 @@ class Log:
         return sum([sum(each.counts.sizes) for each in kept])
 
     def _kept_segments(self) -> list[AnySegment]:
-        first = bisect_right(
-            self._segments, self.start_offset, key=lambda segment: segment.base_offset
-        )
-        return self._segments[first - 1 :]
+        return self._segments[self._number_at(self.start_offset) :]
 
     # --- Trim -------------------------------------------------------------------------------------
 
@@ -453,7 +485,7 @@ class Log:
         segments = self._kept_segments()
         start = self.start_offset
         if size:
-            start = max(start, start_by_size(segments, size))
+            start = max(start, start_by_size(segments, self.size, size))
         start = max(start, start_by_offset(segments, offset))
         return RetentionPlan(segments, start, before_ms, slack_ms)
 
@@ -480,23 +512,30 @@ class Log:
         assert start_offset <= self.start_offset, "the files of what can be read are kept"
         self._close_synced()
         syncing = {files.path for files in self._last_sync.files} if self._last_sync else set()
-        while (first := self._segments[0]) is not self._active:
+        count = 0
+        while (first := self._segments[count]) is not self._active:
             if first.next_offset > start_offset or len(first.readers) or first.path in syncing:
                 break
             self._forget_unsynced(first.path)
             first.close()
             self._dropped.append(first.base_offset)
-            del self._segments[0]
+            count += 1
+        if count:
+            self._segments = self._segments[count:]
+            self._summary = self._summary.without_first(count)
         return self._begin_remove_dropped()
 
     def _begin_remove_dropped(self) -> Callable[[], None]:
-        removed = [each for each in self._dropped if each not in self._pins]
-        self._dropped = [each for each in self._dropped if each in self._pins]
+        removed = [each for each in self._dropped if not self._has_pin(each)]
+        self._dropped = [each for each in self._dropped if self._has_pin(each)]
+        kept = self._segments
         self._names_changed |= bool(removed)
 
         def unlink() -> None:
             for base_offset in removed:
                 remove_segment(self._disk, self._path, base_offset)
+            if removed and kept and self._cache.times is not None:
+                self._cache.times.trim(self._path, kept[0].base_offset, len(kept))
 
         return unlink
 
@@ -512,9 +551,20 @@ class Log:
         if not self._pins[base_offset]:
             del self._pins[base_offset]
 
+    def pin_all(self) -> Callable[[], None]:
+        """Pin the present segments, but no later ones.  Return the function that unpins them."""
+        if not self._segments:
+            return lambda: None
+        bases = range(self._segments[0].base_offset, self._segments[-1].base_offset + 1)
+        self._pinned_ranges.append(bases)
+        return lambda: self._pinned_ranges.remove(bases)
+
+    def _has_pin(self, base_offset: int) -> bool:
+        return base_offset in self._pins or any(base_offset in each for each in self._pinned_ranges)
+
     @property
     def is_pinned(self) -> bool:
-        return bool(self._pins)
+        return bool(self._pins or self._pinned_ranges)
 
     def _forget_unsynced(self, path: str) -> None:
         for files in self._unsynced:
@@ -597,9 +647,8 @@ class Log:
             reader.release()
 
     def _overlapping(self, first: int, end: int) -> list[AnySegment]:
-        return [
-            each for each in self._segments if each.next_offset > first and each.base_offset < end
-        ]
+        low = bisect_right(self._segments, first, key=lambda segment: segment.next_offset)
+        return self._segments[low : bisect_left(self._segments, end, key=_base_offset)]
 
     def can_replace(self, listings: Sequence[SegmentListing]) -> bool:
         """Tell whether a peer's sealed segments can replace the segments that they overlap.
@@ -630,7 +679,8 @@ class Log:
                 segment.readers.update(each.readers)
             new.append(segment)
         place = self._segments.index(old[0])
-        self._segments[place : place + len(old)] = new
+        self._segments = self._segments[:place] + new + self._segments[place + len(old) :]
+        self._summary = self._summarize()
 
     # --- End --------------------------------------------------------------------------------------
 
@@ -674,21 +724,18 @@ class Log:
         """
         self._dropped += [each.base_offset for each in self._segments]
         self._segments = []
+        self._summary = SegmentSummary()
         return self._begin_remove_dropped()
 
     def describe(self) -> list[SegmentDescription]:
         """Return a description of each segment."""
-        return [
-            SegmentDescription(
-                path=segment.path,
-                base_offset=segment.base_offset,
-                next_offset=segment.next_offset,
-                store_size=segment.store_size,
-                batch_count=segment.batch_count,
-                problem=str(segment.quarantine) if segment.quarantine else "",
-            )
-            for segment in self._segments
-        ]
+        return [SegmentDescription.of(each) for each in self._segments]
+
+    def describe_at(self, offset: int) -> SegmentDescription | None:
+        """Describe the first segment that ends after `offset`; None if there is none."""
+        if offset >= self.next_offset or not self._segments:
+            return None
+        return SegmentDescription.of(self._segments[self._number_at(offset)])
 
 
 @dataclass(frozen=True, slots=True)
@@ -702,6 +749,17 @@ class SegmentDescription:
     batch_count: int
     # Why the segment cannot be read; empty if it can.
     problem: str
+
+    @classmethod
+    def of(cls, segment: AnySegment) -> SegmentDescription:
+        return cls(
+            path=segment.path,
+            base_offset=segment.base_offset,
+            next_offset=segment.next_offset,
+            store_size=segment.store_size,
+            batch_count=segment.batch_count,
+            problem=str(segment.quarantine) if segment.quarantine else "",
+        )
 
 
 def remove_log(disk: Disk, path: str) -> None:

@@ -6,22 +6,21 @@
 
 Each of them holds the segments that it needs: their files stay until it has run or is forgotten.
 
-The times of batches never decrease.  Two binary searches therefore find the first batch at or after
-a time.  The first runs over the sealed segments, and opens about log2 of them.  The second runs
-over the rows of one batch table.
+The log's `SegmentSummary` names the segments that may have a record at or after a time, so a search
+opens only those.  The times of batches never decrease, so a binary search finds the batch there.
 
 A record has the time of its batch, unless it came in a Kafka batch, which carries the producer's
 times.  Such a record may be older than its batch: the search then continues from batch to batch.
 It may also be later, by at most the table's `ahead_s`: the search then begins that much earlier.
 
-A search skips an unreadable segment if the neighbouring segments show that the record is not in it.
-Otherwise the search raises CorruptBatch, because the next best answer would skip records silently.
+A search raises CorruptBatch if the record may be in an unreadable segment, because the next best
+answer would skip records silently.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from itertools import chain, islice
 from typing import NamedTuple
 
 from distlog.errors import CorruptBatch
@@ -29,7 +28,8 @@ from distlog.records.block import ATTRIBUTE_KAFKA, PREFIX_SIZE, kafka_timestamp_
 from distlog.records.kafka import records_of
 from distlog.records.kafka.reading import LazyBatch
 from distlog.storage.legacy import LegacySegment
-from distlog.storage.segment import NO_LIMIT_MS, Segment
+from distlog.storage.segment import Segment
+from distlog.storage.segment_summary import SegmentSummary
 from distlog.storage.stored_batch import StoredBatch
 
 AnySegment = Segment | LegacySegment
@@ -104,12 +104,29 @@ class FoundRecord(NamedTuple):
     timestamp_ms: int | None
 
 
+class SealedSegments(NamedTuple):
+    """The sealed segments that a log kept at one moment.  It shares the log's list and summary."""
+
+    segments: Sequence[AnySegment]
+    summary: SegmentSummary
+    numbers: range
+
+    def reaching(self, timestamp_ms: int) -> Iterator[AnySegment]:
+        """Yield the segments that may have a record at or after a time."""
+        for number in self.summary.reaching(timestamp_ms, self.numbers):
+            segment = self.segments[number]
+            if segment.latest_ms >= timestamp_ms:
+                yield segment
+            # This search or another one may have learned more about the segment.
+            self.summary.lower(number, segment.latest_ms)
+
+
 class TimeSearch:
     """The search for the first record at or after a time."""
 
     def __init__(
         self,
-        sealed: Sequence[AnySegment],
+        sealed: SealedSegments,
         frozen: Segment | None,
         timestamp_ms: int,
         start_offset: int,
@@ -118,22 +135,22 @@ class TimeSearch:
         """Prepare the search.
 
         Args:
-            sealed: The sealed segments that may hold the record.
             frozen: A frozen copy of the active segment, if that may hold the record.
             otherwise: The result if no segment holds it.
         """
-        segments = sealed if frozen is None else [*sealed, frozen]
+        candidates = chain(sealed.reaching(timestamp_ms), [frozen] if frozen else [])
+        # Segments are removed from the front only, so holding the first segment holds all.
+        self._held = list(islice(candidates, 1))
+        self._segments = chain(self._held, candidates)
         # Each step closes this segment's files, because `release` may run in another thread.
         self._frozen = frozen
         # False if there is nothing to read.  The search can then run on the log's thread.
-        self.blocking = len(segments) > 0
-        self._segments = segments
+        self.blocking = len(self._held) > 0
         self._timestamp_ms = timestamp_ms
         self._start_offset = start_offset
         self._otherwise = otherwise
         self._steps = self._search()
-        # Segments are removed from the front only, so holding the first segment holds all.
-        for segment in segments[:1]:
+        for segment in self._held:
             segment.readers.add(self)
 
     def run(self) -> FoundRecord:
@@ -166,30 +183,16 @@ class TimeSearch:
 
     def _search(self) -> Iterator[FoundRecord | None]:
         for segment in self._segments:
-            if segment.ahead_ms == NO_LIMIT_MS:
-                with suppress(CorruptBatch):
-                    # `ahead_ms` is unknown until the last row has been read.
-                    segment.time_range()
-        timestamp_ms = self._timestamp_ms
-        ahead_ms = greatest_ahead_ms(self._segments)
-        damage: CorruptBatch | None = None
-        first = first_not_older(self._segments, timestamp_ms - ahead_ms)
-        for segment in self._segments[first:]:
             try:
-                first_ms, _ = segment.time_range()
+                # After a repair, the segment's times are unknown until its last row has been read.
+                segment.time_range()
             except CorruptBatch as error:
-                damage = damage or error
-                continue
-            if damage is not None and first_ms + ahead_ms >= timestamp_ms:
-                break
-            damage = None
-            if segment.latest_ms() >= timestamp_ms:
+                wanted = f"the first record of time {self._timestamp_ms} or later"
+                problem = f"{error.problem}; {wanted} may be in it"
+                raise CorruptBatch(error.path, error.position, problem) from error
+            if segment.latest_ms >= self._timestamp_ms:
                 yield from self._search_segment(segment)
-        if damage is None:
-            yield self._otherwise
-            return
-        problem = f"{damage.problem}; the first record of time {timestamp_ms} or later may be in it"
-        raise CorruptBatch(path=damage.path, position=damage.position, problem=problem)
+        yield self._otherwise
 
     def _search_segment(self, segment: AnySegment) -> Iterator[FoundRecord | None]:
         """Yield None for each step, and then the record if the segment has it."""
@@ -202,11 +205,10 @@ class TimeSearch:
             return
         assert isinstance(segment, Segment), "the legacy format kept no Kafka batches"
         offset = max(start, row.base_offset)
-        latest_ms = timestamp_ms - 1
-        if offset == segment.base_offset:
-            # The search reads all records of the segment.
-            latest_ms = -1
-        size = STEP_SIZE if offset == segment.base_offset else FIRST_STEP_SIZE
+        reads_all = offset == segment.base_offset
+        # The batches before `offset` are trimmed, or older than the wanted time.
+        latest_ms = -1 if offset == start else timestamp_ms - 1
+        size = STEP_SIZE if reads_all else FIRST_STEP_SIZE
         while offset < segment.next_offset:
             for batch in segment.read(offset, size):
                 found = first_not_before(timestamp_ms, batch, self._start_offset)
@@ -218,11 +220,15 @@ class TimeSearch:
             size = min(2 * size, STEP_SIZE)
             if size >= OWN_STEP_SIZE:
                 yield None
-        segment.note_latest(latest_ms)
+        if reads_all:
+            segment.note_latest(latest_ms)
+        else:
+            # This time is not stored, because a restart may undo the trim.
+            segment.latest_ms = min(segment.latest_ms, latest_ms)
 
     def release(self) -> None:
         """Release the segments without searching."""
-        for segment in self._segments[:1]:
+        for segment in self._held:
             segment.readers.discard(self)
 
 
@@ -255,42 +261,6 @@ def latest_of(batch: StoredBatch) -> int:
     return max([kafka_timestamp_ms(batch.frames, frame.position) for frame in batch.split()])
 
 
-def greatest_ahead_ms(segments: Sequence[AnySegment]) -> int:
-    """Return how much later than its batch a record of `segments` may be."""
-    return max([segment.ahead_ms for segment in segments], default=0)
-
-
-def first_not_older(sealed: Sequence[AnySegment], timestamp_ms: int) -> int:
-    """Return how many segments at the beginning hold only batches before `timestamp_ms`.
-
-    Opens about log2 of the segments, and skips those that cannot be read.
-    """
-    low = 0
-    high = len(sealed)
-    # Invariant: the segments before `low` are older.  From `high` on, they are not, or unreadable.
-    while low < high:
-        middle = (low + high) // 2
-        probe = middle
-        last = None
-        while last is None and probe < high:
-            last = _last_timestamp_ms(sealed[probe])
-            probe += 1
-        if last is not None and last < timestamp_ms:
-            low = probe
-        else:
-            high = middle
-    return low
-
-
-def _last_timestamp_ms(segment: AnySegment) -> int | None:
-    """Return the time of the segment's last batch; None if it cannot be read."""
-    try:
-        _, last_ms = segment.time_range()
-        return last_ms
-    except CorruptBatch:
-        return None
-
-
 class LatestSearch:
     """The search for the record with the greatest time.
 
@@ -299,16 +269,18 @@ class LatestSearch:
     read a whole segment.  The segment then remembers the result.
     """
 
-    def __init__(self, segments: Sequence[AnySegment], start_offset: int) -> None:
-        """Prepare to search the records of `segments`, from `start_offset` on."""
-        self._segments = segments
+    def __init__(self, sealed: SealedSegments, frozen: Segment | None, start_offset: int) -> None:
+        """Prepare to search from `start_offset` on.  `frozen` is a copy of the active segment."""
+        self._sealed = sealed
+        self._frozen = frozen
+        # Segments are removed from the front only, so holding the first segment holds all.
+        self._held = sealed.segments[sealed.numbers.start : sealed.numbers.start + 1]
         self._start_offset = start_offset
         # The greatest time so far, and the batch with the record that has it.
         self._latest_ms = -1
         self._batch: StoredBatch | None = None
         self._steps = self._search()
-        # Segments are removed from the front only, so holding the first segment holds all.
-        for segment in segments[:1]:
+        for segment in self._held:
             segment.readers.add(self)
 
     def step(self) -> FoundRecord | None:
@@ -330,11 +302,15 @@ class LatestSearch:
         return found
 
     def _search(self) -> Iterator[FoundRecord | None]:
-        for segment in reversed(self._segments):
-            if segment.next_offset <= self._start_offset or not segment.record_count:
-                continue
-            if segment.latest_ms() > self._latest_ms:
-                yield from self._search_segment(segment)
+        if self._frozen is not None:
+            yield from self._search_segment(self._frozen)
+        later = self._sealed.reaching(self._latest_ms + 1)
+        by_time = sorted(later, key=lambda each: each.latest_ms)
+        while by_time and by_time[-1].latest_ms > self._latest_ms:
+            segment = by_time.pop()
+            # After a repair, the segment's times are unknown until its last row has been read.
+            segment.time_range()
+            yield from self._search_segment(segment)
         found = None
         if self._batch is not None:
             found = first_not_before(self._latest_ms, self._batch, self._start_offset)
@@ -343,7 +319,7 @@ class LatestSearch:
     def _search_segment(self, segment: AnySegment) -> Iterator[None]:
         start = max(self._start_offset, segment.base_offset)
         end = segment.next_offset
-        latest_ms = segment.latest_ms()
+        latest_ms = segment.latest_ms
         size = 0
         for _ in range(LAST_COUNT):
             if end <= start:
@@ -394,5 +370,5 @@ class LatestSearch:
 
     def release(self) -> None:
         """Release the segments without searching."""
-        for segment in self._segments[:1]:
+        for segment in self._held:
             segment.readers.discard(self)

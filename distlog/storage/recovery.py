@@ -17,6 +17,7 @@ quarantine instead: its files stay as they are, and reads are refused until the 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import pairwise
 
@@ -26,7 +27,7 @@ from distlog.storage.batch_table import ROW_SIZE as TABLE_ROW_SIZE
 from distlog.storage.index import ROW_SIZE as INDEX_ROW_SIZE
 from distlog.storage.invariants import Fault
 from distlog.storage.log_mark import LogMark
-from distlog.storage.segment import Segment, SegmentCache, SegmentFiles
+from distlog.storage.segment import TIME_MAX_MS, Segment, SegmentCache, SegmentFiles
 from distlog.storage.segment_check import (
     ends_right,
     last_intact_row,
@@ -45,6 +46,7 @@ from distlog.storage.segment_files import (
     remove_segment,
     segment_path,
 )
+from distlog.storage.stored_times import StoredTime
 
 # The size of each unit that `Counts` counts.
 UNITS = (1, INDEX_ROW_SIZE, TABLE_ROW_SIZE)
@@ -108,7 +110,7 @@ class Recovery:
         for base_offset in reversed(later):
             self._remove(base_offset, "it begins after the checkpoint, and the journal has it")
         self._activate(files, extent, changed=False)
-        return self._log
+        return self._result()
 
     def recover(self, mark: LogMark | None, doubt: str = "") -> RecoveredLog:
         """Keep the data before the mark, and every whole batch after it.
@@ -133,8 +135,28 @@ class Recovery:
             self._quarantine(mark.segment_base_offset, mark.next_offset, fault)
             self._remove_later(mark.segment_base_offset)
             self._start_segment(mark.next_offset)
-            return self._log
+            return self._result()
         self._walk(mark.segment_base_offset, files, extent, cautious=bool(doubt))
+        return self._result()
+
+    def _result(self) -> RecoveredLog:
+        """Return the log, after limiting the times of its unreadable segments by their neighbours.
+
+        A search for a later time can then skip these segments.
+        """
+        segments = self._log.segments
+        if all(each.quarantine is None for each in segments):
+            return self._log
+        ahead_ms = max(each.ahead_ms for each in segments)
+        next_ms = self._log.last_timestamp_ms
+        for following, segment in pairwise(reversed(segments)):
+            if segment.quarantine is None:
+                continue
+            if following.batch_count:
+                with suppress(CorruptBatch):
+                    next_ms = following.batch_of(following.base_offset).timestamp_ms
+                self._cache.drop(following.path)
+            segment.latest_ms = min(next_ms + ahead_ms, TIME_MAX_MS)
         return self._log
 
     # --- Before the mark --------------------------------------------------------------------------
@@ -178,9 +200,10 @@ class Recovery:
         end = bases[0] if bases else mark.segment_base_offset
         if mark.start_offset < end:
             self._missing(mark.start_offset, end)
+        times = self._cache.times.read(self._directory) if self._cache.times and bases else {}
         for base_offset, end in pairwise([*bases, mark.segment_base_offset]):
             try:
-                segment = self._sealed_segment(base_offset, end)
+                segment = self._sealed_segment(base_offset, end, times.pop(base_offset, None))
             except CorruptBatch as error:
                 fault = Fault(error.path, error.position, base_offset, error.problem)
                 self._quarantine(base_offset, end, fault)
@@ -194,7 +217,7 @@ class Recovery:
         fault = Fault(segment_path(self._directory, first, STORE), 0, first, problem)
         self._quarantine(first, end, fault)
 
-    def _sealed_segment(self, base_offset: int, end: int) -> Segment:
+    def _sealed_segment(self, base_offset: int, end: int, time: StoredTime | None) -> Segment:
         """Check a segment that may hold offsets up to `end`.  Its last row says how far it goes."""
         self._check_present(base_offset)
         files = SegmentFiles.open(
@@ -203,10 +226,13 @@ class Recovery:
         try:
             extent = sealed_extent(files, end)
             self._repair_index(files, extent)
+            segment = self._segment(base_offset, extent)
+            if time is not None and time.is_of(files.table):
+                segment.latest_ms = min(segment.latest_ms, time.latest_ms)
         finally:
             files.close()
         self._log.last_timestamp_ms = max(self._log.last_timestamp_ms, extent.last_timestamp_ms)
-        return self._segment(base_offset, extent)
+        return segment
 
     def _marked_segment(self, mark: LogMark) -> tuple[Extent, SegmentFiles]:
         """Open the segment of the mark, and find the mark's row in its table."""

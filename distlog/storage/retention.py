@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from distlog.errors import CorruptBatch
-from distlog.storage.read_plan import AnySegment, first_not_older
+from distlog.storage.read_plan import AnySegment
 from distlog.storage.segment import Segment
 
 
@@ -37,14 +37,14 @@ class Retention:
 KEEP_ALL = Retention()
 
 
-def start_by_size(segments: Sequence[AnySegment], size: int) -> int:
+def start_by_size(segments: Sequence[AnySegment], total_size: int, size: int) -> int:
     """Return the start that keeps the newest `size` bytes of store, and less than a segment more.
 
-    The last of `segments` is the active segment.
+    The `segments` have `total_size` bytes, and the last one is the active segment.
     The size of an unreadable segment may be unknown; then more is kept.
     """
-    left = sum([segment.store_size for segment in segments])
-    for segment in segments[:-1]:
+    left = total_size
+    for segment in segments:
         left -= segment.store_size
         if left < size:
             return segment.base_offset
@@ -139,3 +139,34 @@ class RetentionPlan:
         """Release the segments without running."""
         for segment in self._sealed[:1]:
             segment.readers.discard(self)
+
+
+def first_not_older(sealed: Sequence[AnySegment], timestamp_ms: int) -> int:
+    """Return how many segments at the beginning hold only batches before `timestamp_ms`.
+
+    Opens about log2 of the segments, and skips those that cannot be read.
+    """
+    low = 0
+    high = len(sealed)
+    # Invariant: the segments before `low` are older.  From `high` on, they are not, or unreadable.
+    while low < high:
+        middle = (low + high) // 2
+        probe = middle
+        last = None
+        while last is None and probe < high:
+            last = _last_timestamp_ms(sealed[probe])
+            probe += 1
+        if last is not None and last < timestamp_ms:
+            low = probe
+        else:
+            high = middle
+    return low
+
+
+def _last_timestamp_ms(segment: AnySegment) -> int | None:
+    """Return the time of the segment's last batch; None if it cannot be read."""
+    try:
+        _, last_ms = segment.time_range()
+        return last_ms
+    except CorruptBatch:
+        return None

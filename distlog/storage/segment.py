@@ -55,6 +55,7 @@ from distlog.storage.segment_files import (
     segment_path,
 )
 from distlog.storage.stored_batch import StoredBatch
+from distlog.storage.stored_times import StoredTimes
 from distlog.storage.verified_records import VerifiedRecords
 from distlog.storage.write_buffers import WriteBuffer, WriteBuffers, encode_rows
 
@@ -64,6 +65,8 @@ Result = TypeVar("Result")
 BATCHES_MAX = 1024
 # The `ahead_ms` of a segment whose records may be later than the table can express.
 NO_LIMIT_MS = 1 << 63
+# The greatest time that a record can carry.
+TIME_MAX_MS = (1 << 63) - 1
 # Batches of at least this average size are read one by one, smaller ones together.
 APART_SIZE_MIN = 32 << 10
 # The most sealed segments whose files stay open for the next reader, at three descriptors each.
@@ -109,10 +112,11 @@ class Segment:
         self.ahead_s = 0
         # Why reads of this segment are refused; its files stay as they were found.
         self.quarantine: CorruptBatch | None = None
-        # The next three attributes cache the results of searches in a sealed segment, so that the
+        # Invariant: no record that is still kept is later than this time.
+        self.latest_ms = -1
+        # The next two attributes cache the results of searches in a sealed segment, so that the
         # next search need not open its files.
         self._time_range: tuple[int, int] | None = None
-        self._latest_ms: int | None = None
         # An offset and its time.
         self._time_of: tuple[int, int] | None = None
         # Reads that may still need the files.
@@ -151,6 +155,7 @@ class Segment:
         size = len(block.frames)
         unindexed_count = self.unindexed_count
         ahead_s = self.ahead_s
+        latest_ms = timestamp_ms
         if block.attributes & ATTRIBUTE_KAFKA:
             unindexed_count += record_count - frame_count
             latest_ms = block.kafka_timestamp_ms()
@@ -176,6 +181,7 @@ class Segment:
         self.batch_count += 1
         self.unindexed_count = unindexed_count
         self.ahead_s = ahead_s
+        self.latest_ms = max(self.latest_ms, latest_ms)
 
     def measure(self, extent: Extent) -> None:
         """Set how far the segment goes."""
@@ -184,6 +190,8 @@ class Segment:
         self.batch_count = extent.batch_count
         self.unindexed_count = extent.unindexed_count
         self.ahead_s = extent.ahead_s
+        if self.record_count:
+            self.latest_ms = min(extent.last_timestamp_ms + self.ahead_ms, TIME_MAX_MS)
 
     @property
     def files(self) -> WrittenFiles:
@@ -316,6 +324,7 @@ class Segment:
                 last = files.table.row(self.batch_count - 1)
                 self._time_range = files.table.row(0).timestamp_ms, last.timestamp_ms
                 self.ahead_s = last.ahead_s
+                self.latest_ms = min(self.latest_ms, last.timestamp_ms + self.ahead_ms)
         return self._time_range
 
     def find_time(self, timestamp_ms: int, start_offset: int = 0) -> BatchRow:
@@ -334,18 +343,16 @@ class Segment:
         """How much later than its batch a record may be."""
         return 1000 * self.ahead_s if self.ahead_s < AHEAD_MAX_S else NO_LIMIT_MS
 
-    def latest_ms(self) -> int:
-        """Return the lowest known upper bound of the records' times.
+    def note_latest(self, latest_ms: int) -> None:
+        """Remember and store the latest time in this sealed segment, after a read of all of it."""
+        if latest_ms < self.latest_ms:
+            self.latest_ms = latest_ms
+            self.store_latest(latest_ms)
 
-        Raises the errors of `time_range`.
-        """
-        _, last_ms = self.time_range()
-        latest_ms = last_ms + self.ahead_ms
-        return latest_ms if self._latest_ms is None else min(self._latest_ms, latest_ms)
-
-    def note_latest(self, timestamp_ms: int) -> None:
-        """Remember the latest time in this sealed segment, after a search has read every record."""
-        self._latest_ms = timestamp_ms
+    def store_latest(self, latest_ms: int) -> None:
+        """Keep a time for the next start.  No record of this sealed segment may be later."""
+        if self._cache.times is not None:
+            self._cache.times.note(self._directory, self.base_offset, self.batch_count, latest_ms)
 
     def frozen(self, *, keeps_files: bool = False) -> Segment:
         """Return a copy of the active segment as it is now, for another thread to read.
@@ -364,6 +371,7 @@ class Segment:
         segment.batch_count = self.batch_count
         segment.unindexed_count = self.unindexed_count
         segment.ahead_s = self.ahead_s
+        segment.latest_ms = self.latest_ms
         segment.readers = self.readers
         return segment
 
@@ -869,8 +877,14 @@ class SegmentCache:
     """
 
     def __init__(
-        self, open_max: int = SEALED_MAX, written_max: int = 256, maps_max: int = 256
+        self,
+        open_max: int = SEALED_MAX,
+        written_max: int = 256,
+        maps_max: int = 256,
+        times: StoredTimes | None = None,
     ) -> None:
+        # Keeps the latest times of sealed segments.  With None, they last only until the close.
+        self.times = times
         self._open_max = open_max
         self._idle: OrderedDict[str, SegmentFiles] = OrderedDict()
         self._written_max = written_max
@@ -891,7 +905,7 @@ class SegmentCache:
         self.damaged: set[str] = set()
 
     @classmethod
-    def within(cls, open_max: int) -> SegmentCache:
+    def within(cls, open_max: int, times: StoredTimes | None = None) -> SegmentCache:
         """Return a cache for a process that may open `open_max` files.
 
         Half of these descriptors are for written segments.
@@ -899,7 +913,9 @@ class SegmentCache:
         descriptors = open_max // 2
         maps_max = max(1, descriptors // MAPS_PART)
         written_max = (descriptors - maps_max) // WRITTEN_DESCRIPTORS
-        return cls(written_max=max(1, min(WRITTEN_MAX, written_max)), maps_max=maps_max)
+        return cls(
+            written_max=max(1, min(WRITTEN_MAX, written_max)), maps_max=maps_max, times=times
+        )
 
     def __len__(self) -> int:
         """Return how many sealed segments have idle files."""

@@ -83,6 +83,8 @@ class Scanned:
     last_timestamp_ms: int | None = None
     # Offsets without an index row.
     unindexed_count: int = 0
+    # No record is later than this time.
+    latest_ms: int = -1
 
 
 class _Buffer:
@@ -110,6 +112,8 @@ class _ScanWindow:
         self._index = _Buffer()
         # Consecutive numbers, as the offsets of index rows must be.
         self._offsets = np.empty(0, dtype=np.uint64)
+        # The greatest time of a record in the last window, if that was intact.
+        self.latest_ms = -1
 
     def is_intact(self, store: DiskFile, index: DiskFile, rows: Rows, index_rows: range) -> bool:
         """Read the window of `rows`, and tell whether all of it is intact.  Locates no fault.
@@ -144,7 +148,12 @@ class _ScanWindow:
         index_offsets = found[:, 0]
         index_positions = found[:, 1]
         if (rows["attributes"] & ATTRIBUTE_KAFKA).any():
-            return _are_frames(octets, rows, index_offsets, index_positions - np.uint64(start))
+            times = _frame_times(octets, rows, index_offsets, index_positions - np.uint64(start))
+            if times is None:
+                return False
+            self.latest_ms = int(times.max())
+            return True
+        self.latest_ms = int(last["timestamp_ms"])
 
         # Without Kafka batches, every offset has an index row.
         next_offset = int(last["base_offset"]) + int(last["record_count"])
@@ -226,13 +235,14 @@ class SegmentScan:
                 if index_row is not None and window.is_intact(
                     self._store, self._index, rows, range(index_row, ends[-1])
                 ):
-                    self._advance(number, rows)
+                    self._advance(number, rows, window.latest_ms)
                     yield None
                     index_row = ends[-1]
                     continue
                 for place, end in enumerate(ends):
                     yield from self._batch(batch_row(rows[place]), index_row, end)
-                    self._advance(number + place, rows[place : place + 1])
+                    row = rows[place : place + 1]
+                    self._advance(number + place, row, int(_latest_ms(row)[0]))
                     index_row = end
 
     def close(self) -> None:
@@ -257,7 +267,7 @@ class SegmentScan:
                 Invariant.PROVENANCE,
             )
 
-    def _advance(self, number: int, rows: Rows) -> None:
+    def _advance(self, number: int, rows: Rows, latest_ms: int) -> None:
         first = rows[0]
         last = rows[-1]
         scanned = self.scanned
@@ -268,6 +278,7 @@ class SegmentScan:
         if scanned.first_timestamp_ms is None:
             scanned.first_timestamp_ms = int(first["timestamp_ms"])
         scanned.last_timestamp_ms = int(last["timestamp_ms"])
+        scanned.latest_ms = max(scanned.latest_ms, latest_ms)
         self._progress(scanned.store_size)
 
     # --- A batch in which something is wrong ------------------------------------------------------
@@ -423,14 +434,17 @@ def _positions_match(octets: Octets, positions: npt.NDArray[np.int64]) -> bool:
     return bool((words[positions] == lengths).all())
 
 
-def _are_frames(octets: Octets, rows: Rows, offsets: Numbers, positions: Numbers) -> bool:
-    """Tell whether index rows match the frames of a window that has Kafka batches.
+def _frame_times(
+    octets: Octets, rows: Rows, offsets: Numbers, positions: Numbers
+) -> npt.NDArray[np.int64] | None:
+    """Return the greatest time of each frame in a window that has Kafka batches.
 
+    Returns None unless the index rows match the frames.
     Each position must begin a frame with the given first offset, and the frames must add up to the
     batches in `rows`.  The header of a Kafka batch holds its number of offsets.
     """
     if not _positions_match(octets, positions.view(np.int64)):
-        return False
+        return None
     # The first frame of each batch, and then the batch of each frame.
     starts = rows["position"] - rows["position"][0]
     firsts = np.minimum(np.searchsorted(positions, starts), len(positions) - 1)
@@ -438,17 +452,18 @@ def _are_frames(octets: Octets, rows: Rows, offsets: Numbers, positions: Numbers
     kafka = np.flatnonzero((rows["attributes"] & ATTRIBUTE_KAFKA)[batches])
     sizes = np.diff(positions, append=np.uint64(len(octets)))
     if (positions[firsts] != starts).any() or sizes[kafka].min() < PREFIX_SIZE + KAFKA_HEADER_SIZE:
-        return False
+        return None
     offset_counts = np.ones(len(positions), dtype=np.int64)
     offset_counts[kafka] = kafka_offset_counts(octets, positions[kafka])
     ends = int(rows["base_offset"][0]) + np.cumsum(offset_counts)
     if offset_counts.min() < 1 or (offsets != (ends - offset_counts).view(np.uint64)).any():
-        return False
+        return None
     next_offset = int(rows["base_offset"][-1]) + int(rows["record_count"][-1])
     if (offsets[firsts] != rows["base_offset"]).any() or int(ends[-1]) != next_offset:
-        return False
-    latest = _latest_ms(rows)[batches[kafka]]
-    return bool((kafka_timestamps(octets, positions[kafka]) <= latest).all())
+        return None
+    times = rows["timestamp_ms"][batches]
+    times[kafka] = kafka_timestamps(octets, positions[kafka])
+    return times if (times <= _latest_ms(rows)[batches])[kafka].all() else None
 
 
 def _latest_ms(rows: Rows) -> npt.NDArray[np.int64]:

@@ -65,8 +65,7 @@ from distlog.state.ids import first_owner_of, index_of, rank_of
 from distlog.state.kinds.archiving import is_tiered
 from distlog.state.machine import StateMachine
 from distlog.state.topics import Partition
-from distlog.storage.listing import SegmentListing, checksum_of, first_fault
-from distlog.storage.read_plan import LatestSearch
+from distlog.storage.listing import SegmentListing, checksum_of, scan_segment
 from distlog.storage.remote_segment import check_object
 from distlog.storage.segment import Segment
 from distlog.storage.segment_files import TABLE, segment_path
@@ -613,15 +612,11 @@ def describe_segment(disk: Disk, path: str, segment: Segment, cluster_id: str) -
         checksum_of(disk, segment_path(path, base_offset, TABLE), segment.counts.table_size),
         segment.unindexed_count,
     )
-    if (fault := first_fault(disk, path, listing)) is not None:
+    fault, scanned = scan_segment(disk, path, listing)
+    if fault is not None:
         raise CorruptBatch(fault.path, fault.position, fault.problem)
     _, last_ms = segment.time_range()
-    search = LatestSearch([segment], base_offset)
-    latest = None
-    while latest is None:
-        latest = search.step()
-    latest_ms = -1 if latest.timestamp_ms is None else latest.timestamp_ms
-    return ArchivedSegment(listing, last_ms, latest_ms, segment.ahead_s, cluster_id)
+    return ArchivedSegment(listing, last_ms, scanned.latest_ms, segment.ahead_s, cluster_id)
 
 
 def upload(store: ObjectStore, key: str, chunks: Iterable[bytes]) -> int:

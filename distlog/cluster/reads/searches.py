@@ -6,7 +6,7 @@ records from one part to another while the search waits.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from operator import methodcaller
 from typing import TypeVar
@@ -147,11 +147,10 @@ class Searches:
         """Find the first record at or after `timestamp_ms`, even if it is aborted."""
         searches = [log.plan_time_search(timestamp_ms) for log in partition.logs]
         try:
-            for archived in _remote_segments(partition):
-                if archived.latest_ms >= timestamp_ms:
-                    record = await self._first_in(partition, archived, timestamp_ms)
-                    if record is not None:
-                        return OffsetAtTime(record.offset, True, record.timestamp_ms)
+            for archived in _remote_segments(partition, timestamp_ms):
+                record = await self._first_in(partition, archived, timestamp_ms)
+                if record is not None:
+                    return OffsetAtTime(record.offset, True, record.timestamp_ms)
             for search in searches:
                 found = await self._finish(search.step, search.blocking)
                 if found.found:
@@ -165,9 +164,10 @@ class Searches:
     async def _latest_stored(self, partition: Partition) -> OffsetAtTime:
         """Find a record with the highest timestamp, even if it is aborted."""
         searches = [log.plan_latest_search() for log in partition.logs]
-        remote = _remote_segments(partition)
         local = [await self._finish(search.step, blocking=True) for search in searches]
         best = max(local, key=lambda each: (each.found, each.timestamp_ms or 0))
+        # A segment that was archived meanwhile has no later record, unless the record is new.
+        remote = _remote_segments(partition, 0 if best.timestamp_ms is None else best.timestamp_ms)
         for archived in sorted(remote, key=lambda each: -each.latest_ms):
             lowest_ms = -1 if best.timestamp_ms is None else best.timestamp_ms
             # The latest record of the first segment may be trimmed.
@@ -229,9 +229,10 @@ class Searches:
                 raise no_leader("this node replaced the partition during the search")
 
 
-def _remote_segments(partition: Partition) -> list[ArchivedSegment]:
+def _remote_segments(partition: Partition, timestamp_ms: int) -> Iterable[ArchivedSegment]:
+    """Return the segments that only the object store has, with a record at or after a time."""
     archive = partition.archive
-    return archive.segments[: archive.number_at(partition.log.start_offset)] if archive else []
+    return archive.reaching(timestamp_ms, partition.log.start_offset) if archive else ()
 
 
 def _first_of(batches: list[StoredBatch], timestamp_ms: int, start: int) -> FoundRecord | None:

@@ -130,7 +130,7 @@ def test_a_search_opens_logarithmically_many_segments(segment_count: int) -> Non
 
 def test_only_sealed_segments_need_file_access() -> None:
     log = log_of(SimulatedDisk(), PATH, [10, 20, 30, 40, 50])
-    for timestamp_ms, blocking in ((51, False), (50, False), (41, False), (40, True), (5, True)):
+    for timestamp_ms, blocking in ((51, False), (50, False), (31, False), (30, True), (5, True)):
         plan = log.plan_time_search(timestamp_ms)
         assert plan.blocking is blocking
         plan.release()
@@ -141,7 +141,7 @@ def test_files_stay_during_search(place: tuple[Disk, str]) -> None:
     plan = log.plan_time_search(4)
     log.trim(12)
     log.begin_remove_trimmed(12)()
-    assert len(log.describe()) == 4, "the search holds all that it may come to"
+    assert len(log.describe()) == 3, "the search holds all that it may come to"
     assert plan.run().offset == 4
     log.begin_remove_trimmed(12)()
     assert len(log.describe()) == 1
@@ -231,6 +231,9 @@ def test_long_search_yields_and_caches() -> None:
         raft_index=1,
         term=1,
     )
+    # A log on its own stores no times.
+    log.close()
+    log = Log.open(disk, PATH, SMALL)
     reads: list[str] = []
     disk.hook = lambda operation, path: reads.append(path) if operation == "read" else None
     counts = []
@@ -315,7 +318,7 @@ def test_damaged_segment_hides_only_its_times() -> None:
     # Offsets 6 to 8, of times 60 to 80.
     log = damaged([6], timestamps)
     for timestamp_ms in range(-5, 190):
-        if 50 < timestamp_ms <= 90:
+        if 50 < timestamp_ms <= 80:
             with pytest.raises(
                 CorruptBatch, match=f"{timestamp_ms} or later may be in it"
             ) as error:
