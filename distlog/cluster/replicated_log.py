@@ -97,6 +97,8 @@ class Host:
     leave: Callable[[], Awaitable[None]]
     # Returns the settings that must be equal on all shards: a value or a digest for each flag.
     shared_settings: Callable[[], dict[str, str]]
+    # Returns the `MemberStatus.copy_stall` of a node.
+    copy_stall: Callable[[str], str]
 
 
 class ReplicatedLog:
@@ -519,7 +521,11 @@ class ReplicatedLog:
             bool(self._attachment.detached_because),
         )
         offer_of = self.peers.offer_of
-        members = tuple(replace(each, rack=offer_of(each.node_id).rack) for each in status.members)
+        stall_of = self._host.copy_stall
+        members = tuple(
+            replace(each, rack=offer_of(each.node_id).rack, copy_stall=stall_of(each.node_id))
+            for each in status.members
+        )
         return replace(status, members=members, **self._host.files_status())
 
     def readiness(self) -> Readiness:

@@ -199,6 +199,7 @@ class Node:
                 waiting_for=self._joining.waiting_for,
                 opening=lambda: self._opening,
                 files_status=lambda: {} if self.files is None else self.files.status(),
+                copy_stall=lambda node_id: self.files.stall_of(node_id) if self.files else "",
                 leave=lambda: self.leaving.leave(),
                 shared_settings=lambda: self.shared_settings(),
             ),
@@ -481,6 +482,7 @@ class Node:
             ),
             rate_max=settings.copy_rate_max,
             spare_size=settings.reserve_size // 4,
+            short_size=4 * settings.reserve_size,
             scrub=settings.scrub,
         )
 

@@ -13,6 +13,7 @@ from random import Random
 
 from distlog.cluster.maintenance.store_mark import MARK, write_note
 from distlog.cluster.snapshot.install import encode_install_marker
+from distlog.cluster.snapshot.scrub_state import ScrubState, write_scrub_state
 from distlog.records.block import ATTRIBUTE_STRUCTURED, Block
 from distlog.records.partitions import TopicPartition
 from distlog.security.policy import Permission, Policy, RoleMembership, Rule
@@ -41,6 +42,7 @@ from distlog.storage.log import Log
 from distlog.storage.log_mark import EMPTY_MARK, LogMark
 from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment_files import SegmentLimits
+from distlog.storage.stored_times import StoredTime, encode_times
 from tests.support.paths import DATA
 from tests.support.simulated_disk import SimulatedDisk
 
@@ -102,6 +104,8 @@ LEVEL_2_COMMANDS: tuple[Command, ...] = (
 CONFIGURATION = Configuration.form({"n1": "11" * 16, "n2": "22" * 16})
 
 
+SCRUB_STATE = ScrubState(cursor=(7, 40), damaged=((1, 0),))
+STORED_TIME = StoredTime(40, 3, 0x01020304, 1_600_000_000_000)
 PAIRING = Pairing("a" * 32, "n1", "b" * 32, "/data", "/journal", 3, 7)
 
 
@@ -233,6 +237,11 @@ def _written(make: Callable[[SimulatedDisk], None], path: str) -> bytes:
     return file.read_at(0, file.size())
 
 
+def _scrub_state(disk: SimulatedDisk) -> None:
+    disk.make_directory("/group")
+    write_scrub_state(disk, "/group", SCRUB_STATE)
+
+
 def _checkpoint(disk: SimulatedDisk) -> None:
     write_checkpoint(disk, "checkpoint", image())
 
@@ -264,6 +273,8 @@ FORMATS: dict[str, Callable[[], bytes]] = {
     "checkpoint-policy": lambda: _written(_policy_checkpoint, "checkpoint"),
     "checkpoint-level-2": lambda: _written(_level_2_checkpoint, "checkpoint"),
     "switch": lambda: encode_install_marker(7, 4, 0x01020304),
+    "scrub.json": lambda: _written(_scrub_state, "/group/scrub.json"),
+    "times": lambda: encode_times([STORED_TIME]),
     "entry": entry,
     "entry-policy": policy_entry,
     "entry-level-2": level_2_entry,

@@ -11,6 +11,7 @@ import pytest
 from distlog.api.log.v1 import log_pb2
 from distlog.base.disk import RealDisk
 from distlog.cluster.snapshot.install import decode_install_marker
+from distlog.cluster.snapshot.scrub_state import read_scrub_state
 from distlog.records.block import ATTRIBUTES_KNOWN, Block
 from distlog.security.policy import Policy
 from distlog.state.checkpoint import CheckpointImage, decode_checkpoint
@@ -19,6 +20,7 @@ from distlog.storage.data_directory import DataDirectory
 from distlog.storage.journal.journal import Journal
 from distlog.storage.journal_directory import read_pairing
 from distlog.storage.log import Log
+from distlog.storage.stored_times import decode_times
 from distlog.storage.survey import survey_log
 from tests.compat.golden import (
     COMMANDS,
@@ -32,6 +34,8 @@ from tests.compat.golden import (
     PLAIN,
     POLICY_COMMANDS,
     RULES,
+    SCRUB_STATE,
+    STORED_TIME,
     STRUCTURED,
     TIME_MS,
     image,
@@ -71,7 +75,15 @@ def test_every_data_file_has_a_golden_file() -> None:
     tree = page.partition("DATA_DIR/\n")[2].partition("```")[0]
     names = set(re.findall(r"^ +([\w.-]+/?)", tree, re.MULTILINE)) - {"LOCK", "reserve"}
     files = {name for name in names if not name.endswith("/")}
-    assert files == {"FORMAT", "node.json", "journal.json", "store-mark", "checkpoint", "switch"}
+    assert files == {
+        "FORMAT",
+        "node.json",
+        "journal.json",
+        "store-mark",
+        "checkpoint",
+        "scrub.json",
+        "switch",
+    }
     assert {path.name for path in GOLDEN.iterdir()} == set(FORMATS)
 
 
@@ -80,6 +92,11 @@ def test_every_data_file_has_a_golden_file() -> None:
 
 def test_the_pairing_is_read() -> None:
     assert read_pairing(RealDisk(), str(GOLDEN)) == PAIRING
+
+
+def test_scrub_state_and_times_are_read() -> None:
+    assert read_scrub_state(RealDisk(), str(GOLDEN)) == SCRUB_STATE
+    assert decode_times(kept("times")) == {40: STORED_TIME}
 
 
 def test_the_log_is_read(tmp_path: Path) -> None:

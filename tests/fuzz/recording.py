@@ -43,7 +43,7 @@ KEPT_PER_KIND = 12
 # The messages of a snapshot transfer, for n1's topic and for a missing one.
 FILE_MESSAGES = (
     CheckpointRequest(1, 2, 0, 0),
-    CheckpointRequest(2, 1 << 40, 5, 100),
+    CheckpointRequest(2, 1 << 40, 5, 100, "the disk is full"),
     CheckpointPart(3, 9, 12, b"a checkpoint"),
     *(SegmentsRequest(4, topic_id, (0, 10, 5, 0, 1000), 0) for topic_id in (1, 1 << 60)),
     Segments(5, [(0, 10, 1000, 3, 77)], True),

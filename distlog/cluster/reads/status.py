@@ -256,6 +256,9 @@ class MemberStatus:
     data_wait_ms: int = 0
     # Why the member's disk is full, as a key of SHORTAGES; "" if the disk is not full.
     storage_cause: str = ""
+    # Why the snapshot transfer to the member makes no progress, or "".  A node knows this of
+    # itself, and of the members that try to copy from it.
+    copy_stall: str = ""
 
 
 class KnownNode(NamedTuple):

@@ -412,6 +412,9 @@ class Checkpoints:
             await asyncio.wait([self._task])
         if another and self._is_possible() and not self._is_closed:
             await asyncio.wait([self._begin()])
+        elif another and self._held is not None and not self._is_closed:
+            # Otherwise the files that a peer was copying would stay until the next start.
+            await asyncio.wait([self._start(self._unlink_obsolete(self._held))])
 
     def close(self) -> None:
         """Cancel the checkpoint in progress."""

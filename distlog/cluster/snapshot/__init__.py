@@ -11,7 +11,9 @@ peer.
         transfer   one round: the checkpoint, the lists of segments, and the segments, which
                    storage/incoming.py stages
       source       serves the requests of peers
+        kept_files keeps the segments of a checkpoint while a peer copies them
       scrub        rereads all segments, and replaces damaged segments with a peer's copies
+        scrub_state   lets a pass continue after a restart
     install        replaces the node's state with a snapshot, atomically
     offline        changes a stopped node: `distlog cluster rejoin` and `distlog recover`
     new_history    turns a state into the first state of a new cluster, for recovery and restore
@@ -28,6 +30,6 @@ Invariants
 - A node trusts a peer's bytes only if they match the batch table, the table matches the peer's
   list, and both match the checkpoint.
 
-Deliberately absent: transfer state on the source, a file that lists staged segments, pushing, and
-compression.
+Deliberately absent: durable transfer state on the source, a file that lists staged segments,
+pushing, and compression.
 """

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
@@ -23,6 +24,8 @@ from distlog.base.runtime import Clock
 from distlog.cluster.snapshot.background import Background
 from distlog.cluster.snapshot.messages import Reason, TransferFailed
 from distlog.cluster.snapshot.transfer import (
+    LogCopy,
+    OwnLogs,
     Progress,
     Round,
     SegmentFetcher,
@@ -30,12 +33,10 @@ from distlog.cluster.snapshot.transfer import (
     TransferredSnapshot,
 )
 from distlog.errors import DescriptorsExhausted, DistlogError, StorageFull
-from distlog.storage.listing import SegmentListing
-from distlog.storage.log_mark import LogMark
 
 logger = logging.getLogger("distlog.catch_up.catch_up")
 
-# If a round fetches more than this many bytes, and there is a newer checkpoint, another round
+# If a round fetches more than this many bytes, but fewer than the round before it, another round
 # follows.
 LITTLE_SIZE = 32 << 20
 # The delay between two failed attempts.
@@ -45,6 +46,11 @@ INSTALL_DELAY_MAX_S = 30.0
 # The node abandons a transfer that the leader has not asked for within this time, because the node
 # has then caught up without the transfer.
 NEEDED_FOR_S = 30.0
+# A transfer is stalled after this long without progress.  The node looks at it at this interval.
+STALL_S = 120.0
+WATCH_INTERVAL_S = 30.0
+# The copied segments whose times are noted in one step of the event loop.
+NOTED_PER_STEP = 1000
 # The time between two searches for leftovers.
 LEFTOVERS_INTERVAL_S = 60.0
 # How long the node waits for the leader to confirm that it has all records.
@@ -61,7 +67,7 @@ class CatchUp:
         *,
         staging: Staging,
         applied_index: Callable[[], int],
-        own_mark: Callable[[int], LogMark | None],
+        own: OwnLogs,
         install: Callable[[TransferredSnapshot], Awaitable[bool]],
         clock: Clock,
         failed: Callable[[BaseException], None],
@@ -70,30 +76,33 @@ class CatchUp:
 
         Args:
             applied_index: Returns the last entry that this node has applied.
-            own_mark: Returns the end of this node's log with an id, or None.
             install: Installs a snapshot.  Returns False if this node does not need the snapshot
                 any more, or lacks a part of it.
             failed: Called with the error if this node cannot continue.
         """
         self._staging = staging
         self._applied_index = applied_index
-        self._own_mark = own_mark
+        self._own = own
         self._install = install
         self._clock = clock
         # The first entry that the leader has, and when the leader last said so.
         self._first_index = 0
         self._needed_at = 0.0
         self._work = Background(failed, self._ended)
+        self._watch = Background(failed)
         # Remembers `close`.  A cancellation alone is lost if a task group fails at the same moment.
         self._is_closed = False
-        # Segments of this node's own logs that were checked during this transfer.
-        self._checked: set[tuple[int, SegmentListing]] = set()
+        # The work of this transfer's rounds, by log id.
+        self._copies: dict[int, LogCopy] = {}
+        self._is_installing = False
         # A peer that has just begun to write a checkpoint that is new enough, or "".
         # The node asks this peer once more before it asks the next peer.
         self._waited_for = ""
         # None if no transfer is running.
         self._progress: Progress | None = None
-        self.counters: Counter[str] = Counter(copies_begun=0, copies_finished=0, rounds_failed=0)
+        self.counters: Counter[str] = Counter(
+            copies_begun=0, copies_finished=0, rounds_failed=0, stalls=0
+        )
 
     # --- Events ----------------------------------------------------------------------------------
 
@@ -119,18 +128,22 @@ class CatchUp:
 
     def _ended(self) -> None:
         self._progress = None
-        self._checked.clear()
+        self._copies = {}
 
     # --- The transfer -----------------------------------------------------------------------------
 
     async def _run(self) -> None:
         async with self._staging.lock:
-            await self._copy()
+            try:
+                await self._copy()
+            finally:
+                self._watch.cancel()
 
     async def _copy(self) -> None:
         self.counters["copies_begun"] += 1
         progress = Progress()
         self._progress = progress
+        self._watch.begin(lambda: self._watch_progress(progress))
         logger.info(
             "this node is too far behind for the leader's journal and copies a checkpoint "
             "applied_index=%d first_index=%d",
@@ -149,9 +162,16 @@ class CatchUp:
                     failures += 1
                 await asyncio.sleep(RETRY_DELAY_S)
                 continue
-            if await self._install(copied):
+            self._is_installing = True
+            is_installed = await self._install(copied)
+            self._is_installing = False
+            if is_installed:
                 self.counters["copies_finished"] += 1
+                self._progress = None
+                await self._note_times()
                 return
+            # A segment that counts as done may be missing.
+            self._copies = {}
             failures += 1
             refused_count += 1
             self._report(progress, "going over to the copied state failed: the node's log says why")
@@ -160,6 +180,53 @@ class CatchUp:
             await asyncio.sleep(min(RETRY_DELAY_S * 2**refused_count, INSTALL_DELAY_MAX_S))
         logger.info("the copy is not needed any more applied_index=%d", self._applied_index())
         await self._staging.write_worker.submit(self._staging.incoming.clear)
+
+    async def _note_times(self) -> None:
+        """Tell the installed logs the times of their copied segments, which seeks need."""
+        done = (
+            (log_id, *each) for log_id, copy in self._copies.items() for each in copy.done.items()
+        )
+        for number, (log_id, listing, latest_ms) in enumerate(done, 1):
+            if latest_ms is not None and (log := self._own.find(log_id)):
+                log.note_latest(listing.base_offset, listing.next_offset, latest_ms)
+            if not number % NOTED_PER_STEP:
+                await asyncio.sleep(0)
+
+    async def _watch_progress(self, progress: Progress) -> None:
+        """Notice when the transfer stalls.
+
+        Received bytes alone are no progress: rounds that always fail still fetch the new records.
+        A transfer advances if one round keeps working, or if less is missing than ever before.
+        """
+        missing_min = math.inf
+        idle_s = 0.0
+        while True:
+            before = replace(progress)
+            await asyncio.sleep(WATCH_INTERVAL_S)
+            missing = progress.size - progress.done_size if progress.size else math.inf
+            has_worked = (
+                progress.done_size > before.done_size or progress.listed_count > before.listed_count
+            )
+            is_same_round = progress.round_count == before.round_count
+            if missing < missing_min or (is_same_round and (has_worked or self._is_installing)):
+                missing_min = min(missing, missing_min)
+                idle_s = 0.0
+                progress.stall = ""
+                continue
+            idle_s += WATCH_INTERVAL_S
+            if idle_s >= STALL_S:
+                self._report_stall(progress)
+
+    def _report_stall(self, progress: Progress) -> None:
+        cause = progress.problem or "it waits for a disk, or cannot keep up with the writes"
+        if not progress.stall:
+            self.counters["stalls"] += 1
+            logger.warning(
+                "the snapshot transfer makes no progress: fix the reported problem, and it "
+                "continues problem=%s",
+                cause,
+            )
+        progress.stall = cause
 
     @property
     def _is_needed(self) -> bool:
@@ -175,6 +242,7 @@ class CatchUp:
             return None
         peer = peers[failures % len(peers)]
         copied: TransferredSnapshot | None = None
+        last_size = math.inf
         while True:
             fetched_before = progress.fetched_size
             index_min = max(self._first_index, self._applied_index() + 1)
@@ -183,7 +251,7 @@ class CatchUp:
             fetch = SegmentFetcher(peer, self._staging, progress)
             before = copied
             try:
-                copied = await Round(fetch, self._own_mark, self._checked).run(index_min)
+                copied = await Round(fetch, self._own, self._copies).run(index_min)
             except TransferFailed as error:
                 self.counters["rounds_failed"] += 1
                 self._report(progress, str(error))
@@ -197,8 +265,12 @@ class CatchUp:
                 return None
             progress.problem = ""
             is_same = before is not None and before.image.raft_index == copied.image.raft_index
-            if is_same or progress.fetched_size - fetched_before <= LITTLE_SIZE:
+            size = progress.fetched_size - fetched_before
+            # The first round compares all segments, so it can be long although it fetches little.
+            is_outdated = before is None and copied.image.raft_index < self._first_index
+            if is_same or not (is_outdated or LITTLE_SIZE < size < last_size):
                 return copied
+            last_size = math.inf if before is None else size
 
     def _report(self, progress: Progress, problem: str) -> None:
         if progress.problem != problem:

@@ -13,14 +13,17 @@ from distlog.cluster.reads.status import CopyStatus, ScrubStatus
 from distlog.cluster.replica.replica import Replica
 from distlog.cluster.snapshot import messages
 from distlog.cluster.snapshot.catch_up import CatchUp, Leftovers
+from distlog.cluster.snapshot.kept_files import KeptFiles
 from distlog.cluster.snapshot.messages import REQUESTS, Requests
 from distlog.cluster.snapshot.scrub import Scrub, ScrubSettings
 from distlog.cluster.snapshot.source import Source
-from distlog.cluster.snapshot.transfer import Staging, TransferredSnapshot
-from distlog.errors import PeerRefused
+from distlog.cluster.snapshot.transfer import OwnLogs, Staging, TransferredSnapshot
+from distlog.errors import DistlogError, PeerRefused
+from distlog.state.checkpoint import read_checkpoint
 from distlog.state.machine import StateMachine
 from distlog.storage.data_directory import DataDirectory
 from distlog.storage.incoming import Incoming
+from distlog.storage.log import Log
 from distlog.storage.log_mark import LogMark
 
 
@@ -60,6 +63,7 @@ class FileChannel:
         interfaces: FileChannelInterfaces,
         rate_max: int,
         spare_size: int,
+        short_size: int,
         scrub: ScrubSettings,
     ) -> None:
         """Assemble the parts of the channel.
@@ -69,9 +73,12 @@ class FileChannel:
             install: Installs a snapshot.  Returns False if that is not possible now.
             rate_max: The bytes per second that peers get; 0 for no limit.
             spare_size: The bytes of the disk that a transfer leaves free.
+            short_size: With fewer free bytes, the node keeps no obsolete files for its peers.
         """
         self._replica = replica
         self._interfaces = interfaces
+        self._directory = directory
+        self._short_size = short_size
         self.incoming = Incoming(
             interfaces.disk, directory.incoming_path, directory.topics_path, spare_size
         )
@@ -86,6 +93,12 @@ class FileChannel:
             waiting_size=interfaces.waiting_size,
             checkpoint_index=self._checkpoint_index,
             checkpoint_wanted=self._checkpoint_wanted,
+            kept_files=KeptFiles(
+                pin_all=self._pin_all,
+                is_disk_short=self._is_disk_short,
+                clock=interfaces.clock,
+                failed=interfaces.failed,
+            ),
             failed=interfaces.failed,
         )
         self._requests = Requests(interfaces.send)
@@ -97,21 +110,22 @@ class FileChannel:
             write_worker=interfaces.write_worker,
             check_worker=interfaces.check_worker,
         )
-        self.catch_up = CatchUp(
-            staging=staging,
-            applied_index=self._applied_index,
-            own_mark=self._own_mark,
-            install=install,
-            clock=interfaces.clock,
-            failed=interfaces.failed,
-        )
         self.scrub = Scrub(
             settings=scrub,
             disk=interfaces.disk,
+            directory=directory.group_path,
             state_machine=self._state_machine,
             is_transferring=lambda: self.catch_up.progress is not None,
             staging=staging,
             read_worker=interfaces.client_read_worker,
+            clock=interfaces.clock,
+            failed=interfaces.failed,
+        )
+        self.catch_up: CatchUp = CatchUp(
+            staging=staging,
+            applied_index=self._applied_index,
+            own=OwnLogs(self._own_log, self._checkpoint_marks, self.scrub.is_suspect),
+            install=install,
             clock=interfaces.clock,
             failed=interfaces.failed,
         )
@@ -155,6 +169,13 @@ class FileChannel:
     def status(self) -> dict[str, CopyStatus | ScrubStatus | None]:
         """Return `copy` and `scrub` of this node's status."""
         return {"copy": self._copy_status(), "scrub": self._scrub_status()}
+
+    def stall_of(self, node_id: str) -> str:
+        """Return why the transfer to a node makes no progress; "" if no stall is known here."""
+        if node_id != self._directory.node_id:
+            return self.source.stall_of(node_id)
+        progress = self.catch_up.progress
+        return "" if progress is None else progress.stall
 
     def _scrub_status(self) -> ScrubStatus:
         """Return the results of scrubbing so far."""
@@ -208,10 +229,30 @@ class FileChannel:
         replica = self._replica()
         return replica.raft.last_applied if replica is not None else 0
 
-    def _own_mark(self, log_id: int) -> LogMark | None:
+    def _own_log(self, log_id: int) -> Log | None:
+        machine = self._state_machine()
+        return machine.logs().get(log_id) if machine is not None else None
+
+    def _checkpoint_marks(self) -> dict[int, LogMark]:
+        try:
+            image = read_checkpoint(self._interfaces.disk, self._directory.checkpoint_path)
+        except DistlogError:
+            # The transfer then checks all records, and replaces the checkpoint.
+            return {}
+        return {} if image is None else image.marks()
+
+    def _pin_all(self) -> list[Callable[[], None]]:
+        machine = self._state_machine()
+        return [] if machine is None else machine.topic_table.pin_all()
+
+    def _is_disk_short(self) -> bool:
         replica = self._replica()
-        log = replica.state_machine.logs().get(log_id) if replica is not None else None
-        return log.mark() if log is not None else None
+        if replica is not None and replica.space.is_full:
+            return True
+        try:
+            return self._interfaces.disk.free_space(self._directory.path) < self._short_size
+        except DistlogError:
+            return True
 
     def _checkpoint_index(self) -> int:
         replica = self._replica()

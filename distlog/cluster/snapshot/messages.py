@@ -1,8 +1,8 @@
 """The messages of the FILES channel, and the requests of one node that wait for a response.
 
 Messages are msgpack, and msgspec checks their types on arrival.  Each request gets one response
-with the request's number: the data, or a FileRefusal.  The answering node keeps no state between
-requests, so any node with the same bytes can answer the next request.
+with the request's number: the data, or a FileRefusal.  No response depends on an earlier
+request, so any node with the same bytes can answer the next request.
 """
 
 from __future__ import annotations
@@ -19,8 +19,9 @@ from distlog.errors import PeerRefused
 from distlog.storage.listing import SegmentListing, legacy_checksum
 from distlog.storage.log_mark import LogMark
 
+TEXT_LENGTH_MAX = 1000
 Unsigned = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
-Text = Annotated[str, msgspec.Meta(max_length=1000)]
+Text = Annotated[str, msgspec.Meta(max_length=TEXT_LENGTH_MAX)]
 
 # The limits on the bytes of a file, and on the segments, in one response.
 PART_SIZE_MAX = 512 << 10
@@ -29,17 +30,19 @@ LISTED_MAX = 1000
 RESPONSE_TIMEOUT_S = 15.0
 
 
-class CheckpointRequest(msgspec.Struct, array_like=True, tag=1, gc=False):
+class CheckpointRequest(msgspec.Struct, array_like=True, tag=1, gc=False, omit_defaults=True):
     """Asks for the newest checkpoint, from byte `position` on.
 
     index_min: the lowest raft index that is useful.
     raft_index: the index of the checkpoint whose first part was received; 0 at position 0.
+    stall: why the sender's transfer makes no progress; empty while it advances.
     """
 
     number: Unsigned
     index_min: Unsigned
     raft_index: Unsigned
     position: Unsigned
+    stall: Text = ""
 
 
 class CheckpointPart(msgspec.Struct, array_like=True, tag=2, gc=False):

@@ -7,6 +7,8 @@
             the next snapshot replaces it
     a start has set aside segments that are missing or cut short -> fetch them from a peer
 
+A pass can take days.  So repairs run beside it, and a restart continues it (scrub_state.py).
+
 Until the repair, reads of a damaged batch raise DATA_LOSS, and the batches around it stay readable.
 All reads of a segment that is set aside are refused.
 """
@@ -15,18 +17,27 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 
 from distlog.base.disk import Disk
 from distlog.base.runtime import Clock, Worker
 from distlog.cluster.snapshot.background import Background
 from distlog.cluster.snapshot.messages import TransferFailed
+from distlog.cluster.snapshot.scrub_state import (
+    Place,
+    ScrubState,
+    read_scrub_state,
+    write_scrub_state,
+)
 from distlog.cluster.snapshot.transfer import Progress, SegmentFetcher, Staging
 from distlog.errors import DescriptorsExhausted, DiskFailed, StorageFull
 from distlog.state.machine import StateMachine
 from distlog.storage.invariants import Fault
+from distlog.storage.log import Log
 from distlog.storage.log_mark import LogMark
 from distlog.storage.segment_files import STORE, segment_path
 from distlog.storage.segment_scan import SegmentScan
@@ -41,8 +52,11 @@ POLL_INTERVAL_S = 1.0
 FIRST_DELAY_MAX_S = 600.0
 # The interval between two attempts to repair known damage.
 REPAIR_INTERVAL_S = 10.0
+# The interval at which a pass stores its cursor.  A restart repeats the work since then.
+SAVE_INTERVAL_S = 10.0
 # The limit on the remembered damaged segments.  The next pass finds further damaged segments.
 DAMAGED_MAX = 1000
+STORE_PATH = re.compile(rf"/(?P<log_id>[0-9]+)/(?P<base_offset>[0-9]+){re.escape(STORE)}$")
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +82,10 @@ class _Target:
     # Why the start has set the segment aside, or "".
     set_aside: str
 
+    @property
+    def place(self) -> Place:
+        return self.log_id, self.base_offset
+
 
 class Scrub:
     """Checks and repairs the segments of one node."""
@@ -77,6 +95,7 @@ class Scrub:
         *,
         settings: ScrubSettings,
         disk: Disk,
+        directory: str,
         state_machine: Callable[[], StateMachine | None],
         is_transferring: Callable[[], bool],
         staging: Staging,
@@ -87,6 +106,7 @@ class Scrub:
         """Schedule the first pass.
 
         Args:
+            directory: Where the scrub stores its state.
             state_machine: Returns the state of the running replica, or None.
             is_transferring: Tells whether a transfer uses `incoming`.
             read_worker: The worker of client reads.  Once it has run an operation, no earlier read
@@ -94,21 +114,28 @@ class Scrub:
         """
         self._settings = settings
         self._disk = disk
+        self._directory = directory
         self._state_machine = state_machine
         self._is_transferring = is_transferring
         self._staging = staging
         self._check_worker = staging.check_worker
         self._read_worker = read_worker
         self._clock = clock
-        # The known damage: the problem of each damaged segment, by the path of its store.
-        self.damaged: dict[str, str] = {}
+        # The known damage: the problem of each damaged segment.
+        self.damaged: dict[Place, str] = {}
+        self._saved = read_scrub_state(disk, directory)
+        # The segments that wait for a check, because a read or the last process found damage.
+        self._suspects = set(self._saved.damaged)
+        # Where the running pass continues; None between two passes.
+        self._cursor = self._saved.cursor
         self.counters: Counter[str] = Counter(
             passes=0, bytes_checked=0, faults_found=0, segments_repaired=0, repairs_failed=0
         )
-        self._work = Background(failed)
+        self._passes = Background(failed)
+        self._repairs = Background(failed)
+        self._saves = Background(failed)
         # Remembers `close`.  A cancellation alone is lost if a task group fails at the same moment.
         self._is_closed = False
-        self._next_pass_at = clock.monotonic() + min(settings.interval_s, FIRST_DELAY_MAX_S)
         self._next_repair_at = 0.0
         # A shorter interval between passes also shortens the interval between repairs.
         self._repair_interval_s = min(REPAIR_INTERVAL_S, settings.interval_s or REPAIR_INTERVAL_S)
@@ -118,22 +145,44 @@ class Scrub:
         self._checked_machine: StateMachine | None = None
 
     def start(self) -> None:
-        self._work.begin(self._run)
+        self._repairs.begin(self._run_repairs)
+        self._saves.begin(self._run_saves)
+        if self._settings.interval_s:
+            self._passes.begin(self._run_passes)
 
     def close(self) -> None:
-        """Stop.  The next start finds damaged segments again."""
+        """Stop.  The next start continues the pass, and checks the damaged segments again."""
         self._is_closed = True
-        self._work.cancel()
+        self._passes.cancel()
+        self._repairs.cancel()
+        self._saves.cancel()
 
-    async def _run(self) -> None:
+    def is_suspect(self, log_id: int, base_offset: int) -> bool:
+        """Tell whether a segment is set aside, or a read or a check has found damage in it."""
+        self._collect_suspects()
+        place = (log_id, base_offset)
+        target = self._target(place)
+        # Beyond its limit, the scrub forgets damage.
+        if target is None or target.set_aside or len(self.damaged) >= DAMAGED_MAX:
+            return True
+        return place in self.damaged or place in self._suspects
+
+    async def _run_passes(self) -> None:
+        if self._cursor is None:
+            await asyncio.sleep(min(self._settings.interval_s, FIRST_DELAY_MAX_S))
+        while True:
+            await asyncio.sleep(POLL_INTERVAL_S)
+            if self._state_machine() is not None:
+                await self._pass()
+                await asyncio.sleep(self._settings.interval_s)
+
+    async def _run_repairs(self) -> None:
         while not self._is_closed:
             await asyncio.sleep(POLL_INTERVAL_S)
+            if self._state_machine() is None:
+                continue
             self._check_set_aside()
-            await self._check_damaged()
-            now = self._clock.monotonic()
-            if self._settings.interval_s and now >= self._next_pass_at:
-                await self._pass()
-                self._next_pass_at = self._clock.monotonic() + self._settings.interval_s
+            await self._check_suspects()
             if self.damaged and self._is_repair_due():
                 self._next_repair_at = self._clock.monotonic() + self._repair_interval_s
                 await self._repair_all()
@@ -145,28 +194,50 @@ class Scrub:
         has_new_peer = bool(self._known_peers - before)
         return has_new_peer or self._clock.monotonic() >= self._next_repair_at
 
+    async def _run_saves(self) -> None:
+        """Store each change of the known damage, and from time to time the cursor."""
+        saved_at = self._clock.monotonic()
+        while True:
+            await asyncio.sleep(POLL_INTERVAL_S)
+            damaged = sorted(self.damaged.keys() | self._suspects)
+            state = ScrubState(self._cursor, tuple(damaged[:DAMAGED_MAX]))
+            is_old = self._clock.monotonic() - saved_at >= SAVE_INTERVAL_S
+            if state.damaged != self._saved.damaged or (state != self._saved and is_old):
+                with suppress(StorageFull, DescriptorsExhausted):
+                    await self._check_worker.submit(
+                        write_scrub_state, self._disk, self._directory, state
+                    )
+                    self._saved = state
+                saved_at = self._clock.monotonic()
+
     # --- Checking --------------------------------------------------------------------------------
 
-    def _targets(self, paths: set[str] | None = None) -> Iterator[_Target]:
-        """Yield all segments, or only the segments whose stores are in `paths`."""
+    def _logs(self) -> Mapping[int, Log]:
         machine = self._state_machine()
-        if machine is None:
-            return
-        for log_id, log in list(machine.logs().items()):
-            described = log.describe()
-            for segment in described:
-                is_wanted = paths is None or segment.path in paths
-                if is_wanted and (segment.batch_count or segment.problem):
-                    yield _Target(
-                        log_id,
-                        segment.base_offset,
-                        segment.next_offset,
-                        segment.store_size,
-                        segment.batch_count,
-                        segment.path,
-                        segment is described[-1],
-                        segment.problem,
-                    )
+        return {} if machine is None else machine.logs()
+
+    def _target_from(self, log_id: int, offset: int) -> _Target | None:
+        """Return the first segment of a log that ends after `offset`."""
+        log = self._logs().get(log_id)
+        if log is None or (segment := log.describe_at(offset)) is None:
+            return None
+        if segment.base_offset == segment.next_offset:
+            return None
+        return _Target(
+            log_id,
+            segment.base_offset,
+            segment.next_offset,
+            segment.store_size,
+            segment.batch_count,
+            segment.path,
+            segment.base_offset == log.mark().segment_base_offset,
+            segment.problem,
+        )
+
+    def _target(self, place: Place) -> _Target | None:
+        """Return the segment that begins at a place; None if it was removed."""
+        target = self._target_from(*place)
+        return target if target is not None and target.place == place else None
 
     def _check_set_aside(self) -> None:
         """Collect the segments that a start has set aside, once for each state of this node."""
@@ -174,26 +245,32 @@ class Scrub:
         if machine is None or machine is self._checked_machine:
             return
         self._checked_machine = machine
-        if not any(log.has_set_aside for log in machine.logs().values()):
-            return
-        for target in self._targets():
-            if target.set_aside:
-                self._note(target, target.set_aside)
+        for log_id, log in machine.logs().items():
+            for segment in log.describe() if log.has_set_aside else ():
+                if segment.problem and (target := self._target((log_id, segment.base_offset))):
+                    self._note(target, target.set_aside)
 
-    async def _check_damaged(self) -> None:
-        """Check the segments in which reads have found damage."""
+    def _collect_suspects(self) -> None:
+        """Collect the segments in which reads have found damage."""
         machine = self._state_machine()
-        paths = machine.take_damaged() if machine is not None else set()
-        if not paths:
-            return
-        for target in list(self._targets(paths)):
-            await self._check(target)
+        for path in machine.take_damaged() if machine is not None else ():
+            if match := STORE_PATH.search(path):
+                self._suspects.add((int(match["log_id"]), int(match["base_offset"])))
+
+    async def _check_suspects(self) -> None:
+        self._collect_suspects()
+        for place in sorted(self._suspects):
+            if target := self._target(place):
+                await self._check(target)
+            self._suspects.discard(place)
 
     async def _pass(self) -> None:
-        """Check every segment once, at the pace of the settings."""
+        """Check every segment from the cursor on, at the pace of the settings."""
         checked_before = self.counters["bytes_checked"]
-        for target in self._targets():
-            await self._check(target)
+        first_id, first_offset = self._cursor or (0, 0)
+        for log_id in sorted(each for each in self._logs() if each >= first_id):
+            await self._check_log(log_id, first_offset if log_id == first_id else 0)
+        self._cursor = None
         self.counters["passes"] += 1
         logger.info(
             "all segments were read again size=%d damaged=%d",
@@ -201,13 +278,23 @@ class Scrub:
             len(self.damaged),
         )
 
+    async def _check_log(self, log_id: int, offset: int) -> None:
+        log = self._logs().get(log_id)
+        # The log may grow faster than the scrub reads.
+        end = 0 if log is None else log.next_offset
+        while offset < end and (target := self._target_from(log_id, offset)):
+            self._cursor = target.place
+            await self._check(target)
+            offset = target.next_offset
+
     async def _check(self, target: _Target) -> None:
         if target.set_aside:
             # The damage is known, and the files may be missing.
             return
         directory = target.path.rpartition("/")[0]
-        machine = self._state_machine()
-        log = machine.logs().get(target.log_id) if machine is not None else None
+        log = self._logs().get(target.log_id)
+        was_damaged = target.place in self.damaged
+        repaired_count = self.counters["segments_repaired"]
         try:
             if log is not None:
                 # The scan opens the files itself.
@@ -234,24 +321,26 @@ class Scrub:
                         f"{target.next_offset}"
                     )
                     fault = Fault(target.path, scan.scanned.store_size, None, problem)
-                if fault is not None:
-                    self._found(target, fault)
-                    return
-                if is_done:
-                    self.damaged.pop(target.path, None)
-                    return
+                if fault is not None or is_done:
+                    break
                 await asyncio.sleep(checked / self._settings.rate_max)
         finally:
             self._check_worker.submit(scan.close)
-
-    def _found(self, target: _Target, fault: Fault) -> None:
-        if not any(each.path == target.path for each in self._targets({target.path})):
-            # The segment was trimmed meanwhile.
-            return
-        self._note(target, f"{fault.path}: byte {fault.position}: {fault.problem}")
+        if fault is None:
+            if was_damaged:
+                self.damaged.pop(target.place, None)
+            if log is not None:
+                scanned = scan.scanned
+                log.note_latest(target.base_offset, scanned.next_offset, scanned.latest_ms)
+            await asyncio.sleep(checked / self._settings.rate_max)
+        elif self.counters["segments_repaired"] != repaired_count:
+            # The scan may have read files that a repair has replaced since.
+            self._suspects.add(target.place)
+        elif self._target(target.place) is not None:
+            self._note(target, f"{fault.path}: byte {fault.position}: {fault.problem}")
 
     def _note(self, target: _Target, problem: str) -> None:
-        if self.damaged.get(target.path) != problem:
+        if self.damaged.get(target.place) != problem:
             self.counters["faults_found"] += 1
             remedy = (
                 "and the node cannot replace an active segment: if other nodes have the records, "
@@ -261,7 +350,7 @@ class Scrub:
             )
             logger.error("a segment is damaged, %s problem=%s", remedy, problem)
         if len(self.damaged) < DAMAGED_MAX:
-            self.damaged[target.path] = problem
+            self.damaged[target.place] = problem
 
     # --- Repair -----------------------------------------------------------------------------------
 
@@ -269,12 +358,11 @@ class Scrub:
         if self._is_transferring():
             # The snapshot replaces the damaged segments.
             return
-        known = {target.path: target for target in self._targets(set(self.damaged))}
-        for path in list(self.damaged):
-            target = known.get(path)
+        for place in list(self.damaged):
+            target = self._target(place)
             if target is None:
                 # The segment was trimmed meanwhile.
-                del self.damaged[path]
+                self.damaged.pop(place, None)
             elif not target.is_active:
                 await self._repair(target)
 
@@ -304,7 +392,7 @@ class Scrub:
 
     async def _replace(self, fetch: SegmentFetcher, target: _Target) -> None:
         machine = self._state_machine()
-        log = machine.logs().get(target.log_id) if machine is not None else None
+        log = self._logs().get(target.log_id)
         if machine is None or log is None:
             return
         end = target.next_offset
@@ -314,7 +402,7 @@ class Scrub:
         mark = LogMark(target.base_offset, end, 0, end, 0)
         # Files that are trimmed or deleted meanwhile are removed afterwards.
         with log.hold(target.base_offset, end):
-            if target not in self._targets({target.path}):
+            if target != self._target(target.place):
                 # The segment was removed before this call.
                 return
             listings = await fetch.listing_of(target.log_id, mark)
@@ -339,7 +427,7 @@ class Scrub:
         for listing in listings:
             path = segment_path(log.path, listing.base_offset, STORE)
             await self._read_worker.submit(machine.drop_idle_files, path)
-        self.damaged.pop(target.path, None)
+        self.damaged.pop(target.place, None)
         self.counters["segments_repaired"] += len(listings)
         logger.info("a damaged segment was replaced path=%s peer=%s", target.path, fetch.peer)
 

@@ -1,8 +1,9 @@
 """The source of transfers: reads this node's files for peers that are behind.
 
 Every node with a new enough checkpoint can be a source.  The source answers one request after the
-other, and between two requests it keeps only the bytes of the last requested checkpoint.  A worker
-reads the files, and a rate limit slows the transfer down, so that clients come first.
+other.  Between two requests it keeps the bytes of the last requested checkpoint, and the segments
+of each peer's checkpoint (kept_files.py).  A worker reads the files, and a rate limit slows the
+transfer down, so that clients come first.
 """
 
 from __future__ import annotations
@@ -16,9 +17,11 @@ from distlog.base.disk import Disk
 from distlog.base.runtime import Clock, Worker
 from distlog.cluster.snapshot import messages
 from distlog.cluster.snapshot.background import Background
+from distlog.cluster.snapshot.kept_files import KeptFiles
 from distlog.cluster.snapshot.messages import (
     LISTED_MAX,
     PART_SIZE_MAX,
+    TEXT_LENGTH_MAX,
     CheckpointPart,
     CheckpointRequest,
     FileRefusal,
@@ -48,6 +51,8 @@ POLL_INTERVAL_S = 0.002
 CHECKPOINT_KEPT_S = 30.0
 # After a pause, the source may send the budget of this much time at once.
 BURST_S = 0.1
+# A peer's report of a stall counts for this long.
+STALL_KEPT_S = 60.0
 
 
 class Source:
@@ -66,6 +71,7 @@ class Source:
         waiting_size: Callable[[str], int],
         checkpoint_index: Callable[[], int],
         checkpoint_wanted: Callable[[int], None],
+        kept_files: KeptFiles,
         failed: Callable[[BaseException], None],
     ) -> None:
         """Begin without requests.
@@ -88,6 +94,9 @@ class Source:
         self._waiting_size = waiting_size
         self._checkpoint_index = checkpoint_index
         self._checkpoint_wanted = checkpoint_wanted
+        self._kept_files = kept_files
+        # By peer: the `stall` of its last request for a checkpoint, and the time of that request.
+        self._stalls: dict[str, tuple[str, float]] = {}
         self._requests: deque[tuple[str, Request]] = deque()
         # The responses that are being prepared, in the order of sending.
         self._answers: deque[tuple[str, Request, asyncio.Future[bytes]]] = deque()
@@ -100,25 +109,35 @@ class Source:
     def receive(self, sender: str, request: Request) -> None:
         """Queue a request."""
         self.counters["requests"] += 1
+        if isinstance(request, CheckpointRequest):
+            self._stalls[sender] = (request.stall, self._clock.monotonic())
         if len(self._requests) >= WAITING_MAX:
             self._refuse(sender, request, Reason.BUSY, "too many requests wait")
             return
         self._requests.append((sender, request))
         self._background.begin(self._work)
 
+    def stall_of(self, node_id: str) -> str:
+        """Return why a peer's transfer makes no progress; "" unless the peer has just said so."""
+        stall, heard_at = self._stalls.get(node_id, ("", 0.0))
+        return stall if self._clock.monotonic() - heard_at < STALL_KEPT_S else ""
+
     def drop(self, node_id: str) -> None:
-        """Drop the requests of a peer whose connection is closed."""
+        """Forget a peer whose connection is closed, as it is after an installation."""
         self._requests = deque(each for each in self._requests if each[0] != node_id)
+        self._stalls.pop(node_id, None)
+        self._kept_files.release(node_id)
 
     def close(self) -> None:
         self._requests.clear()
         self._background.cancel()
+        self._kept_files.close()
 
     async def _work(self) -> None:
         while self._requests or self._answers:
             while self._requests and len(self._answers) < READ_AHEAD:
                 sender, request = self._requests.popleft()
-                self._answers.append((sender, request, self._begin(request)))
+                self._answers.append((sender, request, self._begin(sender, request)))
             delay_s = self._rate_limiter.delay_s()
             if delay_s:
                 await asyncio.sleep(delay_s)
@@ -138,8 +157,9 @@ class Source:
             # The file is missing or unreadable.
             # The peer asks another node, or for a newer checkpoint.
             logger.debug("nothing to copy peer=%s problem=%s", sender, error)
-            self._refuse(sender, request, Reason.GONE, str(error)[:1000])
+            self._refuse(sender, request, Reason.GONE, str(error)[:TEXT_LENGTH_MAX])
             return
+        self._kept_files.renew(sender)
         self._rate_limiter.sent(len(payload))
         self.counters["bytes_sent"] += len(payload)
         # A disconnected peer asks again when it is back.
@@ -149,10 +169,12 @@ class Source:
         self.counters["refusals"] += 1
         self._send(sender, messages.encode(FileRefusal(request.number, reason, problem)))
 
-    def _begin(self, request: Request) -> asyncio.Future[bytes]:
+    def _begin(self, sender: str, request: Request) -> asyncio.Future[bytes]:
         """Start to create the payload of a response."""
         match request:
             case CheckpointRequest():
+                if request.position == 0 and request.index_min <= self._checkpoint_index():
+                    self._kept_files.keep(sender)
                 return asyncio.get_running_loop().create_task(self._checkpoint_part(request))
             case SegmentsRequest():
                 return self._worker.submit(lambda: messages.encode(self._list(request)))

@@ -3,20 +3,23 @@
     checkpoint -> the peer's list of segments for each changed partition
                -> segments, several at once -> TransferredSnapshot
 
-If a round fails, staged segments stay (storage/incoming.py).  The next round, perhaps with another
-checkpoint from another peer, copies only the missing data.
+A peer may have lost a log or a segment of its checkpoint.  The round then still copies everything
+else, and fails at its end.  Staged segments stay (storage/incoming.py).  The next round, perhaps
+with another checkpoint from another peer, lists and copies only the missing data.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from distlog.base.runtime import Worker
 from distlog.base.task_group import RecoverableTaskGroup
 from distlog.cluster.snapshot.messages import (
     PART_SIZE_MAX,
+    TEXT_LENGTH_MAX,
     CheckpointPart,
     CheckpointRequest,
     Part,
@@ -32,6 +35,7 @@ from distlog.errors import CorruptBatch, CorruptCheckpoint, FormatUnsupported
 from distlog.state.checkpoint import CheckpointImage, decode_checkpoint
 from distlog.storage.incoming import Incoming, SegmentPart, check_listing
 from distlog.storage.listing import SegmentListing, is_table_of
+from distlog.storage.log import Log
 from distlog.storage.log_mark import EMPTY_MARK, LogMark
 from distlog.storage.segment_files import INDEX, STORE, SUFFIXES, TABLE
 
@@ -41,6 +45,7 @@ SEGMENTS_AT_ONCE = 4
 REQUESTS_AT_ONCE = 16
 CHECKPOINT_SIZE_MAX = 1 << 30
 TABLE_SIZE_MAX = 2 << 30
+ALL_OFFSETS = range(1 << 64)
 
 
 @dataclass(slots=True)
@@ -57,6 +62,53 @@ class Progress:
     fetched_size: int = 0
     # The reason why the transfer waits; "" while it proceeds.
     problem: str = ""
+    # The number of rounds that have begun, and of the segments that they have listed.
+    round_count: int = 0
+    listed_count: int = 0
+    # Why the transfer has made no progress for a long time; "" while it advances.
+    stall: str = ""
+
+
+@dataclass(slots=True)
+class LogCopy:
+    """The work of a transfer on one log, which each round continues."""
+
+    # The mark up to which `listings` has all segments.
+    mark: LogMark = EMPTY_MARK
+    listings: list[SegmentListing] = field(default_factory=list)
+    # The listed segments that this node has.  The value is the greatest record time of a segment
+    # that this transfer has fetched, and None for the other segments.
+    done: dict[SegmentListing, int | None] = field(default_factory=dict)
+
+    def known_beginning(self, mark: LogMark) -> list[SegmentListing]:
+        """Return the first segments up to another mark, as far as they are sealed and done."""
+        end = min(self.mark.segment_base_offset, mark.segment_base_offset)
+        known = []
+        if mark.start_offset >= self.mark.start_offset:
+            for each in self.listings:
+                if each.next_offset <= mark.start_offset:
+                    continue
+                if each.next_offset > end or each not in self.done:
+                    break
+                known.append(each)
+        return known
+
+    def continued(self, mark: LogMark, listings: list[SegmentListing]) -> LogCopy:
+        """Return the copy up to another mark."""
+        done = {each: self.done[each] for each in listings if each in self.done}
+        return LogCopy(mark, listings, done)
+
+
+@dataclass(frozen=True, slots=True)
+class OwnLogs:
+    """The questions of a transfer about the logs that this node already has."""
+
+    # Returns the log with an id, or None.
+    find: Callable[[int], Log | None]
+    # Returns the marks of this node's own checkpoint.  Blocks.
+    checkpoint_marks: Callable[[], dict[int, LogMark]]
+    # Takes a log's id and a base offset.  Tells whether the segment is set aside or damaged.
+    is_suspect: Callable[[int, int], bool]
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,9 +148,15 @@ class SegmentFetcher:
         self.progress = progress
         self._request_slots = asyncio.Semaphore(REQUESTS_AT_ONCE)
 
-    async def listing_of(self, partition_id: int, mark: LogMark) -> list[SegmentListing]:
-        """Return the segments of a partition up to a mark.  Raises TransferFailed."""
-        listing: list[SegmentListing] = []
+    async def listing_of(
+        self, partition_id: int, mark: LogMark, known: Sequence[SegmentListing] = ()
+    ) -> list[SegmentListing]:
+        """Return the segments of a partition up to a mark.  Raises TransferFailed.
+
+        Args:
+            known: The first segments, which the peer need not list again.
+        """
+        listing = list(known)
         while True:
             from_base = listing[-1].next_offset if listing else 0
             request = SegmentsRequest(
@@ -107,11 +165,12 @@ class SegmentFetcher:
             response = await self.requests.ask(self.peer, request, Segments)
             more = listings_of(response)
             listing += more
+            self.progress.listed_count += len(more)
             if response.is_last:
                 break
             if not more or more[0].base_offset < from_base:
                 raise self.nonsense(f"a list of the segments of log {partition_id} that has no end")
-        problem = check_listing(listing, mark)
+        problem = await self.check_worker.submit(check_listing, listing, mark)
         if problem:
             raise self.nonsense(f"of the segments of log {partition_id}: {problem}")
         return listing
@@ -120,8 +179,8 @@ class SegmentFetcher:
         """Return the error for an impossible answer."""
         return TransferFailed(self.peer, Reason.DAMAGED, f"it sent {problem}")
 
-    async def segment(self, partition_id: int, listing: SegmentListing) -> None:
-        """Stage a complete, checked segment.
+    async def segment(self, partition_id: int, listing: SegmentListing) -> int:
+        """Stage a complete, checked segment, and return the greatest time of its records.
 
         Raises TransferFailed, StorageFull, DescriptorsExhausted, DiskFailed.
         """
@@ -142,8 +201,7 @@ class SegmentFetcher:
                 self.write_worker.submit(part.close)
                 raise
             try:
-                await self.check_worker.submit(self.incoming.finish, part)
-                return
+                return await self.check_worker.submit(self.incoming.finish, part)
             except CorruptBatch as error:
                 self.progress.done_size -= sum(listing.sizes)
                 problem = error.problem
@@ -211,22 +269,18 @@ class SegmentFetcher:
 class Round:
     """One round, from one peer."""
 
-    def __init__(
-        self,
-        fetch: SegmentFetcher,
-        own_mark: Callable[[int], LogMark | None],
-        checked: set[tuple[int, SegmentListing]],
-    ) -> None:
+    def __init__(self, fetch: SegmentFetcher, own: OwnLogs, copies: dict[int, LogCopy]) -> None:
         """Prepare a round.
 
         Args:
-            own_mark: Returns the end of this node's own log of a partition, or None.
-            checked: The segments of this node's own logs that were fully checked during this
-                transfer, each with its partition id.  The round adds to this set.
+            copies: The work of the earlier rounds, by log id.  This round updates it.
         """
         self._fetch = fetch
-        self._own_mark = own_mark
-        self._checked = checked
+        self._own = own
+        self._copies = copies
+        self._own_marks: dict[int, LogMark] = {}
+        # The first failure that concerned only one log or segment.
+        self._failure: TransferFailed | None = None
         self._segment_slots = asyncio.Semaphore(SEGMENTS_AT_ONCE)
 
     async def run(self, index_min: int) -> TransferredSnapshot:
@@ -235,21 +289,37 @@ class Round:
         Raises TransferFailed if the peer does not provide the data, StorageFull,
         DescriptorsExhausted, and DiskFailed, which must stop the process.
         """
+        self._fetch.progress.round_count += 1
+        self._own_marks = await self._fetch.check_worker.submit(self._own.checkpoint_marks)
         image = await self._checkpoint(index_min)
         self._fetch.progress.source = self._fetch.peer
         self._fetch.progress.raft_index = image.raft_index
-        copied = TransferredSnapshot(image)
-        for log_id, mark in image.marks().items():
-            # An empty log has nothing to copy.
-            if mark != EMPTY_MARK and self._own_mark(log_id) != mark:
-                copied.listings[log_id] = await self._fetch.listing_of(log_id, mark)
-        wanted = {
-            partition_id: {listing.base_offset for listing in listings}
-            for partition_id, listings in copied.listings.items()
+        marks = {
+            log_id: mark for log_id, mark in image.marks().items() if self._lacks(log_id, mark)
         }
-        await self._fetch.write_worker.submit(self._fetch.incoming.keep_only, wanted)
-        await self._copy_all(copied.listings)
-        return copied
+        for log_id in self._copies.keys() - marks.keys():
+            del self._copies[log_id]
+        listed: dict[int, LogCopy] = {}
+        for log_id, mark in marks.items():
+            with self._failing_later():
+                listed[log_id] = await self._list(log_id, mark)
+        await self._fetch.write_worker.submit(self._remove_unwanted, marks, listed)
+        await self._copy_all(listed)
+        if self._failure is not None:
+            raise self._failure
+        return TransferredSnapshot(
+            image, {log_id: copy.listings for log_id, copy in listed.items()}
+        )
+
+    @contextmanager
+    def _failing_later(self) -> Iterator[None]:
+        """Let the round go on if the peer lacks one log or segment."""
+        try:
+            yield
+        except TransferFailed as error:
+            if error.reason not in (Reason.GONE, Reason.DAMAGED):
+                raise
+            self._failure = self._failure or error
 
     # --- The checkpoint, and what it needs --------------------------------------------------------
 
@@ -257,9 +327,10 @@ class Round:
         parts: list[bytes] = []
         position = 0
         raft_index = 0
+        stall = self._fetch.progress.stall[:TEXT_LENGTH_MAX]
         while True:
             request = CheckpointRequest(
-                self._fetch.requests.next_number(), index_min, raft_index, position
+                self._fetch.requests.next_number(), index_min, raft_index, position, stall
             )
             part = await self._fetch.requests.ask(self._fetch.peer, request, CheckpointPart)
             parts.append(part.data)
@@ -280,40 +351,71 @@ class Round:
             )
         return image
 
+    def _lacks(self, log_id: int, mark: LogMark) -> bool:
+        log = self._own.find(log_id)
+        # An empty log has nothing to copy.
+        return mark != EMPTY_MARK and (log is None or log.mark() != mark)
+
+    async def _list(self, log_id: int, mark: LogMark) -> LogCopy:
+        copy = self._copies.get(log_id, LogCopy())
+        if copy.mark != mark or len(copy.done) < len(copy.listings):
+            # The lists of a long log would stall the event loop.
+            in_worker = self._fetch.check_worker.submit
+            known = await in_worker(copy.known_beginning, mark)
+            listings = await self._fetch.listing_of(log_id, mark, known)
+            copy = await in_worker(copy.continued, mark, listings)
+            self._copies[log_id] = copy
+        return copy
+
+    def _remove_unwanted(self, marks: dict[int, LogMark], listed: dict[int, LogCopy]) -> None:
+        """Remove the staged segments that the checkpoint does not need.  Blocks."""
+        # The next round may need any segment of a log that the peer could not list.
+        wanted: dict[int, Container[int]] = dict.fromkeys(marks, ALL_OFFSETS)
+        for log_id, copy in listed.items():
+            wanted[log_id] = {each.base_offset for each in copy.listings}
+        self._fetch.incoming.keep_only(wanted)
+
     # --- Segments ---------------------------------------------------------------------------------
 
-    async def _copy_all(self, listings: dict[int, list[SegmentListing]]) -> None:
+    async def _copy_all(self, listed: dict[int, LogCopy]) -> None:
         progress = self._fetch.progress
-        segment_sizes = [sum(each.sizes) for segments in listings.values() for each in segments]
-        progress.size = sum(segment_sizes)
-        progress.done_size = 0
+        progress.size, progress.done_size = await self._fetch.check_worker.submit(_sizes, listed)
         try:
             async with RecoverableTaskGroup() as tasks:
-                for partition_id, segments in listings.items():
-                    for listing in segments:
-                        await self._segment_slots.acquire()
-                        task = tasks.create_task(self._segment(partition_id, listing))
-                        task.add_done_callback(lambda _: self._segment_slots.release())
+                for log_id, copy in listed.items():
+                    for listing in copy.listings:
+                        if listing not in copy.done:
+                            await self._segment_slots.acquire()
+                            task = tasks.create_task(self._segment(log_id, listing))
+                            task.add_done_callback(lambda _: self._segment_slots.release())
         except BaseExceptionGroup as errors:
             raise _cause(errors) from None
 
-    async def _segment(self, partition_id: int, listing: SegmentListing) -> None:
-        if await self._fetch.check_worker.submit(self._has_segment, partition_id, listing):
+    async def _segment(self, log_id: int, listing: SegmentListing) -> None:
+        done = self._copies[log_id].done
+        # No crash can have torn a segment that was sealed before this node's checkpoint.
+        # The scrub finds any other damage, as on a node that was never away.
+        sealed_end = self._own_marks.get(log_id, EMPTY_MARK).segment_base_offset
+        is_synced = listing.next_offset <= sealed_end
+        is_trusted = is_synced and not self._own.is_suspect(log_id, listing.base_offset)
+        if await self._fetch.check_worker.submit(self._has_segment, log_id, listing, is_trusted):
             self._fetch.progress.done_size += sum(listing.sizes)
-        else:
-            await self._fetch.segment(partition_id, listing)
+            done[listing] = None
+            return
+        with self._failing_later():
+            done[listing] = await self._fetch.segment(log_id, listing)
 
-    def _has_segment(self, partition_id: int, listing: SegmentListing) -> bool:
+    def _has_segment(self, log_id: int, listing: SegmentListing, is_trusted: bool) -> bool:
         incoming = self._fetch.incoming
-        key = (partition_id, listing)
-        if incoming.has(partition_id, listing):
-            return True
-        if key in self._checked:
-            return incoming.lists(partition_id, listing)
-        if incoming.lives_on(partition_id, listing):
-            self._checked.add(key)
-            return True
-        return False
+        has_own = incoming.lists if is_trusted else incoming.lives_on
+        return incoming.has(log_id, listing) or has_own(log_id, listing)
+
+
+def _sizes(listed: dict[int, LogCopy]) -> tuple[int, int]:
+    """Return the bytes of all listed segments, and of those that are done."""
+    size = sum(sum(each.sizes) for copy in listed.values() for each in copy.listings)
+    done_size = sum(sum(each.sizes) for copy in listed.values() for each in copy.done)
+    return size, done_size
 
 
 def _cause(errors: BaseExceptionGroup[BaseException]) -> BaseException:

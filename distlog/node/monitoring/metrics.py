@@ -592,7 +592,7 @@ CHAPTERS = (
             _gauge("copy_done_bytes", "Bytes of it that have arrived."),
             _counter(
                 "copies",
-                "Copies of the state of another node: started, finished, and failed attempts.",
+                "Copies of the state of another node: started, finished, failed attempts, stalls.",
                 "event",
             ),
             _counter("copy_sent_bytes", "Bytes sent to nodes that copy from this one."),

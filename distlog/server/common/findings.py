@@ -167,6 +167,7 @@ def examine(
         *_leader(survey),
         *_members(survey),
         *_slow_syncs(survey),
+        *_stalled_copies(survey),
         *_addresses(survey, unreachable),
         *_clocks(survey),
     ]
@@ -298,6 +299,18 @@ def _slow_syncs(survey: Survey) -> Iterator[Finding]:
                 waited = duration_text(waited_ms)
                 problem = f"A sync of the {disk} of {name} has waited for {waited}: its disk hangs."
                 yield Finding("disk", "error", name, problem, remedy)
+
+
+def _stalled_copies(survey: Survey) -> Iterator[Finding]:
+    # A node that copies may refuse to show its status, so the reports of its sources count too.
+    views = (member for answer in survey.answers.values() for member in answer.status.members)
+    stalls = {each.node_id: each.copy_stall for each in views if each.copy_stall}
+    remedy = (
+        "Correct the cause, and the transfer continues. See the logs of the node and its peers."
+    )
+    for name, cause in stalls.items():
+        problem = f"The snapshot transfer to {name} makes no progress: {cause}."
+        yield Finding("node", "error", name, problem, remedy)
 
 
 def _state(status: log_pb2.StatusResponse) -> Iterator[Finding]:

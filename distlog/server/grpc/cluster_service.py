@@ -431,6 +431,7 @@ def member_message(member: MemberStatus) -> log_pb2.MemberStatus:
         journal_wait_ms=member.journal_wait_ms,
         data_wait_ms=member.data_wait_ms,
         storage_cause=member.storage_cause,
+        copy_stall=member.copy_stall,
         learner=not member.is_voter,
         peer_address=member.peer_address,
         level_max=member.level_max,

@@ -16,6 +16,7 @@ from random import Random
 import google_crc32c
 
 from distlog.cluster.snapshot.install import decode_install_marker
+from distlog.cluster.snapshot.scrub_state import SCRUB_NAME, read_scrub_state
 from distlog.errors import (
     CorruptBatch,
     CorruptCheckpoint,
@@ -58,6 +59,7 @@ from distlog.storage.log import Log
 from distlog.storage.log_mark import EMPTY_MARK
 from distlog.storage.segment_files import SegmentLimits
 from distlog.storage.set_aside import set_aside
+from distlog.storage.stored_times import StoredTime, decode_times, encode_times
 from distlog.storage.survey import survey_log
 from distlog.storage.whole_files import replace_json
 from tests.fuzz.parsers.parser import Parser, changed_bytes, json_field, sealed
@@ -219,6 +221,15 @@ def read_journal_json(data: bytes) -> object:
     return examine(disk, "/journal", "/data")
 
 
+def read_scrub_json(data: bytes) -> object:
+    """Give a JSON object its checksum, so that its fields are read too."""
+    disk = disk_with({f"/group/{SCRUB_NAME}": data})
+    with suppress(ValueError, RecursionError):
+        if isinstance(values := json.loads(data), dict):
+            replace_json(disk, "/group", SCRUB_NAME, values)
+    return read_scrub_state(disk, "/group")
+
+
 def read_legacy(suffix: str) -> Callable[[bytes], object]:
     golden = {f"/legacy/{each.name}": each.read_bytes() for each in LEGACY.iterdir()}
 
@@ -336,6 +347,21 @@ def directory_parsers() -> list[Parser[bytes]]:
     golden = {each: (GOLDEN / each).read_bytes() for each in ("node.json", "FORMAT")}
     unusable = (DataDirectoryUnusable, FormatUnsupported)
     return [
+        Parser(
+            "scrub.json",
+            [b'{"cursor": [7, 40], "damaged": [[1, 0]]}'],
+            read_scrub_json,
+            (),
+            json_field,
+            5,
+        ),
+        Parser(
+            "stored times",
+            [encode_times([StoredTime(0, 3, 7, TIME_MS)] * 2)],
+            decode_times,
+            (),
+            sealed(sealed_rows(32)),
+        ),
         Parser(
             "node.json", [golden["node.json"]], read_directory("node.json"), unusable, node_field, 5
         ),

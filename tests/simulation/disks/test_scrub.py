@@ -20,6 +20,8 @@ from tests.support.stories import followers, led, log_of, records_of
 
 OFTEN = ScrubSettings(interval_s=5.0, rate_max=64 << 20)
 NEVER = ScrubSettings(interval_s=0)
+# A pass checks about one record each second.
+SLOW = ScrubSettings(interval_s=5.0, rate_max=8000)
 
 
 def simulated(story: Callable[[SimulatedCluster], Awaitable[None]], scrub: ScrubSettings) -> None:
@@ -267,3 +269,42 @@ async def test_two_damaged_nodes_repair_each_other(cluster: SimulatedCluster) ->
         await log_of(machine).reads.confirm()
         assert await records_of(log_of(machine), "events") == expected
     await leading.start()
+
+
+@run_by(simulated, SLOW)
+async def test_repairs_do_not_wait_for_the_pass(cluster: SimulatedCluster) -> None:
+    _, topic_id, (victim, _) = await with_events(cluster, 40)
+    rot(victim, topic_id, 2, ".log", 50)
+    assert await cluster.wait_until(lambda: scrub_of(victim).repaired_count == 1, "a repair")
+    rot(victim, topic_id, 0, ".log", 50)
+    with pytest.raises(CorruptBatch):
+        await log_of(victim).reads.read(partition_named("events"), 0, size_max=1)
+    assert await cluster.wait_until(lambda: scrub_of(victim).repaired_count == 2, "another one")
+    assert scrub_of(victim).pass_count == 0
+
+
+@run_by(simulated, SLOW)
+async def test_pass_continues_after_a_crash(cluster: SimulatedCluster) -> None:
+    _, topic_id, (victim, _) = await with_events(cluster, 30)
+    assert await cluster.wait_until(lambda: scrub_of(victim).checked_size > 22 * 8000, "a part")
+    victim.crash()
+    await victim.start()
+    assert await cluster.wait_until(lambda: scrub_of(victim).pass_count == 1, "the rest")
+    assert 6 * 8000 < scrub_of(victim).checked_size < 20 * 8000
+    rot(victim, topic_id, 0, ".log", 50)
+    assert await cluster.wait_until(lambda: scrub_of(victim).repaired_count == 1, "a whole pass")
+
+
+@run_by(simulated, NEVER)
+async def test_known_damage_survives_a_restart(cluster: SimulatedCluster) -> None:
+    _, topic_id, (victim, _) = await with_events(cluster, 6)
+    for machine in cluster.machines.values():
+        await machine.stop()
+    rot(victim, topic_id, 0, ".log", 50)
+    await victim.start()
+    with pytest.raises(CorruptBatch):
+        await log_of(victim).reads.read(partition_named("events"), 0, size_max=1)
+    assert await cluster.wait_until(lambda: victim.disk.exists("data/groups/0/scrub.json"), "noted")
+    await victim.stop()
+    await cluster.restart_all()
+    assert await cluster.wait_until(lambda: scrub_of(victim).repaired_count == 1, "a repair")

@@ -73,6 +73,7 @@ def found(answers: dict[str, NodeAnswer], *groups: log_pb2.GroupSummary) -> list
         ("n2", "members.1.journal_wait_ms", 5100, "error disk n2"),
         ("n1", "members.0.data_wait_ms", 5100, "error disk n1"),
         ("n2", "state", "copying", "warning node n2"),
+        ("n2", "members.2.copy_stall", "its disk is full", "error node n3"),
         ("n2", "vitals.console_lacks_certificates", True, "warning access n2"),
         ("n2", "vitals.oidc_problem", "it is down", "error access n2"),
         ("n2", "vitals.oidc_settings", "another issuer", "warning access"),

@@ -818,7 +818,7 @@ class ScrubStatus(_message.Message):
     def __init__(self, pass_count: _Optional[int] = ..., checked_size: _Optional[int] = ..., fault_count: _Optional[int] = ..., repaired_count: _Optional[int] = ..., damaged: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class MemberStatus(_message.Message):
-    __slots__ = ("node_id", "client_address", "is_leader", "connected", "match_index", "lag", "storage_full", "learner", "peer_address", "level_max", "rack", "journal_wait_ms", "data_wait_ms", "storage_cause")
+    __slots__ = ("node_id", "client_address", "is_leader", "connected", "match_index", "lag", "storage_full", "learner", "peer_address", "level_max", "rack", "journal_wait_ms", "data_wait_ms", "storage_cause", "copy_stall")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     CLIENT_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     IS_LEADER_FIELD_NUMBER: _ClassVar[int]
@@ -833,6 +833,7 @@ class MemberStatus(_message.Message):
     JOURNAL_WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     DATA_WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     STORAGE_CAUSE_FIELD_NUMBER: _ClassVar[int]
+    COPY_STALL_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     client_address: str
     is_leader: bool
@@ -847,7 +848,8 @@ class MemberStatus(_message.Message):
     journal_wait_ms: int
     data_wait_ms: int
     storage_cause: str
-    def __init__(self, node_id: _Optional[str] = ..., client_address: _Optional[str] = ..., is_leader: _Optional[bool] = ..., connected: _Optional[bool] = ..., match_index: _Optional[int] = ..., lag: _Optional[int] = ..., storage_full: _Optional[bool] = ..., learner: _Optional[bool] = ..., peer_address: _Optional[str] = ..., level_max: _Optional[int] = ..., rack: _Optional[str] = ..., journal_wait_ms: _Optional[int] = ..., data_wait_ms: _Optional[int] = ..., storage_cause: _Optional[str] = ...) -> None: ...
+    copy_stall: str
+    def __init__(self, node_id: _Optional[str] = ..., client_address: _Optional[str] = ..., is_leader: _Optional[bool] = ..., connected: _Optional[bool] = ..., match_index: _Optional[int] = ..., lag: _Optional[int] = ..., storage_full: _Optional[bool] = ..., learner: _Optional[bool] = ..., peer_address: _Optional[str] = ..., level_max: _Optional[int] = ..., rack: _Optional[str] = ..., journal_wait_ms: _Optional[int] = ..., data_wait_ms: _Optional[int] = ..., storage_cause: _Optional[str] = ..., copy_stall: _Optional[str] = ...) -> None: ...
 
 class TopicStatus(_message.Message):
     __slots__ = ("name", "topic_id", "start_offset", "high_watermark", "last_timestamp_ms", "size", "segment_size_max", "segment_record_count_max", "retention_size", "retention_age_ms", "partitions", "record_size_max", "configs", "unstable_count", "shard")

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from distlog.cluster.snapshot import messages
+from distlog.cluster.snapshot.kept_files import IDLE_MAX_S, KeptFiles
 from distlog.cluster.snapshot.messages import (
     RESPONSE_TIMEOUT_S,
     CheckpointPart,
@@ -61,6 +62,8 @@ class Answering:
         self.sent: list[tuple[str, Response]] = []
         self._arrived = asyncio.Event()
         self.wanted: list[int] = []
+        self.pins: list[None] = []
+        self.is_disk_short = False
         self.waiting: dict[str, int] = {}
         loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualLoop)
@@ -75,8 +78,18 @@ class Answering:
             waiting_size=lambda node_id: self.waiting.get(node_id, 0),
             checkpoint_index=lambda: checkpoint_index,
             checkpoint_wanted=self.wanted.append,
+            kept_files=KeptFiles(
+                pin_all=self._pin_all,
+                is_disk_short=lambda: self.is_disk_short,
+                clock=VirtualClock(loop),
+                failed=self._failed,
+            ),
             failed=self._failed,
         )
+
+    def _pin_all(self) -> list[Callable[[], None]]:
+        self.pins.append(None)
+        return [self.pins.pop]
 
     def _send(self, node_id: str, payload: bytes) -> bool:
         answer = messages.decode(payload, node_id)
@@ -241,3 +254,35 @@ async def test_requester_learns_of_every_failure() -> None:
 def test_unexpected_message_error_names_sender(payload: bytes) -> None:
     with pytest.raises(PeerRefused, match="n2"):
         messages.decode(payload, "n2")
+
+
+@run_by(on_virtual_time)
+async def test_files_are_kept_while_the_copy_advances() -> None:
+    end = Answering()
+    for _ in range(2):
+        await end.answer(CheckpointRequest(1, 5, 0, 0))
+    for _ in range(3):
+        await pass_time(IDLE_MAX_S - 5)
+        assert len(end.pins) == 1
+        await end.answer(PartRequest(2, 1, 0, 0, 0, 10))
+    await pass_time(IDLE_MAX_S + 5)
+    assert not end.pins
+
+
+@run_by(on_virtual_time)
+async def test_short_disk_keeps_no_files() -> None:
+    end = Answering()
+    await end.answer(CheckpointRequest(1, 5, 0, 0))
+    end.is_disk_short = True
+    await pass_time(2)
+    assert not end.pins
+    assert isinstance(await end.answer(CheckpointRequest(2, 5, 0, 0)), CheckpointPart)
+    assert not end.pins
+
+
+@run_by(on_virtual_time)
+async def test_closed_connection_releases_files() -> None:
+    end = Answering()
+    await end.answer(CheckpointRequest(1, 5, 0, 0))
+    end.source.drop("n2")
+    assert not end.pins
