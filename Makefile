@@ -247,6 +247,7 @@ bench: $(VENV)/installed-dev ## run all benchmarks, and write the tables of docs
 	python -m benchmarks.frames $(BENCH)
 	python -m benchmarks.overhead $(BENCH)
 	python -m benchmarks.storage $(BENCH)
+	python -m benchmarks.storage_history $(BENCH)
 	python -m benchmarks.journal_disk $(BENCH)
 	python -m benchmarks.compaction $(BENCH)
 	python -m benchmarks.pauses $(BENCH)

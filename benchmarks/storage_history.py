@@ -1,7 +1,12 @@
 """The costs of a long log.
 
-This measures the time to open the log after kill -9, memory, descriptors, and the time of appends
-and reads.
+calls        A node's processor time for a read, DescribeTopic and a seek by time, at 2,000 and at
+             200,000 segments.
+backup       A backup, at 2,000 and at 20,000 segments.
+replacement  The replacement of a node under writes and retention, at the same sizes.
+
+For `benchmarks.storage`, it also measures the time to open a log after kill -9, memory,
+descriptors, and the time of appends and reads.
 
 Each step is a process of its own, so that it finds nothing in memory that a start would not find
 either:
@@ -25,7 +30,9 @@ from pathlib import Path
 from random import Random
 
 from benchmarks.figures import Figure
+from benchmarks.many_segments import backup, calls, replacement
 from benchmarks.processes import memory_size
+from benchmarks.program import run
 from benchmarks.storage_speed import LIMITS, MIB, block_of, timed
 from distlog.base.disk import RealDisk
 from distlog.records.block import Block
@@ -244,7 +251,13 @@ def _descriptors() -> list[str]:
     return found
 
 
+SECTIONS = {each.__name__: each for each in (calls, backup, replacement)}
+
 if __name__ == "__main__":
-    if sys.argv[1] == "write":
-        write(sys.argv[2], int(sys.argv[3]), int(sys.argv[4]))
-    measure_open(sys.argv[2], int(sys.argv[3]))
+    match sys.argv[1:]:
+        case ["write", path, size, tail]:
+            write(path, int(size), int(tail))
+        case ["open", path, tail]:
+            measure_open(path, int(tail))
+        case _:
+            run(__doc__, SECTIONS)

@@ -32,6 +32,7 @@ from benchmarks import (
     scrape,
     speed,
     storage,
+    storage_history,
     tiered,
     transactions,
     usual,
@@ -44,6 +45,7 @@ from tests.support.process_cluster import DISTLOG
 
 SECTIONS = {
     **{f"storage-{name}": section for name, section in storage.SECTIONS.items()},
+    "storage_history-calls": storage_history.calls,
     "scrape": scrape.SECTIONS["pages"],
     "schemas-registrations": schemas.registrations,
     "console-records": console.records,
