@@ -495,6 +495,7 @@ def recover(
         known_durable_sequence=image.durable_sequence if image is not None else 0,
         file_size_max=journal_file_size_max,
         durability=durability,
+        fills_ahead=durability is Durability.FSYNC,
     )
     if image is not None and is_checkpoint_transferred:
         begin_anew_unless_fit(journal, image)

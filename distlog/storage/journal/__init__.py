@@ -8,7 +8,7 @@
     durability  the setting that decides whether an acknowledgement waits for the fsync
 
 Invariants
-- Nothing is overwritten.  A truncation is an operation, too.
+- No operation is overwritten.  A truncation is an operation, too.
 - After a crash the journal holds a prefix of its operations.  This prefix includes every durable
   operation.
 

@@ -28,6 +28,10 @@ operation after `open`, so that a torn tail stays untouched.
 Before the journal writes to a new file, it syncs the old file and the directory.
 Each file begins with the term and vote, so that `compact` can delete older files.
 
+Filling ahead: the sync of a file that has grown also commits the file system's own journal, which
+takes two more disk writes.  So a small write that grows the file adds zeros, and the next writes
+replace these zeros.  Operations themselves are never overwritten.
+
 If `ticket.run()` (or `write`) raises StorageFull or DescriptorsExhausted, nothing is lost.
 Run it again later, and it resumes where it stopped.
 If it raises DiskFailed, stop the process, because the contents of the disk are unknown.
@@ -44,12 +48,13 @@ from array import array
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple, Self
 
-from distlog.base.disk import Disk, DiskFile, rewrite
-from distlog.errors import CorruptJournal
+from distlog.base.disk import BLOCK_SIZE, Disk, DiskFile, rewrite
+from distlog.errors import CorruptJournal, StorageFull
 from distlog.storage.journal.durability import Durability
 from distlog.storage.journal.format import (
     HEADER,
@@ -122,6 +127,7 @@ class Journal:
         file_size_max: int,
         cache_size_max: int,
         durability: Durability,
+        fills_ahead: bool,
     ) -> None:
         assert 0 < file_size_max <= FILE_SIZE_LIMIT
         self._disk = disk
@@ -150,7 +156,7 @@ class Journal:
         self.acknowledgeable_index = 0
         # The last operation before a call of `require_sync`.
         self._required_sequence = 0
-        # The size of the retained files, including queued operations.
+        # The size of the retained files, including queued operations and zeros.
         self.size = 0
         # Bytes that are written but not yet synced.
         self.unsynced_size = 0
@@ -162,6 +168,8 @@ class Journal:
         self._flushing_index = 0
         # The bytes of the current ticket.
         self._syncing_size = 0
+        # The last file that the current ticket writes to.
+        self._syncing_file = JournalFile(0, 0)
         # The unsynced bytes that the current flush covers.
         self._flushing_size = 0
         self._under_way: SyncTicket | None = None
@@ -171,9 +179,11 @@ class Journal:
         self._files: deque[JournalFile] = deque()
         # The file that operations are queued for; None until the first one after `open` or `roll`.
         self._tail: JournalFile | None = None
+        # The position of the next operation in that file.  Only zeros follow it.
+        self._position = 0
         # Operations that no ticket has taken yet.
         self.queue: list[PendingWrite] = []
-        self._writer = JournalWriter(disk, directory)
+        self._writer = JournalWriter(disk, directory, file_size_max if fills_ahead else 0)
         # Reads the entries that are not in memory.
         self._reader = EntryReader(disk, directory)
         # Files that no entry needs, oldest first.
@@ -191,17 +201,19 @@ class Journal:
         file_size_max: int = FILE_SIZE_MAX,
         cache_size_max: int = CACHE_SIZE_MAX,
         durability: Durability = Durability.FSYNC,
+        fills_ahead: bool = False,
     ) -> Self:
         """Read the journal in `directory`, and create the directory if it is missing.  Blocks.
 
         `known_durable_sequence` is a sequence that a checkpoint recorded as durable.
         Entries below the index of the last `compact` may reappear.
+        Set `fills_ahead` if callers will wait for many small syncs.
 
         Raises CorruptJournal, and changes no file, if a durable operation is missing.
         The node may have acknowledged that operation, so it must not continue as the same member.
         """
         disk.make_directory(directory)
-        journal = cls(disk, directory, file_size_max, cache_size_max, durability)
+        journal = cls(disk, directory, file_size_max, cache_size_max, durability, fills_ahead)
         reader = OperationReader(disk, directory, known_durable_sequence)
         for operation in reader:
             try:
@@ -374,17 +386,24 @@ class Journal:
     def _enqueue(self, operation: Queued) -> EntryPlace:
         """Queue an operation under the next sequence, and return its place in the file."""
         tail = self._tail
-        if tail is None or tail.size >= self._file_size_max:
+        if tail is None or self._position >= self._file_size_max:
             tail = self._begin_file()
         elif not self.queue:
-            self.queue.append(PendingWrite(tail, tail.size, self.sequence + 1, []))
+            self.queue.append(PendingWrite(tail, self._position, self.sequence + 1, []))
         self.sequence += 1
         self.queue[-1].operations.append(operation)
-        place = EntryPlace(tail.first_sequence, tail.size, HEADER.size + len(operation.payload))
-        size = operation_size(len(operation.payload))
-        tail.size += size
-        self.size += size
+        place = EntryPlace(
+            tail.first_sequence, self._position, HEADER.size + len(operation.payload)
+        )
+        self._position += operation_size(len(operation.payload))
+        self._grow(tail, self._position)
         return place
+
+    def _grow(self, file: JournalFile, size: int) -> None:
+        """Count a file with at least `size` bytes."""
+        if size > file.size:
+            self.size += size - file.size
+            file.size = size
 
     def _begin_file(self) -> JournalFile:
         """Begin a new file with the current term and vote."""
@@ -393,8 +412,8 @@ class Journal:
         self._files.append(self._tail)
         vote = Queued(OperationKind.TERM_VOTE, 0, self.term, encode_vote(self.vote))
         self.queue.append(PendingWrite(self._tail, 0, self.sequence, [vote]))
-        self._tail.size = operation_size(len(vote.payload))
-        self.size += self._tail.size
+        self._position = operation_size(len(vote.payload))
+        self._grow(self._tail, self._position)
         return self._tail
 
     # --- Sync -----------------------------------------------------------------------------------
@@ -434,6 +453,7 @@ class Journal:
         )
         self._syncing_index = self.last_index
         self._syncing_size = size
+        self._syncing_file = batches[-1].file
         return self._under_way
 
     def finish_sync(self, ticket: SyncTicket) -> None:
@@ -443,6 +463,7 @@ class Journal:
         """
         assert ticket is self._under_way
         self._under_way = None
+        self._grow(self._syncing_file, self._writer.filled_size)
         self.acknowledgeable_sequence = ticket.sequence
         self.acknowledgeable_index = self._syncing_index
         if ticket.syncs:
@@ -565,6 +586,10 @@ class Journal:
 # Payloads up to this size are joined with their header, because the copy is cheaper than a separate
 # buffer.
 JOINED_SIZE_MAX = 4096
+# Only writes up to this size fill ahead, because the disk writes filled space twice.
+FILLING_WRITE_MAX = 16 << 10
+# The most zeros that one write adds, beside the rest of their last block.
+FILL_SIZE_MAX = 256 << 10
 
 
 class Queued(NamedTuple):
@@ -598,13 +623,19 @@ class Write(NamedTuple):
 class JournalWriter:
     """Encodes operations and writes them to the journal's last file."""
 
-    def __init__(self, disk: Disk, directory: str) -> None:
+    def __init__(self, disk: Disk, directory: str, filled_size_max: int) -> None:
+        """Begin without a file.  Zeros make no file larger than `filled_size_max`."""
         self._disk = disk
         self._directory = directory
+        self._filled_size_max = filled_size_max
         # The checksum of the last operation encoded.
         self.crc32c = 0
         # The open last file.  It belongs to the thread that is currently writing.
         self._file: DiskFile | None = None
+        # The position at which the latest zeros of that file end.
+        self.filled_size = 0
+        # The bytes of its small writes, since a large write last grew the file.
+        self._small_size = 0
 
     @property
     def file(self) -> DiskFile:
@@ -633,6 +664,7 @@ class JournalWriter:
         """Write into the open file, and return that file."""
         assert self._file is not None, "the first operation after `open` begins a file"
         self._file.write_at(write.position, write.parts)
+        self._fill_after(write)
         return self._file
 
     def write(self, writes: deque[Write], syncs: bool, is_unsynced: bool) -> None:
@@ -654,13 +686,41 @@ class JournalWriter:
                     file = self._disk.open(write.path, create=True)
                     self.close()
                     self._file = file
+                    self.filled_size = 0
+                    self._small_size = 0
                 # Sync the directory on a retry too, because this sync may be the call that failed.
                 self._disk.sync_directory(self._directory)
             self.file.write_at(write.position, write.parts)
+            # The files before the last one get no further writes.
+            if len(writes) == 1:
+                self._fill_after(write)
             if syncs:
                 self.file.sync()
                 is_unsynced = False
             writes.popleft()
+
+    def _fill_after(self, write: Write) -> None:
+        """Add zeros after a small write that has grown the file, if the disk has space.
+
+        Add only as many zeros as the recent small writes had bytes.  So the files of a quiet node
+        stay small, and a small write between large ones does not double their bytes.
+        """
+        end = write.position + write.size
+        if write.size > FILLING_WRITE_MAX:
+            if end > self.filled_size:
+                self._small_size = 0
+            return
+        self._small_size += write.size
+        if not self.filled_size < end < self._filled_size_max:
+            return
+        wanted = end + min(self._small_size, FILL_SIZE_MAX)
+        wanted += -wanted % BLOCK_SIZE
+        with suppress(StorageFull):
+            # `reserve` takes the wanted bytes only from free space, never from the node's reserve.
+            self.filled_size = self.file.reserve(end, min(wanted, self._filled_size_max))
+            if self.filled_size > end:
+                # Allocation is not enough: the first write to each block still changes metadata.
+                self.file.write_at(end, [bytes(self.filled_size - end)])
 
     def close(self) -> None:
         if self._file is not None:

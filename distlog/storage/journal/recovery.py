@@ -7,8 +7,8 @@ the previous one.  The meaning of a damaged or missing operation depends on its 
 
 - Before the last file: CorruptJournal.  Each file was fully synced before the next began, so the
   operation was durable.  (The reader stops at the sequence in the next file's name.  Any further
-  bytes are the torn tail of an earlier crash, after which recovery left them alone and continued in
-  a new file.)
+  bytes are zeros, or the torn tail of an earlier crash, after which recovery left them alone and
+  continued in a new file.)
 - In the last file, if the operation is known to have been durable: CorruptJournal.  The evidence is
   a durable sequence at or above the operation's own, in the checkpoint or in a later whole
   operation.  A later whole operation alone is no evidence, because unsynced pages reach the disk in
@@ -16,6 +16,9 @@ the previous one.  The meaning of a damaged or missing operation depends on its 
 - In the last file otherwise: the journal ends here.  The operation was not synced when the node
   stopped, so the node never acknowledged it.  A node with durability OS may have, but that setting
   accepts such a loss in a power cut.
+
+A file may end in zeros that were filled ahead.  Damage can look the same, so the reader searches
+the whole tail for evidence, also behind zeros.
 
 A whole operation that does not fit also raises CorruptJournal: a wrong sequence, a wrong
 predecessor, an unknown kind, or an entry that leaves a gap.
@@ -56,7 +59,7 @@ class JournalFile:
 
     # The sequence of its first operation, which is also its name.
     first_sequence: int
-    # The size in bytes, including any torn tail.
+    # The size in bytes, including zeros and any torn tail.
     size: int
 
 
@@ -214,7 +217,7 @@ class OperationReader:
         if durable > self.sequence:
             missing = f"operation {self.sequence + 1}, which was durable: {problem}"
             raise CorruptJournal(file.path, position, missing)
-        if tail:
+        if tail.strip(b"\0"):
             self.notes.append(
                 f"{file.path}: the last {len(tail)} bytes, from {position} on, do not begin with a "
                 f"whole operation ({problem}). They were not synced when the node stopped, and it "

@@ -6,7 +6,7 @@ from random import Random
 
 from distlog.errors import DiskFailed, DistlogError
 from distlog.storage.journal.durability import Durability
-from distlog.storage.journal.journal import Journal
+from distlog.storage.journal.journal import FILLING_WRITE_MAX, Journal
 from tests.crash.log_life import Through
 from tests.crash.node.crashes import cut_everywhere
 from tests.support.journal_history import DIRECTORY, History, flush, state
@@ -22,15 +22,17 @@ def open_journal(
     known_durable_sequence: int = 0,
     kind: type[Journal] = Journal,
     durability: Durability = Durability.FSYNC,
+    file_size_max: int = FILE_SIZE_MAX,
 ) -> Journal:
     try:
         return kind.open(
             through(disk),
             DIRECTORY,
             known_durable_sequence=known_durable_sequence,
-            file_size_max=FILE_SIZE_MAX,
+            file_size_max=file_size_max,
             cache_size_max=CACHE_SIZE_MAX,
             durability=durability,
+            fills_ahead=durability is Durability.FSYNC,
         )
     except DistlogError as error:
         if isinstance(error, DiskFailed):
@@ -131,6 +133,27 @@ class UnsyncedLife(Life):
                 flush(journal)
             if journal.durable_index >= journal.first_index > 0 and random.random() < 0.3:
                 history.compact(random.randint(journal.first_index, journal.durable_index))
+        self.disk.hook = None
+
+
+class FilledLife(Life):
+    """A journal whose writes replace several pages of zeros, or reach beyond the zeros."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.history = History(open_journal(self.disk, self.through, file_size_max=1 << 20))
+
+    def live(self, seed: int, hook: Hook | None) -> None:
+        """Append and sync, and roll now and then."""
+        random = Random(seed)
+        sizes = (8, 100, 1000, 3000, 3000, 5000, 5000, FILLING_WRITE_MAX)
+        self.disk.hook = hook
+        for _ in range(10):
+            for _ in range(random.randrange(1, 4)):
+                self.history.append(random.randbytes(random.choice(sizes)))
+                if random.random() < 0.05:
+                    self.history.journal.roll()
+            self.history.sync()
         self.disk.hook = None
 
 

@@ -58,7 +58,7 @@ def small_journal(known_durable_sequence: int) -> Small:
     history.sync()
     torn_path = file_path(DIRECTORY, 1)
     disk = cut(disk, torn_path, len(content(disk, torn_path)) - 10)
-    history = History(Journal.open(disk, DIRECTORY, file_size_max=180))
+    history = History(Journal.open(disk, DIRECTORY, file_size_max=180, fills_ahead=True))
     history.append(b"second!!")
     history.append(b"to be truncated")
     history.truncate_from(3)
@@ -109,7 +109,7 @@ def check(small: Small, disk: SimulatedDisk, path: str, position: int, *, is_cut
     assert not small.proves_durable(lost), f"{path} at {position}: cut away in silence"
     assert journal.sequence == lost.sequence - 1
     assert state(journal) == small.history.at(journal.sequence)
-    is_clean_end = is_cut and position <= lost.position
+    is_clean_end = not any(files[path][lost.position :])
     assert journal.recovery or is_clean_end, "it ends before where it did, and does not say so"
     return "end"
 

@@ -52,6 +52,7 @@ def open_journal(disk: SimulatedDisk, durability: Durability = Durability.FSYNC)
         file_size_max=FILE_SIZE_MAX,
         cache_size_max=CACHE_SIZE_MAX,
         durability=durability,
+        fills_ahead=durability is Durability.FSYNC,
     )
 
 
@@ -306,6 +307,7 @@ class JournalMachine(RuleBasedStateMachine):
             file_size_max=FILE_SIZE_MAX,
             cache_size_max=CACHE_SIZE_MAX,
             durability=self.durability,
+            fills_ahead=self.durability is Durability.FSYNC,
         )
         self.history.check_recovered(recovered, durable_sequence=durable_sequence)
         assert (recovered.term, recovered.vote) == vote or not is_vote_promised

@@ -7,6 +7,7 @@ from functools import partial
 from distlog.errors import DiskFailed
 from tests.crash.node.crashes import crash_twice, fail_every_sync, kill_everywhere
 from tests.crash.node.journal_life import (
+    FilledLife,
     Life,
     UnsyncedLife,
     cut_journal,
@@ -65,3 +66,12 @@ def test_failed_sync_data_is_not_trusted(tally: CrashTally, first_seed: int) -> 
     for seed in tally.seeds(first_seed, 60, sample=range(12)):
         tally.count("journal", kind, fail_every_sync(Life, seed, (DiskFailed,)))
     tally.require("journal", kind, 100)
+
+
+def test_filled_files_survive_every_crash(tally: CrashTally, first_seed: int) -> None:
+    kind = "power cut, kill or failed sync at every operation, many pages of zeros"
+    for seed in tally.seeds(first_seed, 20, sample=range(2)):
+        tally.count("journal", kind, cut_journal(FilledLife(), seed, full=tally.full))
+        tally.count("journal", kind, kill_everywhere(FilledLife(), seed))
+        tally.count("journal", kind, fail_every_sync(FilledLife, seed, (DiskFailed,)))
+    tally.require("journal", kind, 200)
