@@ -19,6 +19,7 @@ import socket
 import sys
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple, Protocol, TypeVar
@@ -26,6 +27,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 from distlog.base.addresses import is_wildcard
 from distlog.base.disk import DiskFile
 from distlog.base.kernel_sync import KernelSync
+from distlog.errors import DescriptorsExhausted, StorageFull
 
 Result = TypeVar("Result")
 
@@ -58,6 +60,15 @@ class Worker(Protocol):
 
     def submit(self, function: Callable[..., Result], *args: Any) -> asyncio.Future[Result]:
         """Run `function(*args)`; the future has its result or its exception."""
+
+    def submit_all(
+        self, actions: Sequence[Callable[[], None]], thread_count: int
+    ) -> asyncio.Future[None]:
+        """Run independent actions as one call, up to `thread_count` of them at the same time.
+
+        After a failure no further action begins.  The call ends only when no action is running.
+        A lack of space or of descriptors never hides another error, such as a failed sync.
+        """
 
     def sync(self, file: DiskFile) -> asyncio.Future[None]:
         """Sync `file` after all earlier calls have completed, like `file.sync`.
@@ -111,6 +122,11 @@ class ThreadWorker:
         self._jobs.put(_Job(loop, future, function, args))
         return future
 
+    def submit_all(
+        self, actions: Sequence[Callable[[], None]], thread_count: int
+    ) -> asyncio.Future[None]:
+        return self.submit(_run_in_threads, deque(actions), thread_count)
+
     def sync(self, file: DiskFile) -> asyncio.Future[None]:
         if self._unsettled_count == 0:
             # No earlier call is running.
@@ -144,6 +160,38 @@ class ThreadWorker:
     ) -> None:
         self._unsettled_count -= 1
         _settle(future, result, error)
+
+
+def _run_in_threads(actions: deque[Callable[[], None]], thread_count: int) -> None:
+    """Share the actions between this thread and new ones, which end with the call."""
+    errors: list[BaseException] = []
+
+    def work() -> None:
+        while not errors:
+            try:
+                action = actions.popleft()
+            except IndexError:
+                return
+            try:
+                action()
+            except BaseException as error:
+                errors.append(error)
+
+    threads = []
+    # At the system's limit of threads, fewer threads do the work.
+    with contextlib.suppress(RuntimeError):
+        for _ in range(min(thread_count, len(actions)) - 1):
+            thread = threading.Thread(target=work, daemon=True)
+            thread.start()
+            threads.append(thread)
+    work()
+    for thread in threads:
+        thread.join()
+    for error in errors:
+        if not isinstance(error, (StorageFull, DescriptorsExhausted)):
+            raise error
+    if errors:
+        raise errors[0]
 
 
 def _job_queue() -> queue.SimpleQueue[Any]:

@@ -530,6 +530,11 @@ class WrittenFiles:
         """Tell whether all written data is durable."""
         return not self.changed and (self.last_sync is None or self.last_sync.done)
 
+    @property
+    def unsynced_size(self) -> int:
+        """About how many bytes of the store the next sync writes."""
+        return max(0, self.counts.store_size - self._synced_size)
+
     def sync_now(self) -> None:
         """Make written data durable on the log's thread, through the open files if possible."""
         self.flush()
@@ -608,6 +613,11 @@ class LogSync:
         self.mark = mark
         # The worker sets this last.
         self.done = False
+
+    @property
+    def size(self) -> int:
+        """About how many bytes the sync will write."""
+        return sum(files.unsynced_size for files in self.files)
 
     def __call__(self) -> None:
         """Sync the files, then the names, then the mark that refers to them.  Blocks.

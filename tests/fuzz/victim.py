@@ -59,6 +59,9 @@ class PromptWorker:
         loop.call_soon(run)
         return future
 
+    def submit_all(self, actions: list[Any], thread_count: int) -> asyncio.Future[Any]:
+        return self.submit(lambda: [action() for action in actions])
+
     def sync(self, file: Any) -> asyncio.Future[Any]:
         return self.submit(file.sync)
 

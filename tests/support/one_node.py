@@ -83,6 +83,9 @@ class InlineWorker:
             future.set_exception(error)
         return future
 
+    def submit_all(self, actions: list[Any], thread_count: int) -> asyncio.Future[Any]:
+        return self.submit(lambda: [action() for action in actions])
+
     def sync(self, file: Any) -> asyncio.Future[None]:
         return self.submit(file.sync)
 

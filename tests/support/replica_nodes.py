@@ -44,6 +44,9 @@ class SteadyWorker:
         self._loop.call_at(self._free_at, self._run, future, function, args)
         return future
 
+    def submit_all(self, actions: list[Any], thread_count: int) -> asyncio.Future[Any]:
+        return self.submit(lambda: [action() for action in actions])
+
     def sync(self, file: Any) -> asyncio.Future[Any]:
         return self.submit(file.sync)
 

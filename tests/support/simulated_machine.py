@@ -78,6 +78,11 @@ class SimulatedWorker:
         while self._stuck:
             self._stuck.popleft()()
 
+    def submit_all(self, actions: list[Any], thread_count: int) -> asyncio.Future[Any]:
+        # Threads finish in any order, so no action may rely on an earlier one.
+        ordered = actions if thread_count == 1 else actions[::-1]
+        return self.submit(lambda: [action() for action in ordered])
+
     def sync(self, file: Any) -> asyncio.Future[Any]:
         return self.submit(file.sync)
 

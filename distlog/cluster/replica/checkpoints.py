@@ -23,7 +23,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
-from distlog.base.disk import Disk
+from distlog.base.disk import WRITE_BACK_SIZE, Disk
 from distlog.base.runtime import Worker
 from distlog.cluster.raft.space import Space
 from distlog.cluster.raft.voter import Raft
@@ -41,6 +41,7 @@ from distlog.state.entry import entry_time_ms
 from distlog.state.machine import StateMachine
 from distlog.storage.journal.durability import Durability
 from distlog.storage.journal.journal import FILE_SIZE_MAX, Journal, JournalEntry
+from distlog.storage.segment import LogSync
 
 logger = logging.getLogger("distlog.consensus.checkpoints")
 
@@ -51,6 +52,9 @@ ALLOWANCE_INTERVAL_S = 0.5
 # The number of log syncs started in one step of the event loop.
 # Starting that many syncs takes about 2 ms, because each sync first writes its log's buffer.
 SYNCS_PER_STEP = 64
+# The most logs that sync at the same time.  They share the commits of the file system's journal.
+# Each takes a descriptor, and together they must leave two thirds of the node's spare ones.
+SYNC_THREAD_COUNT_MAX = 8
 # The journal keeps entries for an absent member at most this long, because the entries may hold
 # records that were deleted meanwhile.
 KEPT_AGE_MS_MAX = 24 * 3600 * 1000
@@ -277,11 +281,20 @@ class Checkpoints:
     def _count_step(self) -> None:
         self.step_count += 1
 
-    def _run_all(self, actions: Sequence[Callable[[], None]]) -> None:
-        """Run the steps of a checkpoint.  Blocks."""
-        for action in actions:
-            action()
-            self._count_step()
+    def _run_step(self, action: Callable[[], None]) -> None:
+        """Run a step of a checkpoint.  Blocks."""
+        action()
+        self._count_step()
+
+    async def _sync_logs(self, syncs: Sequence[Callable[[], None]]) -> None:
+        """Run the syncs, those of about the same size together."""
+        count_max = 1 if self._lacks_resources() else SYNC_THREAD_COUNT_MAX
+        steps: dict[int, list[Callable[[], None]]] = {}
+        for sync in syncs:
+            thread_count = min(count_max, _thread_count_for(sync))
+            steps.setdefault(thread_count, []).append(partial(self._run_step, sync))
+        for thread_count, actions in steps.items():
+            await self._interfaces.worker.submit_all(actions, thread_count)
 
     async def _unlink_obsolete(self, image: CheckpointImage) -> None:
         """Unlink the files that the durable checkpoint `image` has made obsolete.
@@ -300,7 +313,7 @@ class Checkpoints:
             for first in range(0, len(image.syncs), SYNCS_PER_STEP):
                 # Logs may have grown since the capture.  Syncing the extra records is harmless.
                 begun = [begin() for begin in image.syncs[first : first + SYNCS_PER_STEP]]
-                await interfaces.worker.submit(self._run_all, begun)
+                await self._sync_logs(begun)
             if self._journal.durable_index < image.raft_index:
                 # The entries are written but not synced.
                 # All entries that a checkpoint covers must survive any crash.
@@ -421,6 +434,16 @@ class Checkpoints:
         self._is_closed = True
         if self._task is not None:
             self._task.cancel()
+
+
+def _thread_count_for(sync: Callable[[], None]) -> int:
+    """Return how many syncs of this size may run at the same time.
+
+    The journal's sync may wait behind their bytes.  So together they send no more to the disk than
+    one large log does in one step.
+    """
+    size = sync.size if isinstance(sync, LogSync) else 0
+    return max(1, WRITE_BACK_SIZE // max(1, size))
 
 
 def _removed(done: asyncio.Future[None]) -> None:
