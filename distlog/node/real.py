@@ -111,7 +111,9 @@ def server_limits(config: ServeConfig, open_max: int) -> ServerLimits:
     gRPC clients and Kafka clients may each use a quarter of the file descriptors, so that the rest
     is left for files.
     """
-    limits = ServerLimits(record_size_max=config.record_size_max)
+    limits = ServerLimits(
+        record_size_max=config.record_size_max, read_ahead_size=config.grpc_window_size
+    )
     connection_count_max = min(limits.connection_count_max, open_max // 4)
     return dataclasses.replace(limits, connection_count_max=connection_count_max)
 

@@ -434,6 +434,14 @@ class ServeConfig:
     record_size_max: int = setting(
         BYTES, MIB, "largest record; the same on every node", minimum=1, maximum=32 * MIB
     )
+    grpc_window_size: int = setting(
+        BYTES,
+        64 * KIB,
+        "bytes that a gRPC client may send on a stream before the node reads them. A larger "
+        "request takes an extra round trip. Each blocked stream can take this much memory",
+        minimum=64 * KIB,
+        maximum=64 * MIB,
+    )
     election_timeout_min_s: float = setting(
         SECONDS,
         0.6,

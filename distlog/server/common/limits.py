@@ -39,8 +39,8 @@ class ServerLimits:
     # one for larger writes.  At the limit, the node does not read the connection.
     small_writes_size_max: int = 16 * MIB
     writes_size_max: int = 32 * MIB
-    # Bytes that gRPC receives of a stream before its handler reads them.
-    # HTTP/2 makes the client wait.
+    # Bytes that gRPC receives of a stream before its handler reads them.  They lie outside the
+    # limits above.  HTTP/2 makes the client wait.
     read_ahead_size: int = 64 << 10
     # Open connections.  Each takes a file descriptor, and the log needs descriptors too.  gRPC
     # closes further connections, and the client tries again at this node or another one.

@@ -205,7 +205,7 @@ def server_options(limits: ServerLimits) -> list[tuple[str, int]]:
         ("grpc.http2.bdp_probe", 0),
         ("grpc.http2.lookahead_bytes", limits.read_ahead_size),
         # The size of the first read from a connection; gRPC doubles it as long as there is more.
-        ("grpc.experimental.tcp_read_chunk_size", limits.read_ahead_size),
+        ("grpc.experimental.tcp_read_chunk_size", 64 << 10),
         (
             "grpc.max_allowed_incoming_connections",
             limits.connection_count_max // limits.server_count,

@@ -78,6 +78,7 @@ SAMPLES: dict[str, tuple[str, object]] = {
     "oidc_subject_claim": ("email", "email"),
     "oidc_groups_claim": ("roles", "roles"),
     "record_size_max": ("2MiB", 2 * MIB),
+    "grpc_window_size": ("4MiB", 4 * MIB),
     "election_timeout_min_s": ("0.5", 0.5),
     "election_timeout_max_s": ("2", 2.0),
     "heartbeat_interval_s": ("0.1", 0.1),
