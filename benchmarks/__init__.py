@@ -1,4 +1,4 @@
-"""Programs that measure distlog on this machine.  `make bench` runs all but `cuts`.
+"""Programs that measure distlog on this machine.  `make bench` runs all but `cuts` and `links`.
 
 usual            the loads of Kafka's users, beside Kafka and an earlier release; writes the
                  headline of docs/operate/performance.md
@@ -6,6 +6,7 @@ speed            latency and throughput of distlog's own client, beside etcd and
                  writes a table of that page
 operations       failover, membership changes, restarts and memory; writes a table of that page
 cuts             the pauses of four clients while nodes are cut off, in network namespaces
+links            writes on slow links and disks, beside etcd; writes a table of performance.md
 celery_brokers   Celery on distlog, RabbitMQ and Redis; writes a table of docs/reference/celery.md
 celery_faults    the tasks that Celery loses or repeats on distlog and Redis; also writes there
 clients          the other ways in which one client writes and reads

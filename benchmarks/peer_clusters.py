@@ -7,7 +7,7 @@ import shutil
 import socket
 import subprocess
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
@@ -52,18 +52,25 @@ def missing_peers() -> dict[str, str]:
 
 
 @contextlib.contextmanager
-def etcd_cluster(root: Path) -> Iterator[tuple[str, str]]:
-    """Run three nodes of etcd; yield the addresses of the leader and of a follower."""
+def etcd_cluster(
+    root: Path, link_to: Callable[[str], str] = lambda address: address
+) -> Iterator[tuple[str, str]]:
+    """Run three nodes of etcd; yield the addresses of the leader and of a follower.
+
+    link_to(address): the address at which the other nodes reach a node.
+    """
     ports = free_ports(2 * len(NAMES))
     clients = [f"{HOST}:{port}" for port in ports[: len(NAMES)]]
-    peers = [f"http://{HOST}:{port}" for port in ports[len(NAMES) :]]
+    listeners = [f"{HOST}:{port}" for port in ports[len(NAMES) :]]
+    peers = [f"http://{link_to(address)}" for address in listeners]
     members = ",".join(f"{name}={peer}" for name, peer in zip(NAMES, peers, strict=True))
     commands = {}
-    for name, client, peer in zip(NAMES, clients, peers, strict=True):
+    for name, client, listener, peer in zip(NAMES, clients, listeners, peers, strict=True):
         commands[name] = ["etcd", "--name", name, "--data-dir", str(root / name)]
         commands[name] += ["--listen-client-urls", f"http://{client}"]
         commands[name] += ["--advertise-client-urls", f"http://{client}"]
-        commands[name] += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
+        commands[name] += ["--listen-peer-urls", f"http://{listener}"]
+        commands[name] += ["--initial-advertise-peer-urls", peer]
         commands[name] += ["--initial-cluster", members, "--log-level", "warn"]
         commands[name] += ["--quota-backend-bytes", str(8 << 30)]
     with processes(root, commands) as started:

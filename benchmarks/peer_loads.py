@@ -10,7 +10,7 @@ import statistics
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from functools import cache
 from multiprocessing import get_context
@@ -287,6 +287,14 @@ class EtcdRecords:
         put = self._call("KV/Put", "Nothing")
         numbers = itertools.count()
         return lambda record: put(self._put(next(numbers), record), timeout=TIMEOUT_S)
+
+    def async_sender(self) -> Callable[[bytes], Awaitable[object]]:
+        """Like `sender`, for the running event loop.  The calls share a connection."""
+        put = grpc.aio.insecure_channel(self._address).unary_unary("/etcdserverpb.KV/Put")
+        numbers = itertools.count()
+        return lambda record: put(
+            self._put(next(numbers), record).SerializeToString(), timeout=TIMEOUT_S
+        )
 
     def records(self) -> Iterator[bytes]:
         """Yield all records, and wait for more."""

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from benchmarks.cluster import NAMES, BenchCluster, running_cluster
 from benchmarks.pages import ROOT
-from tests.support.released import variables
+from tests.support.released import RELEASES, variables
 
 
 class Version:
@@ -46,7 +46,9 @@ class Version:
 
 
 def _unpack(commit: str, directory: Path) -> Path:
-    """Write the source of a commit into a new directory."""
+    """Return the source of a released version, or write that of a commit into a new directory."""
+    if commit in RELEASES:
+        return RELEASES[commit].source
     done = subprocess.run(["git", "-C", ROOT, "archive", commit, "distlog"], capture_output=True)
     if done.returncode:
         raise SystemExit(f"--release {commit}: {done.stderr.decode().strip()}")
