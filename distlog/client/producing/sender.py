@@ -12,11 +12,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Awaitable, Callable, Sequence
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client.monkey_patches import check_timers
 from distlog.client.producing.opening import admit
+from distlog.client.producing.pacing import Pacing, wait_at_most
 from distlog.client.producing.window import Window
 from distlog.client.records import refusal_of
 from distlog.client.transport.attempts import AMBIGUOUS, Deadline, is_retried
@@ -89,6 +91,8 @@ class Sender:
         # When the delay ends for the open blocks, on the loop's clock.
         self._linger_end = 0.0
         self._linger_timer: asyncio.TimerHandle | None = None
+        # The round trips of the current stream.
+        self._pacing = Pacing()
         # Time of the last acknowledgement from any shard, or of the first record after an idle
         # period, on the loop's clock.
         self.progress_at = 0.0
@@ -271,6 +275,7 @@ class Sender:
         """
         self._written_count = 0
         self._is_write_blocked = False
+        self._pacing = Pacing()
 
         def cut() -> None:
             problem = f"no answer within {self._response_timeout_s:g} s"
@@ -305,15 +310,17 @@ class Sender:
         window = self.window
         while True:
             has_lingered = not self._linger_end or self._loop.time() >= self._linger_end
-            if has_lingered and window.may_cut:
+            delay_s = self._cut_delay_s() if has_lingered else math.inf
+            if not delay_s:
                 window.cut()
+                continue
             block = None if self.is_halting and not window.is_in_doubt else window.take_next()
             if block is None:
                 if not has_lingered and self._linger_timer is None:
                     self._linger_timer = self._loop.call_at(self._linger_end, self._linger_over)
-                self._work.clear()
-                await self._work.wait()
+                await wait_at_most(self._work, delay_s)
                 continue
+            self._pacing.sent_at = self._loop.time()
             idle_timeout.watch()
             if block.span is not None:
                 block.span.event("sent", {"server.address": stream.node.title})
@@ -322,6 +329,15 @@ class Sender:
                 return
             self._is_write_blocked = False
             self._written_count += 1
+
+    def _cut_delay_s(self) -> float:
+        """Return how long the partial blocks stay open, unless an answer comes."""
+        window = self.window
+        if window.may_cut:
+            return 0.0
+        if not window.may_overlap:
+            return math.inf
+        return self._pacing.delay_s(window.in_flight_count + window.open_count, self._loop.time())
 
     def _linger_over(self) -> None:
         self._linger_timer = None
@@ -372,6 +388,7 @@ class Sender:
         block = self.window.take_answered(response.producer_byte_rate)
         self._offsets_min[partition] = base_offset + record_count
         self.progress_at = self._loop.time()
+        self._pacing.answered(self.progress_at - block.cut_at)
         self._is_failing = False
         block.settle(base_offset, of_several=response.partition_count > 1)
         self.changed.set()

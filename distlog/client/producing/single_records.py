@@ -6,6 +6,7 @@
 A round sends all waiting records.  For a node, sixteen calls cost nearly sixteen times as much as
 one call, but a block of sixteen records costs hardly more than a block of one.  Clients usually
 send again as soon as they are answered, so the next round has the records of all callers.
+On a slow link, a round may begin before the earlier rounds are answered (see `pacing`).
 
 The log holds all records of a block or none, so the outcome of the block is the outcome of each
 record.
@@ -16,6 +17,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections import deque
 from collections.abc import Awaitable, Sequence
 from contextlib import nullcontext
@@ -29,7 +31,8 @@ from distlog.api.log.v1 import log_pb2
 from distlog.api.record_size import size_metadata
 from distlog.base.tracing.spans import NO_TRACER, Span, Tracer
 from distlog.client.arguments import header_pairs
-from distlog.client.producing.identities import Delivery, IdentityPool, Response
+from distlog.client.producing.identities import IDENTITY_COUNT_MAX, Delivery, IdentityPool, Response
+from distlog.client.producing.pacing import Pacing, wait_at_most
 from distlog.client.producing.partitioning import KnownPartitions, needs_partition
 from distlog.client.producing.repeats import RepeatableWrite
 from distlog.client.producing.window import (
@@ -123,10 +126,16 @@ class SingleRecords:
         self._tracer = tracer
         # In the order of the calls.
         self._waiting: deque[Call] = deque()
-        # Sends the waiting records, one round at a time; None while there are none.
+        # Sends the waiting records in rounds; None while there are none.
         self._rounds: asyncio.Task[None] | None = None
-        # The unanswered blocks of the current round.
+        # The unanswered blocks of the current rounds.
         self._in_flight: list[SharedBlock] = []
+        # How many of these blocks wait for an answer on the stream.
+        self._on_stream_count = 0
+        # Set when a further round may be due.
+        self._changed = asyncio.Event()
+        # The round trips of the stream.
+        self._pacing = Pacing()
         # The stream to the last known leader.
         self._stream: ProduceStream | None = None
         # The timer that closes the stream while it is unused.
@@ -182,6 +191,8 @@ class SingleRecords:
         self._waiting.append(call)
         if self._rounds is None:
             self._begin_rounds()
+        elif len(self._waiting) == 1:
+            self._changed.set()
         return offset if call.span is None else sent(call.span, offset)
 
     def close(self) -> None:
@@ -208,7 +219,9 @@ class SingleRecords:
         while self._waiting or self._in_flight:
             if not self._in_flight:
                 self._in_flight = self._take_round()
-            if len(self._in_flight) == 1:
+            if self._pacing.allows(2):
+                await self._send_overlapping()
+            elif len(self._in_flight) == 1:
                 await self._send(self._in_flight[0])
             else:
                 async with asyncio.TaskGroup() as tasks:
@@ -219,6 +232,38 @@ class SingleRecords:
         self._rounds = None
         if self._stream is not None:
             self._closing = asyncio.get_running_loop().call_later(IDLE_S, self.close)
+
+    async def _send_overlapping(self) -> None:
+        """Send the blocks in flight, and further rounds as long as any block is being sent."""
+        sending: set[asyncio.Task[None]] = set()
+
+        def ended(task: asyncio.Task[None]) -> None:
+            sending.remove(task)
+            self._changed.set()
+
+        def begin(blocks: Sequence[SharedBlock]) -> None:
+            for block in blocks:
+                task = tasks.create_task(self._send(block))
+                sending.add(task)
+                task.add_done_callback(ended)
+
+        async with asyncio.TaskGroup() as tasks:
+            begin(self._in_flight)
+            while sending:
+                if delay_s := self._round_delay_s():
+                    await wait_at_most(self._changed, delay_s)
+                else:
+                    blocks = self._take_round()
+                    self._in_flight += blocks
+                    begin(blocks)
+
+    def _round_delay_s(self) -> float:
+        """Return how long the next round must wait, unless something changes."""
+        count = len(self._in_flight)
+        # A new round must not overtake a block that waits for an identity or for another attempt.
+        if not self._waiting or self._on_stream_count < count or count >= IDENTITY_COUNT_MAX:
+            return math.inf
+        return self._pacing.delay_s(count + 1, asyncio.get_running_loop().time())
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         """Restart the task if other code cancelled it while callers wait.
@@ -319,7 +364,19 @@ class SingleRecords:
                 stream.cancel()
             stream = ProduceStream(node)
             self._stream = stream
-        return await _exchange(stream, request, block, timeout_s)
+            self._pacing = Pacing()
+        now = asyncio.get_running_loop().time
+        sent_at = now()
+        self._pacing.sent_at = sent_at
+        self._on_stream_count += 1
+        if self._waiting:
+            self._changed.set()
+        try:
+            response = await _exchange(stream, request, block, timeout_s)
+        finally:
+            self._on_stream_count -= 1
+        self._pacing.answered(now() - sent_at)
+        return response
 
     async def _send(self, block: SharedBlock) -> None:
         """Deliver a block and settle its calls.

@@ -40,14 +40,19 @@ from distlog.client.values import offset_in
 from distlog.errors import DistlogError, InvalidRequest
 from distlog.records.block import PREFIX_SIZE, Block
 
-# The server remembers this many blocks of a producer.
+# The server remembers this many blocks of a producer in each partition.
 # With more in flight it could not recognise a repeat.
 IN_FLIGHT_COUNT_MAX = 16
+# The limits for the blocks in flight of all partitions together.
+STREAM_COUNT_MAX = 256
 IN_FLIGHT_SIZE_MAX = 32 << 20
 # A block that is not full is cut only while fewer blocks than this are in flight.  So a lone record
 # is sent at once, and blocks grow under load.  With a larger value, callers that await each offset
 # would alternate in small blocks, at up to twice the CPU time.
 PARTIAL_IN_FLIGHT_MAX = 1
+# On a slow link, partial blocks overlap (see `pacing`), but only below this many unacknowledged
+# bytes.  A producer with more bytes gains more from large blocks.
+OVERLAP_SIZE_MAX = 256 << 10
 # Defaults: the size of a full block, and the limit for unacknowledged bytes.
 BATCH_SIZE = 1 << 20
 BATCH_RECORD_COUNT = 10_000
@@ -306,6 +311,8 @@ class Window:
         # The bytes and the number of the blocks in flight.
         self._in_flight_size = 0
         self.in_flight_count = 0
+        # The same number for each partition.
+        self._in_flight_counts: Counter[int] = Counter()
         # The number of refused blocks, which are the oldest blocks in flight.
         self._refused_count = 0
         # For each partition with refused blocks: whether the log may hold them all the same.
@@ -525,19 +532,29 @@ class Window:
             and self.in_flight_count < PARTIAL_IN_FLIGHT_MAX
         )
 
+    @property
+    def may_overlap(self) -> bool:
+        """Whether a slow link is a reason to cut the partial blocks."""
+        if not self._open or self.has_unsent or self._refused:
+            return False
+        return self.cost < OVERLAP_SIZE_MAX
+
     def take_next(self) -> PendingBlock | None:
         """Return the next block to send, and count it as in flight.
 
         Returns None if no block waits, or too much is in flight.
         """
         count = self.in_flight_count
-        if count == len(self._blocks) or count == IN_FLIGHT_COUNT_MAX or self._refused:
+        if count == len(self._blocks) or count == STREAM_COUNT_MAX or self._refused:
             return None
         block = self._blocks[count]
+        if self._in_flight_counts[block.partition] == IN_FLIGHT_COUNT_MAX:
+            return None
         # A block larger than the limit is sent alone.
         if count and self._in_flight_size + len(block.request) > IN_FLIGHT_SIZE_MAX:
             return None
         self.in_flight_count += 1
+        self._in_flight_counts[block.partition] += 1
         self._in_flight_size += len(block.request)
         return block
 
@@ -560,6 +577,7 @@ class Window:
         block = self.oldest()
         del self._blocks[self._refused_count]
         self.in_flight_count -= 1
+        self._in_flight_counts[block.partition] -= 1
         self._in_flight_size -= len(block.request)
         self.cost -= block.cost
         self.acknowledged_count += block.record_count
@@ -608,6 +626,7 @@ class Window:
         self.in_flight_count = 0
         self._refused_count = 0
         self._in_flight_size = 0
+        self._in_flight_counts.clear()
         self._refused.clear()
 
     @property

@@ -31,10 +31,13 @@ class ServerLimits:
     record_size_max: int = 1 * MIB
     # The frames of a block with more than one record.  InvalidRequest.
     batch_size_max: int = 4 * MIB
-    # Unanswered requests of one ProduceStream or ProduceBatch.
+    # Unanswered requests of one ProduceStream, or of one ProduceBatch for one partition.
     # At the limit, the node does not read the stream.
     stream_in_flight_count_max: int = 16
     stream_in_flight_size_max: int = 32 * MIB
+    # For all its partitions, a ProduceBatch may have as many unanswered requests, or more: this
+    # number, divided by the number of connections with unanswered writes.
+    shared_in_flight_count: int = 1024
     # Unanswered writes of all connections of both protocols: one limit for writes up to 64 KiB, and
     # one for larger writes.  At the limit, the node does not read the connection.
     small_writes_size_max: int = 16 * MIB

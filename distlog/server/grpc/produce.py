@@ -258,6 +258,7 @@ class RequestStream(Generic[Outcome]):
             calls.budget,
             unanswered_count_max=limits.stream_in_flight_count_max,
             unanswered_size_max=limits.stream_in_flight_size_max,
+            shared_count=limits.shared_in_flight_count if method == PRODUCE_BATCH else 0,
         )
         self._now = asyncio.get_running_loop().time
         # The items are a request's outcome with the time of its arrival, or a throttle note, which
@@ -427,6 +428,9 @@ class ProduceBatchCall:
         self._stream: RequestStream[ProposedWrite | DistlogError] = RequestStream(
             calls, access, context, PRODUCE_BATCH
         )
+        # The number of unanswered writes of each partition that has any.
+        self._unanswered: Counter[TopicPartition] = Counter()
+        self._has_answered = asyncio.Event()
 
     async def run(self) -> None:
         """Serve the stream to its end.  Raises the error that it ends with."""
@@ -444,6 +448,10 @@ class ProduceBatchCall:
         calls = self._calls
         request, encoded = parse_request(data)
         partition = partition_of(request)
+        # The leader would refuse a producer's further blocks.
+        while self._unanswered[partition] >= calls.limits.stream_in_flight_count_max:
+            self._has_answered.clear()
+            await self._has_answered.wait()
         self._access.check(request.topic)
         if request.HasField("expected_offset") and not request.records:
             # An older node would write the block and ignore the condition.
@@ -457,11 +465,18 @@ class ProduceBatchCall:
         check_partition_count(calls.log, request)
         expected = request.expected_offset if request.HasField("expected_offset") else None
         result = calls.log.writes.propose_append(partition, block, stamp, expected)
+        self._unanswered[partition] += 1
         return ProposedWrite(result, request.topic, request.partition)
 
     async def _answer(self, outcome: ProposedWrite | DistlogError) -> str:
         response = await self._response(outcome)
         await self._context.write(response)
+        if isinstance(outcome, ProposedWrite):
+            partition = partition_of(outcome)
+            self._unanswered[partition] -= 1
+            if not self._unanswered[partition]:
+                del self._unanswered[partition]
+            self._has_answered.set()
         return NAMES[response.error.code] if response.HasField("error") else OK
 
     async def _response(

@@ -32,6 +32,7 @@ class StreamBudget:
         *,
         unanswered_count_max: float = float("inf"),
         unanswered_size_max: float = float("inf"),
+        shared_count: int = 0,
     ) -> None:
         """Create the budget of one call, which holds nothing yet.
 
@@ -42,10 +43,13 @@ class StreamBudget:
             unanswered_count_max, unanswered_size_max: Limits for the call's unanswered messages.
                 `read` returns a message only when it fits, or when it is the only unanswered
                 message.
+            shared_count: If the call's equal part of this number is above `unanswered_count_max`,
+                that part is its limit.
         """
         self._budget = budget
         self._read_time_max_s = READ_TIME_MAX_S if read_time_max_s is None else read_time_max_s
         self._count_max = unanswered_count_max
+        self._shared_count = shared_count
         self._size_max = unanswered_size_max
         self._expected_size = first_size
         # Bytes that are held for the message that is being read.
@@ -91,7 +95,8 @@ class StreamBudget:
             self.answered()
 
     def _is_over_limits(self) -> bool:
-        return len(self._unanswered) > self._count_max or self._unanswered_size > self._size_max
+        count_max = max(self._count_max, self._shared_count // self._budget.holder_count)
+        return len(self._unanswered) > count_max or self._unanswered_size > self._size_max
 
     async def _next_response(self) -> None:
         self._has_answered.clear()

@@ -267,3 +267,15 @@ def test_fill_makes_the_same_blocks_as_add(seed: int) -> None:
             assert not slow.add(value)
         assert (len(fast), fast.cost) == (len(slow), slow.cost)
     assert [each.request for each in fast.take_all()] == [each.request for each in slow.take_all()]
+
+
+@pytest.mark.parametrize(("partition_count", "count"), [(1, 16), (3, 48), (64, 256)])
+def test_each_partition_has_its_own_window(partition_count: int, count: int) -> None:
+    window = window_of()
+    for number in range(300):
+        window.add(b"x", partition=number % partition_count)
+    assert len(take_all_that_fit(window)) == count
+    window.take_answered()
+    assert len(take_all_that_fit(window)) == 1
+    window.restart(may_be_written=True)
+    assert len(take_all_that_fit(window)) == count

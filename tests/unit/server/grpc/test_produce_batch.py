@@ -224,6 +224,22 @@ async def test_at_most_16_blocks_are_in_flight(server: Serving) -> None:
     assert await answers(stream) == [(number, 1) for number in range(40)]
 
 
+@run_by(serve, ServerLimits(shared_in_flight_count=40))
+async def test_streams_share_the_room_for_further_partitions(server: Serving) -> None:
+    await server.cluster.CreateTopic(log_pb2.CreateTopicRequest(topic="t", partition_count=4))
+    requests = [request(b"x", topic="t", partition=number % 4) for number in range(60)]
+    server.node.holding = True
+    streams = []
+    for count in (40, 40 + 20, 40 + 20 + 16):
+        streams.append(server.log.ProduceBatch(iter(requests)))
+        await server.node.until(lambda count=count: len(server.node.held) >= count)
+        await round_trips(server)
+        assert len(server.node.held) == count
+    server.node.holding = False
+    server.node.release()
+    assert [len(await answers(each)) for each in streams] == [60, 60, 60]
+
+
 @run_by(serve, ServerLimits(stream_in_flight_size_max=1000))
 async def test_in_flight_bytes_are_limited(server: Serving) -> None:
     server.node.holding = True
@@ -374,7 +390,7 @@ async def test_refusal_waits_for_earlier_responses(server: Serving) -> None:
     assert [found[0].base_offset, found[2].base_offset] == [0, 1]
 
 
-@run_by(serve)
+@run_by(serve, ServerLimits(shared_in_flight_count=16))
 async def test_unread_refusals_count_as_in_flight(server: Serving) -> None:
     server.node.holding = True
     bad = request(b"x", topic="typo")
