@@ -140,7 +140,8 @@ class LogServicer:
     def ProduceBatch(self, request_iterator, context):
         """Appends batches of records, which is much faster than ProduceStream. The node writes each batch
         completely or not at all. Responses come in the order of the requests. The node stops reading
-        while 16 requests or 32 MiB are unanswered.
+        while 16 requests of one partition or 32 MiB are unanswered. A node with many writers may stop
+        at 16 requests of all partitions.
 
         A refused batch does not end the stream: its response has `error` set, so check that field.
         Later batches of the same producer and partition then fail with OUT_OF_SEQUENCE until you send
