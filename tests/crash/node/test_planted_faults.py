@@ -40,7 +40,7 @@ class EagerWriter(JournalWriter):
 class EagerJournal(Journal):
     def __init__(self, disk: Disk, directory: str, *limits: Any) -> None:
         super().__init__(disk, directory, *limits)
-        self._writer = EagerWriter(disk, directory)
+        self._writer = EagerWriter(disk, directory, filled_size_max=0)
 
 
 class ForgetfulWriter(JournalWriter):
@@ -53,7 +53,7 @@ class ForgetfulWriter(JournalWriter):
 class ForgetfulJournal(Journal):
     def __init__(self, disk: Disk, directory: str, *limits: Any) -> None:
         super().__init__(disk, directory, *limits)
-        self._writer = ForgetfulWriter(disk, directory)
+        self._writer = ForgetfulWriter(disk, directory, filled_size_max=0)
 
 
 class CarelessJournal(Journal):
