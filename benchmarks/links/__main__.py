@@ -100,6 +100,8 @@ class LinkComparison:
         self.runs: dict[tuple[Row, str], list[float]] = defaultdict(list)
 
     def start(self) -> None:
+        if all(row.delays == LOOPBACK for row in self.rows):
+            return
         systems = self._systems
         systems.mount_disks()
         systems.start_distlog(DISTLOG, ROOT)

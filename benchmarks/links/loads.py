@@ -68,6 +68,10 @@ async def flood(client: Client, seconds: float) -> float:
     await client.create_topic("flood", partition_count=FLOOD_PARTITION_COUNT)
     count = 0
     async with client.producer("flood") as producer:
+        # The first record of each partition creates its files.
+        for partition in range(FLOOD_PARTITION_COUNT):
+            await producer.produce(b"", partition=partition)
+        await producer.flush()
         began_at = time.monotonic()
         while time.monotonic() < began_at + seconds:
             await producer.produce(KIB, key=b"%d" % count)
