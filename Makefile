@@ -235,6 +235,7 @@ bench: $(VENV)/installed-dev ## run all benchmarks, and write the tables of docs
 	python -m benchmarks.operations --write $(BENCH)
 	python -m benchmarks.clients $(BENCH)
 	python -m benchmarks.channels $(BENCH)
+	python -m benchmarks.one_address --write $(BENCH)
 	python -m benchmarks.many_clients $(BENCH)
 	python -m benchmarks.rebalance $(BENCH)
 	python -m benchmarks.transactions $(BENCH)

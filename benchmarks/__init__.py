@@ -11,6 +11,8 @@ celery_brokers   Celery on distlog, RabbitMQ and Redis; writes a table of docs/r
 celery_faults    the tasks that Celery loses or repeats on distlog and Redis; also writes there
 clients          the other ways in which one client writes and reads
 many_clients     hundreds of producers or readers, and the commits of a consumer group
+one_address      relayed calls beside direct ones, and the streams of generated clients; writes a
+                 table of docs/change/measurements-scale.md
 overhead         the cost of TLS, permissions, metrics, traces, a long history and many topics
 storage          one log on one core, without a node
 compaction       the disk size of a compacted topic; the speed and memory of the cleaner

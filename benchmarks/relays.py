@@ -1,4 +1,4 @@
-"""TCP relays on loopback, which can break the connections of chosen processes."""
+"""TCP relays on loopback, which can delay bytes, and break the connections of chosen processes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ READ_SIZE = 1 << 16
 class Relays(contextlib.AbstractContextManager["Relays"]):
     """Runs the relays in a thread."""
 
-    def __init__(self) -> None:
+    def __init__(self, delay_s: float = 0.0) -> None:
+        """Start the thread.  `delay_s` is the least delay of the bytes in each direction."""
+        self._delay_s = delay_s
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
         self._thread.start()
@@ -57,7 +59,9 @@ class Relays(contextlib.AbstractContextManager["Relays"]):
         host, _, port = target.rpartition(":")
         with contextlib.suppress(OSError):
             far_reader, far_writer = await asyncio.open_connection(host, int(port))
-            await asyncio.gather(_copy(reader, far_writer), _copy(far_reader, writer))
+            await asyncio.gather(
+                _copy(reader, far_writer, self._delay_s), _copy(far_reader, writer, self._delay_s)
+            )
         self._clients.remove(writer)
         writer.close()
 
@@ -76,10 +80,13 @@ class Relays(contextlib.AbstractContextManager["Relays"]):
         await asyncio.gather(*others, return_exceptions=True)
 
 
-async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, delay_s: float) -> None:
     with contextlib.suppress(OSError):
         while data := await reader.read(READ_SIZE):
-            writer.write(data)
+            if delay_s:
+                asyncio.get_running_loop().call_later(delay_s, writer.write, data)
+            else:
+                writer.write(data)
             await writer.drain()
     writer.transport.abort()
 
