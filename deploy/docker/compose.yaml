@@ -6,6 +6,7 @@
 #
 # All nodes start with the same settings.  Three empty nodes form a cluster once, and rejoin it at every later start.  Clients in this
 # network reach the nodes by name, as `client` does; Kafka clients use n1:9092.  Kafka clients on the host use 127.0.0.1:19092.
+# gRPC clients on the host use 127.0.0.1:18400, which is n1; n2 and n3 have the ports 18410 and 18420.
 # The console is at http://127.0.0.1:18405.
 #
 # This network has no encryption and no access control.  For production, see docs/operate/deploy.md.
@@ -41,7 +42,7 @@ services:
     environment:
       <<: *settings
       DISTLOG_KAFKA_ADVERTISE: n1:9092,127.0.0.1:19092
-    ports: ["127.0.0.1:19092:19092", "127.0.0.1:18405:8405"]
+    ports: ["127.0.0.1:19092:19092", "127.0.0.1:18405:8405", "127.0.0.1:18400:8400"]
     volumes: ["n1:/var/lib/distlog"]
 
   n2:
@@ -50,7 +51,7 @@ services:
     environment:
       <<: *settings
       DISTLOG_KAFKA_ADVERTISE: n2:9092,127.0.0.1:19093
-    ports: ["127.0.0.1:19093:19092", "127.0.0.1:18415:8405"]
+    ports: ["127.0.0.1:19093:19092", "127.0.0.1:18415:8405", "127.0.0.1:18410:8400"]
     volumes: ["n2:/var/lib/distlog"]
 
   n3:
@@ -59,7 +60,7 @@ services:
     environment:
       <<: *settings
       DISTLOG_KAFKA_ADVERTISE: n3:9092,127.0.0.1:19094
-    ports: ["127.0.0.1:19094:19092", "127.0.0.1:18425:8405"]
+    ports: ["127.0.0.1:19094:19092", "127.0.0.1:18425:8405", "127.0.0.1:18420:8400"]
     volumes: ["n3:/var/lib/distlog"]
 
   # distlog's commands: docker compose run --rm client COMMAND ...

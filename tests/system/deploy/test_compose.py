@@ -65,6 +65,11 @@ def test_host_is_told_the_published_port() -> None:
         )
 
 
+def test_grpc_is_published() -> None:
+    port = read_settings(NODES["n1"]).listen.port
+    assert f"127.0.0.1:18400:{port}" in read_compose()["services"]["n1"]["ports"]
+
+
 def test_services_are_confined_and_publish_only_on_loopback() -> None:
     for service in read_compose()["services"].values():
         assert "user" not in service
