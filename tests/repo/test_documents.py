@@ -52,7 +52,7 @@ def test_the_readme_is_short() -> None:
 @pytest.mark.parametrize("page", [*PAGES, INDEX, *DECISIONS], ids=lambda page: page.name)
 def test_links_resolve(page: Path) -> None:
     broken = []
-    for path, heading in LINK.findall(page.read_text("utf-8")):
+    for path, heading in LINK.findall(BLOCK.sub("", page.read_text("utf-8"))):
         target = page.parent / path if path else page
         if not target.exists() or (heading and heading not in headings_of(target)):
             broken.append(f"{path}#{heading}")
