@@ -6,6 +6,7 @@ access          changes the policy for a caller
 queue_rights    checks the topics that a change of a queue concerns
 deadlines       waits for the cluster with a time limit
 write_budget    limits the memory for incoming writes
+backlog_turns   shares the node among the consumers that are behind
 limits          the limits of the gRPC server, some of which Kafka's port shares
 quotas          meters clients, and tells how long each must wait
 topic_configs   the settings of a topic, by Kafka's names

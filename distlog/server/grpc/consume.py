@@ -333,6 +333,8 @@ async def tail_rendered(
     partition_id = log.reads.extent(name).partition_id
     expected_size = size_max
     turn = ReadTurn()
+    # The end of the log before the last read.  A tail below it is behind.
+    known_end = log.reads.extent(name).stable_offset
     while True:
         extent = log.reads.extent(name)
         if extent.partition_id != partition_id:
@@ -348,10 +350,13 @@ async def tail_rendered(
                 continue
             read_size = meter.read_size_max(size_max)
         await reader.room_for(expected_size)
+        is_behind = offset < known_end
+        known_end = extent.stable_offset
         try:
-            batches = await log.reads.read(
-                name, offset, size_max=read_size, consistency=Consistency.LOCAL, waits=False
-            )
+            async with reader.backlog_turn() if is_behind else contextlib.nullcontext():
+                batches = await log.reads.read(
+                    name, offset, size_max=read_size, consistency=Consistency.LOCAL, waits=False
+                )
         except Downloading as downloading:
             # The other tails of the connection must not wait for the object store.
             reader.release()
@@ -374,7 +379,8 @@ async def tail_rendered(
                 meter.worked(count * MESSAGE_S)
             offset = rendered.next_offset
             reader.release()
-            expected_size = size_max
+            # A backlog of large batches would otherwise be read twice whenever room is short.
+            expected_size = max(size, size_max) if offset < known_end else size_max
         else:
             # The read was larger than the room.  Wait for that much room, and read again.
             expected_size = size

@@ -8,10 +8,11 @@ gets one read, so slow clients never delay the others.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
 
 from distlog.errors import Overloaded
+from distlog.server.common.backlog_turns import BacklogTurns
 from distlog.server.common.limits import ServerLimits
 
 
@@ -26,6 +27,9 @@ class ReadBudget:
         self._connections: dict[str, _ConnectionMemory] = {}
         # Connections with tails that wait for room.
         self._waiting: dict[_ConnectionMemory, None] = {}
+        # A call of `_grant` is scheduled.
+        self._is_grant_due = False
+        self._turns = BacklogTurns()
 
     @contextmanager
     def reader(self, connection: str) -> Iterator[Reader]:
@@ -41,6 +45,19 @@ class ReadBudget:
             if not found.reader_count:
                 del self._connections[connection]
 
+    @asynccontextmanager
+    async def backlog_turn(self) -> AsyncIterator[None]:
+        """Hold a turn for one read of a tail that is behind.
+
+        If no turn comes in time, the tail reads without one, because its room is reserved.
+        """
+        has_turn = await self._turns.take(self._limits.read_timeout_s)
+        try:
+            yield
+        finally:
+            if has_turn:
+                self._turns.release()
+
     def fits(self, connection: _ConnectionMemory, size: int) -> bool:
         """Tell whether a connection may hold `size` bytes more."""
         if connection.size == 0:
@@ -54,47 +71,65 @@ class ReadBudget:
     def change(self, connection: _ConnectionMemory, size: int) -> None:
         """Add `size` bytes to the count.
 
-        If `size` is negative, wake the tails that wait for room.
+        If `size` is negative, pass the room on to waiting tails.
         """
         connection.size += size
         self.size += size
         if size < 0 and self._waiting:
-            for each in list(self._waiting):
-                each.has_changed.set()
+            self._grant_soon()
 
-    async def room_for(self, connection: _ConnectionMemory, size: int) -> None:
-        """Return when `size` bytes fit.
+    def _grant_soon(self) -> None:
+        # Not at once: a worker releases the room for which it has waited, takes its jobs, and only
+        # then claims the room.  Two workers would pass it to each other for ever.
+        if not self._is_grant_due:
+            self._is_grant_due = True
+            asyncio.get_running_loop().call_soon(self._grant)
+
+    def _grant(self) -> None:
+        """Give room to the waiting tails that fit, in their order.
+
+        Only these tails wake.  Waking a whole crowd at each release would leave no time to read.
+        """
+        self._is_grant_due = False
+        for connection in list(self._waiting):
+            for granted, size in connection.waiting.items():
+                if not granted.is_set() and self.fits(connection, size):
+                    self.change(connection, size)
+                    granted.set()
+                    # The other connections come first next time.
+                    self._waiting[connection] = self._waiting.pop(connection)
+
+    async def hold(self, connection: _ConnectionMemory, size: int) -> None:
+        """Wait until `size` bytes fit, and add them to the count.
 
         Raises Overloaded if that takes too long, since the client does not read.
         """
-        limits = self._limits
-        ticket = object()
-        connection.waiting[ticket] = size
+        # Waiting tails go first, or a tail with a fast client would take its room again at once.
+        if not connection.waiting and self.fits(connection, size):
+            self.change(connection, size)
+            return
+        granted = asyncio.Event()
+        connection.waiting[granted] = size
         self._waiting[connection] = None
+        self._grant_soon()
         try:
-            async with asyncio.timeout(limits.unread_timeout_s):
-                while not self._is_turn_of(connection, ticket):
-                    connection.has_changed.clear()
-                    await connection.has_changed.wait()
+            async with asyncio.timeout(self._limits.unread_timeout_s):
+                await granted.wait()
         except TimeoutError:
-            raise self.refusal() from None
+            if not granted.is_set():
+                raise self.refusal() from None
+        except asyncio.CancelledError:
+            if granted.is_set():
+                self.change(connection, -size)
+            raise
         finally:
-            del connection.waiting[ticket]
+            del connection.waiting[granted]
             if not connection.waiting:
                 del self._waiting[connection]
-            # The next tails may have room as well, once this tail has taken its room.
-            connection.has_changed.set()
 
     def refusal(self) -> Overloaded:
         queue = "bytes that the consumers of this connection have not read"
         return Overloaded(queue=queue, limit=self._limits.connection_unread_size_max)
-
-    def _is_turn_of(self, connection: _ConnectionMemory, ticket: object) -> bool:
-        """Tell whether there is room for this ticket, but not for any earlier ticket."""
-        if not self.fits(connection, connection.waiting[ticket]):
-            return False
-        fitting = (each for each, size in connection.waiting.items() if self.fits(connection, size))
-        return next(fitting) is ticket
 
 
 class _ConnectionMemory:
@@ -104,8 +139,8 @@ class _ConnectionMemory:
         self.size = 0
         self.reader_count = 0
         # The bytes that each waiting tail needs, in the order in which they came.
-        self.waiting: dict[object, int] = {}
-        self.has_changed = asyncio.Event()
+        # A tail's event is set once it holds them.
+        self.waiting: dict[asyncio.Event, int] = {}
 
 
 class Reader:
@@ -113,28 +148,31 @@ class Reader:
 
     def __init__(self, read_budget: ReadBudget, connection: _ConnectionMemory) -> None:
         self._read_budget = read_budget
+        self.backlog_turn = read_budget.backlog_turn
         self._connection = connection
         self._size = 0
 
     async def room_for(self, size: int) -> None:
         """Return when `size` bytes may be read, and hold them from then on.  Raises Overloaded."""
         assert not self._size, "what was read before is taken"
-        # Waiting tails go first.
-        # Otherwise a tail with a fast client would take the room again before the waiting tails
-        # wake.
-        if self._connection.waiting or not self._read_budget.fits(self._connection, size):
-            await self._read_budget.room_for(self._connection, size)
-        self._hold(size)
+        await self._read_budget.hold(self._connection, size)
+        self._size = size
 
     def has_read(self, size: int) -> bool:
         """Replace the reserved room by the real size of the read.
 
         If that size does not fit, hold nothing and return False.
         """
-        self.release()
-        if not self._read_budget.fits(self._connection, size):
+        extra_size = size - self._size
+        is_alone = self._connection.size == self._size
+        if (
+            extra_size > 0
+            and not is_alone
+            and not self._read_budget.fits(self._connection, extra_size)
+        ):
+            self.release()
             return False
-        self._hold(size)
+        self._hold(extra_size)
         return True
 
     def release(self) -> None:

@@ -487,7 +487,7 @@ class Fetch:
         def has_memory() -> bool:
             return context.stats.unread_size < limits.backlog_unread_size_max
 
-        if await context.backlog_turns.take(has_memory, limits.read_timeout_s):
+        if await context.backlog_turns.take(limits.read_timeout_s, has_memory):
             self._turn_began_at_s = context.clock.monotonic()
         else:
             self._is_turn_over = True

@@ -5,7 +5,6 @@ context         the state that all connections share
 caller          the client of a connection
 limits          every limit of the Kafka port
 pacing          keeps large requests from holding up the node
-backlog_turns   shares the node among the consumers that are behind
 fetch_sessions  remembers a consumer's partitions
 share_sessions  remembers the partitions of a share group's member
 throttling      keeps a connection within the quotas of its client

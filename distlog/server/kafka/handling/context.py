@@ -14,10 +14,10 @@ from distlog.base.throttle import Throttle
 from distlog.base.tracing.spans import Tracer
 from distlog.cluster.reads.tails import Watch
 from distlog.cluster.replicated_log import ReplicatedLog
+from distlog.server.common.backlog_turns import BacklogTurns
 from distlog.server.common.deadlines import expire_now
 from distlog.server.common.gate import Gate
 from distlog.server.common.quotas import Meters
-from distlog.server.kafka.handling.backlog_turns import BacklogTurns
 from distlog.server.kafka.handling.caller import Caller
 from distlog.server.kafka.handling.fetch_sessions import FetchSessions, SessionPartition
 from distlog.server.kafka.handling.limits import KafkaLimits

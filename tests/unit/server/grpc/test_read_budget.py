@@ -12,10 +12,12 @@ from distlog import errors
 from distlog.api.log.v1.log_pb2 import ConfigureQueueRequest, TakeJobsRequest
 from distlog.api.log.v1.log_pb2_grpc import QueuesStub
 from distlog.errors import Overloaded
+from distlog.server.common.backlog_turns import TURN_COUNT
 from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.consume import READ_SIZE
 from distlog.server.grpc.read_budget import ReadBudget
 from tests.support.grpc_server import Serving, refusal, serve
+from tests.support.kafka_server import until
 from tests.support.running import run_by
 from tests.unit.server.grpc.consuming import RECORD_COUNT, fill, read, settled, tail
 
@@ -192,3 +194,56 @@ async def test_takes_of_jobs_need_room(server: Serving) -> None:
             assert (job.offset, job.delivery_count) == (offset, 1)
             await settled(server, lambda: 0)
     stuck.cancel()
+
+
+@run_by(run)
+async def test_cancelled_reader_passes_its_room_on() -> None:
+    read_budget = ReadBudget(LIMITS)
+    with (
+        read_budget.reader("a") as first,
+        read_budget.reader("a") as second,
+        read_budget.reader("a") as third,
+    ):
+        await first.room_for(100)
+        cancelled, last = (asyncio.create_task(each.room_for(90)) for each in (second, third))
+        await steps()
+        first.release()
+        await asyncio.sleep(0)
+        assert read_budget.size == 90
+        cancelled.cancel()
+        await last
+        assert read_budget.size == 90
+
+
+@run_by(serve)
+async def test_only_tails_that_are_behind_take_turns(server: Serving) -> None:
+    await server.node.append(b"old")
+    reads = server.node.calls["reads.read"]
+    reads.hold()
+    crowd = [tail(server) for _ in range(10)]
+    await until(lambda: server.listener.unread_size == len(crowd) * READ_SIZE)
+    assert reads.count == TURN_COUNT
+    live = tail(server, 1)
+    await until(lambda: server.node.waiting_count)
+    await server.node.append(b"new")
+    await until(lambda: reads.count > TURN_COUNT)
+    assert reads.count == TURN_COUNT + 1
+    reads.restore()
+    assert await read(live, 1) == [(1, b"new")]
+    for each in crowd:
+        assert await read(each, 2) == [(0, b"old"), (1, b"new")]
+    for each in (live, *crowd):
+        each.cancel()
+
+
+@run_by(run)
+async def test_worker_can_claim_the_room_that_it_has_just_released() -> None:
+    read_budget = ReadBudget(LIMITS)
+    with read_budget.reader("a") as worker, read_budget.reader("a") as other:
+        await worker.room_for(100)
+        waiting = asyncio.create_task(other.room_for(100))
+        await steps()
+        worker.release()
+        assert worker.has_read(100)
+        worker.release()
+        await waiting

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 
+from distlog.server.common import backlog_turns
+from distlog.server.common.backlog_turns import TURN_COUNT, BacklogTurns
 from distlog.server.kafka.apis import fetch as fetch_api
-from distlog.server.kafka.handling import backlog_turns
-from distlog.server.kafka.handling.backlog_turns import TURN_COUNT, BacklogTurns
 from distlog.server.kafka.handling.limits import KafkaLimits
 from tests.support.kafka_batches import kafka_batch
 from tests.support.kafka_protocol import Key, fetch_values
@@ -52,14 +52,13 @@ async def test_live_consumer_passes_the_line(server: Serving) -> None:
 
 
 @run_by(serve)
-async def test_turn_ends_while_others_wait(server: Serving, *, monkeypatch) -> None:
+async def test_shortest_turn_delivers_one_batch(server: Serving, *, monkeypatch) -> None:
     monkeypatch.setattr(fetch_api, "STEP_S", 0)
     monkeypatch.setattr(backlog_turns, "ROUND_S", 0)
     await fill(server)
     crowd = await waiting_crowd(server)
     server.listener.stats.unread_size = 0
-    counts = await asyncio.gather(*crowd)
-    assert (min(counts), max(counts)) == (1, 4)
+    assert set(await asyncio.gather(*crowd)) == {1}
 
 
 @run_by(serve, limits=KafkaLimits(unread_size_max=4 * len(BATCH)))
@@ -90,7 +89,7 @@ async def test_crowd_reads_in_order_and_not_in_one_step() -> None:
     served = []
 
     async def read(number: int) -> None:
-        assert await turns.take(lambda: True, 30)
+        assert await turns.take(30)
         served.append(number)
         turns.release()
 

@@ -1,8 +1,11 @@
 """Shares a node among the consumers that are behind, such as a crowd that replays a topic.
 
-Each of their requests could fill a whole response, and converting small batches for it can take
-seconds.  So only a few such requests read at a time, in the order of their arrival.  The longer the
-line is, the shorter is a turn.  Consumers that keep up with their partitions need no turn.
+Such consumers always have work for the node.  If all of them read in each step of the event loop,
+heartbeats and new calls would wait for seconds.  So only a few read at a time, in the order of
+their arrival.  Consumers that keep up with their partitions need no turn.
+
+A gRPC tail takes a turn for one read.  A Kafka Fetch fills its response in one turn, and converting
+small batches for it can take seconds.  So the longer the line is, the shorter is its turn.
 """
 
 from __future__ import annotations
@@ -20,13 +23,13 @@ MEMORY_POLL_S = 0.01
 
 
 class BacklogTurns:
-    """The line of Fetch requests.  It has at most one request of each connection."""
+    """The line of one port.  The limits of connections and of tails bound its length."""
 
     def __init__(self) -> None:
         self._free = asyncio.Semaphore(TURN_COUNT)
         self.waiting_count = 0
 
-    async def take(self, has_memory: Callable[[], bool], timeout_s: float) -> bool:
+    async def take(self, timeout_s: float, has_memory: Callable[[], bool] = lambda: True) -> bool:
         """Wait for a turn and for memory.  Return False, without a turn, if that takes too long."""
         self.waiting_count += 1
         try:
@@ -53,7 +56,7 @@ class BacklogTurns:
 
     def is_over(self, duration_s: float) -> bool:
         """Tell whether a turn that has lasted this long should end."""
-        return duration_s * self.waiting_count > ROUND_S
+        return duration_s * (self.waiting_count + 1) > ROUND_S
 
     def release(self) -> None:
         """End a turn."""
