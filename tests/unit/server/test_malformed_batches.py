@@ -114,9 +114,12 @@ def test_searches_name_the_store() -> None:
     )
     log = Log.create(SimulatedDisk(), "log", SegmentLimits())
     log.append(block, timestamp_ms=2000, raft_index=2, term=1)
-    for search in (log.plan_latest_search, lambda: log.plan_time_search(1500)):
-        with pytest.raises(CorruptBatch, match=r"0\.log: .*offsets 0 to 99"):
-            search().step()
+    with pytest.raises(CorruptBatch, match=r"0\.log: .*offsets 0 to 99"):
+        log.plan_latest_search().step()
+    # A seek reads a segment only if it has a record of the wanted time.
+    log.append(Block.from_kafka(kafka_batch([b"x"], 1500)), timestamp_ms=2000, raft_index=3, term=1)
+    with pytest.raises(CorruptBatch, match=r"0\.log: .*offsets 0 to 99"):
+        log.plan_time_search(1500).step()
 
 
 @pytest.mark.parametrize("batch", [BAD_FRAMES["cut"], BAD_NATIVE["native, cut"]])
