@@ -7,7 +7,16 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from urllib.request import urlopen
 
+import pytest
+
 from tests.support.process_cluster import NodeProcess, ProcessCluster, free_ports
+
+# Runs a test of the client with the fixture `distlog` through two kinds of entries too.
+also_relayed = pytest.mark.parametrize(
+    "distlog",
+    ["direct", *(pytest.param(each, marks=pytest.mark.slow) for each in ("follower", "shard"))],
+    indirect=True,
+)
 
 
 @contextmanager

@@ -1,5 +1,7 @@
 """Senders while their broker stands still, is down, or is replaced."""
 
+import asyncio
+
 import pytest
 from kombu.exceptions import OperationalError
 
@@ -7,6 +9,8 @@ from benchmarks.cluster import HOST
 from benchmarks.relays import Relays
 from distlog import SyncClient
 from distlog.testing import node
+from tests.support.commands import distlog
+from tests.support.hidden_nodes import hide
 from tests.support.process_cluster import free_ports
 from tests.system.celery.project import Project, wait
 
@@ -70,3 +74,30 @@ def test_programs_follow_a_replaced_broker(tmp_path, caplog, keeps_its_name):
                 assert project.await_notes(count)[-1] == value
         assert worker.poll() is None
     wait(lambda: "has replaced the broker" in caplog.text, "the warning")
+
+
+def test_programs_follow_a_restore_through_a_tunnel(make_cluster, tmp_path):
+    cluster = make_cluster(("n1",))
+    hide(cluster)
+    server = cluster["n1"]
+    backups = str(tmp_path / "backups")
+
+    async def restore():
+        assert not (await distlog("backup", backups, "--server", server.address)).code
+        await server.terminate()
+        server.place(tmp_path / "restored")
+        done = await distlog("restore", backups, *server.arguments[:4])
+        assert not done.code, done.error
+        server.start()
+        await cluster.all_ready()
+
+    cluster.start()
+    asyncio.run(cluster.all_ready())
+    with Project(tmp_path, f"distlog://{server.address}") as project:
+        worker = project.worker()
+        project.send("note", "before")
+        project.await_notes(1)
+        asyncio.run(restore())
+        project.send("note", "after")
+        wait(lambda: "after" in project.await_notes(2), "the task in the restored cluster")
+        assert worker.poll() is None

@@ -6,8 +6,10 @@ import asyncio
 
 import pytest
 
+from distlog import Client
 from distlog.state.commands import HIGHEST_LEVEL
 from tests.support import released
+from tests.support.hidden_nodes import open_relayed_count
 from tests.support.process_cluster import NODE_IDS, ProcessCluster, until
 from tests.system.conftest import MakeCluster
 from tests.system.load import Load
@@ -63,3 +65,35 @@ def test_rolling_upgrade_loses_nothing(make_cluster: MakeCluster, version: str) 
         await check_files(cluster, history)
 
     asyncio.run(scenario())
+
+
+async def test_no_stream_is_relayed_after_an_upgrade(cluster: ProcessCluster) -> None:
+    for node in cluster:
+        node.variables = released.variables(released.RELEASES["0.6.0"].source)
+        node.arguments += ["--http-listen", node.http_address]
+    cluster.start()
+    await cluster.all_ready()
+    async with Client(cluster["n1"].address) as one, Client(cluster.addresses) as every:
+        producers = [await each.open_producer() for each in (one, every)]
+        tails = [each.consume(prefer=node.address) for each in (one, every) for node in cluster]
+
+        async def use_streams() -> None:
+            for producer in producers:
+                offset = await (await producer.produce(b"a"))
+                assert {(await anext(each)).offset for each in tails} == {offset}
+
+        async def upgrade() -> None:
+            for node in cluster:
+                await node.terminate()
+                node.variables = {}
+                node.start()
+                await cluster.all_ready()
+
+        await use_streams()
+        upgrading = asyncio.create_task(upgrade())
+        while not upgrading.done():
+            await use_streams()
+            await asyncio.wait([upgrading], timeout=0.05)
+        await upgrading
+        await use_streams()
+        assert [open_relayed_count(node) for node in cluster] == [0, 0, 0]

@@ -26,6 +26,7 @@ from distlog.errors import (
     Unreachable,
 )
 from distlog.testing import Cluster
+from tests.support.hidden_nodes import also_relayed
 from tests.support.running import run
 
 PARTITION_COUNT = 4
@@ -65,6 +66,7 @@ async def until_shared(client: Client, *members: GroupConsumer) -> None:
 
 
 @pytest.mark.slow
+@also_relayed
 def test_unfinished_record_is_redelivered(distlog: Cluster) -> None:
     async def body(client: Client, topic: str) -> None:
         await fill(client, topic, b"a", b"b")
@@ -124,6 +126,7 @@ def test_members_leaving_together_commit(
     assert "LeaveGroup failed" not in caplog.text
 
 
+@also_relayed
 def test_manual_commit_is_up_to_program(distlog: Cluster) -> None:
     async def body(client: Client, topic: str) -> None:
         await fill(client, topic, b"a", b"b")
@@ -140,6 +143,7 @@ def test_manual_commit_is_up_to_program(distlog: Cluster) -> None:
     tried(distlog, body)
 
 
+@also_relayed
 def test_group_starting_at_end_misses_nothing(distlog: Cluster) -> None:
     async def body(client: Client, topic: str) -> None:
         await fill(client, topic, b"old")
@@ -154,6 +158,7 @@ def test_group_starting_at_end_misses_nothing(distlog: Cluster) -> None:
     tried(distlog, body)
 
 
+@also_relayed
 def test_rebalance_callbacks_run_and_may_commit(distlog: Cluster) -> None:
     async def body(client: Client, topic: str) -> None:
         told: list[tuple[str, int]] = []
@@ -332,6 +337,7 @@ def test_impossible_join_fails_at_once(distlog: Cluster) -> None:
     tried(distlog, body)
 
 
+@also_relayed
 def test_client_administers_groups(distlog: Cluster) -> None:
     async def body(client: Client, topic: str) -> None:
         await fill(client, topic, b"a", b"b")
@@ -352,6 +358,7 @@ def test_client_administers_groups(distlog: Cluster) -> None:
     tried(distlog, body)
 
 
+@also_relayed
 def test_sync_client_supports_groups(distlog: Cluster) -> None:
     told: list[int] = []
     topic = distlog.topic

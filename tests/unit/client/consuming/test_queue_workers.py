@@ -21,6 +21,7 @@ from distlog.errors import (
 )
 from distlog.testing import Cluster
 from tests.support.fake_cluster import FakeCluster
+from tests.support.hidden_nodes import also_relayed
 from tests.support.running import TEST_TIMEOUT_S, run
 
 pytestmark = pytest.mark.slow
@@ -43,6 +44,7 @@ def dead_letters(log: SyncClient, topic: str) -> list[Any]:
     return list(log.consume(f"{topic}.dead", end="latest"))
 
 
+@also_relayed
 def test_failing_job_waits_longer_and_dies(log: SyncClient, topic: str, caplog) -> None:
     # pytest's workers cannot report a captured line with a lone surrogate.
     caplog.set_level("ERROR", "distlog.client")
@@ -63,6 +65,7 @@ def test_failing_job_waits_longer_and_dies(log: SyncClient, topic: str, caplog) 
     assert b"in fail" in headers["__dlq.errors.message"]
 
 
+@also_relayed
 async def test_async_handler_is_retried(topic: str, distlog: Cluster) -> None:
     errors = [ValueError(), asyncio.CancelledError()]
 
@@ -76,6 +79,7 @@ async def test_async_handler_is_retried(topic: str, distlog: Cluster) -> None:
     assert jobs.confirmed_count == 3
 
 
+@also_relayed
 def test_loop_settles_and_waits(log: SyncClient, topic: str) -> None:
     with log.queue(topic, group=topic) as jobs:
         first = next(jobs)
@@ -94,6 +98,7 @@ def test_dead_letters_can_be_declined(log: SyncClient, topic: str) -> None:
         dead_letters(log, topic)
 
 
+@also_relayed
 def test_handlers_run_concurrently(log: SyncClient, topic: str, distlog: Cluster) -> None:
     with log.producer(topic) as producer:
         producer.produce_batch([b""] * 7)
