@@ -49,7 +49,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_tls_arguments(parser)
     add_login_arguments(parser)
     add_timeout_argument(
-        parser, TIMEOUT_S, "how long to wait; after that, the node is still a member"
+        parser, TIMEOUT_S, "how long to wait; after that, check `distlog cluster members`"
     )
 
 

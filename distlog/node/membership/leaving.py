@@ -92,6 +92,11 @@ class LeaveProcess:
                     except MemberNotFound:
                         # This node was removed already, perhaps by its own earlier request.
                         break
+                    except Unreachable as error:
+                        last = no_leader(
+                            f"{node_id} gets no answer at the advertised address "
+                            f"{error.addresses}: {error.problem}"
+                        )
                     except (*REFUSED, OutcomeUnknown) as error:
                         last = error
                     except OSError as error:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import Mapping
 from dataclasses import asdict
@@ -19,7 +20,7 @@ from distlog.cluster.reads.status import (
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import InvalidRequest, NoLeader
 from distlog.server.common.deadlines import after_change, confirm, read_deadline, write_deadline
-from distlog.server.common.gate import Access
+from distlog.server.common.gate import Access, entry_field
 from distlog.server.common.limits import ServerLimits
 from distlog.server.common.topic_configs import facts_of, with_configs
 from distlog.server.grpc.about import About
@@ -210,7 +211,10 @@ class ClusterService:
         if request.node_id != own_id:
             problem = f"this is {own_id}, and {request.node_id or 'nobody'} was named"
             raise InvalidRequest(field="node_id", problem=problem)
-        await self._log.admin.leave()
+        leaving = self._log.admin.leave()
+        # The removal closes the entry's connection, which cancels a relayed call.  The node must
+        # stop all the same.
+        await (asyncio.shield(leaving) if entry_field(context) else leaving)
         return log_pb2.LeaveResponse()
 
     async def get_policy(

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from distlog.cluster.raft.read_index import no_leader
-from distlog.errors import MemberNotFound, OutcomeUnknown, Unreachable
+from distlog.errors import MemberNotFound, NoLeader, OutcomeUnknown, Unreachable
 from distlog.node.membership.leaving import LeaveProcess
 from distlog.state.configuration import Configuration
 
@@ -85,7 +85,7 @@ def test_member_not_found_resolves_unknown_outcome() -> None:
 
 
 def test_last_refusal_is_reported_if_certain() -> None:
-    with pytest.raises(Unreachable, match="nobody listens"):
+    with pytest.raises(NoLeader, match="n2:8400: nobody listens"):
         asyncio.run(left(Cluster(no_leader("an election"), AWAY), 0.5))
 
 
