@@ -167,7 +167,8 @@ class FakeLogService(log_pb2_grpc.LogServicer):
                     id=node.node_id,
                     rpc_addr=node.advertised or node.address,
                     is_leader=node.address == named,
-                    connected=node is self._node or not (node.is_down or self._node.is_cut_off),
+                    connected=node is self._node
+                    or not (node.is_down or node.is_cut_off or self._node.is_cut_off),
                 )
                 for node in self._cluster.nodes
                 if self._cluster.is_formed

@@ -127,8 +127,8 @@ class ClientConnection:
     call_count: int = 0
     # When the node answered last, on the loop's clock.
     heard_at: float = float("-inf")
-    # Whether a call has failed without a response.  New calls then use another connection.
-    seems_dead: bool = False
+    # Whether new calls use another connection.
+    is_given_up: bool = False
     # The channel's callable for each method, by path.
     methods: dict[str, Any] = field(default_factory=dict)
     # The calls or tasks of the heartbeats that may wait behind records.
@@ -424,6 +424,7 @@ class Connections:
     def give_up(self, connection: ClientConnection) -> None:
         """Stop using a connection for new calls."""
         if connection in self._connections:
+            connection.is_given_up = True
             self._connections.remove(connection)
             self._given_up.add(connection)
             self._close_unused(connection)
@@ -443,8 +444,8 @@ class Connections:
         return self._streams[stream].excuses(timeout_s, late_s)
 
     def has_given_up(self, stream: Stream) -> bool:
-        """Return whether the connection of `stream` seems dead."""
-        return self._streams[stream].seems_dead
+        """Return whether the connection of `stream` seems dead, or its node cannot relay."""
+        return self._streams[stream].is_given_up
 
     def heard(self, stream: Stream) -> None:
         """Record that the node has sent a message on `stream`."""
@@ -489,7 +490,6 @@ class Connections:
 
     def _doubt(self, connection: ClientConnection, silent_since: float) -> None:
         if connection.heard_at <= silent_since:
-            connection.seems_dead = True
             self.give_up(connection)
 
     def _give_up_outdated(self, tls: CertificateSource) -> None:

@@ -439,7 +439,7 @@ class MemberRoute:
         return self._streams[stream].connection.excuses(timeout_s, late_s)
 
     def has_given_up(self, stream: Stream) -> bool:
-        return self._streams[stream].connection.seems_dead
+        return self._streams[stream].connection.is_given_up
 
     def heard(self, stream: Stream) -> None:
         self._streams[stream].connection.heard_at = self._now()

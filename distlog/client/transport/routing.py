@@ -280,7 +280,11 @@ class Routing:
         await self._identify_cluster()
         if self.shard == CONTROLLER and not self.cluster_id and address not in self._given:
             await self.ask_all()
-        at_address = address == prefer and address in self._given
+        at_address = (
+            address == prefer
+            and address in self._given
+            and self.shard_at(address) in (None, self.shard)
+        )
         node = self._connection(address, at_address=at_address)
         now = asyncio.get_running_loop().time()
         is_stale = now - self._verified.get(address, float("-inf")) > POLL_AGE_MAX_S
@@ -390,7 +394,9 @@ class Routing:
                 doubts_leader = bool(address)
                 if address in self._foreign:
                     self._leader_address = ""
-            took_s = now() - began_at
+            # Behind a balancer, the next connection may lead to a healthy node, so ask again soon.
+            has_lost_entry = not members and self.pool.members and not self.book.proven
+            took_s = 0.0 if has_lost_entry else now() - began_at
             await self._leave_lost_nodes(members)
 
     async def _leave_lost_nodes(self, members: Sequence[Server]) -> None:
@@ -405,18 +411,22 @@ class Routing:
             self.name_of(each.node_id, each.address) for each in members if each.is_connected
         }
         for node in (*self.pool.nodes.values(), *self.pool.members.values()):
-            address = node.name
-            if not node.readers or address in connected or not self._may_be_own(address):
+            # A member may be connected to its cluster, while the entry of a stream is frozen.
+            is_safe = node.name in connected and node.route is None
+            if not node.readers or is_safe or not self._may_be_own(node.name):
                 continue
-            try:
-                response = await self._get_servers(address, at_address=node.route is None)
-                is_lost = not _reaches_leader(servers_of(response))
-            except DistlogError as error:
-                is_lost = isinstance(error, Unreachable)
+            is_lost = node.name not in connected and await self._is_lost(node)
             for stream, leave in list(node.readers.items()):
                 # Behind a load balancer, another node answers on a new connection.
                 if is_lost or node.connections.has_given_up(stream):
                     leave()
+
+    async def _is_lost(self, node: RemoteNode) -> bool:
+        try:
+            response = await self._get_servers(node.name, at_address=node.route is None)
+        except DistlogError as error:
+            return isinstance(error, Unreachable)
+        return not _reaches_leader(servers_of(response))
 
     def _announce(self, answers: Sequence[Sequence[Server]]) -> None:
         announced: dict[str, None] = {}

@@ -99,5 +99,6 @@ def test_programs_follow_a_restore_through_a_tunnel(make_cluster, tmp_path):
         project.await_notes(1)
         asyncio.run(restore())
         project.send("note", "after")
-        wait(lambda: "after" in project.await_notes(2), "the task in the restored cluster")
+        # The backup may still have the first task.
+        assert "after" in project.await_notes(2) or "after" in project.await_notes(3)
         assert worker.poll() is None

@@ -40,7 +40,7 @@ async def use_topic(address, tmp_path, flags=""):
 
 
 async def test_commands_work_through_a_follower(cluster, tmp_path):
-    hide(cluster)
+    advertised = hide(cluster)
     cluster.start()
     await cluster.all_ready()
     entry, other = await cluster.followers()
@@ -52,10 +52,14 @@ async def test_commands_work_through_a_follower(cluster, tmp_path):
     findings = json.loads(await run(address, "doctor --json", code=4))["findings"]
     assert [each["check"] for each in findings if each["severity"] == "error"] == ["address"] * 3
     assert "n9" in await run(address, "leave --node n9", code=1)
-    assert f"{other} is no longer a member" in await run(address, f"leave --node {other}")
-    await cluster[other].wait_for_exit()
-    assert f"{entry} is no longer a member" in await run(address, "leave")
-    await cluster[entry].wait_for_exit()
+    leader = await cluster.leader()
+    # The node that leaves calls the leader at its advertised address.
+    async with Forwarder(cluster[leader].address, advertised[leader]):
+        assert f"{other} is no longer a member" in await run(address, f"leave --node {other}")
+        await cluster[other].wait_for_exit()
+        # The leader is the first to close its connection to a removed node.
+        assert "no longer a member" in await run(cluster[leader].address, f"leave --node {entry}")
+        await cluster[entry].wait_for_exit()
 
 
 async def test_members_that_advertise_a_balancer_stay_apart(make_cluster):

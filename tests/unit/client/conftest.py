@@ -39,5 +39,9 @@ def distlog(request, distlog):
     cluster = request.getfixturevalue("hidden_cluster")
     node_id = asyncio.run(cluster.shards[0].followers())[0] if entry == "follower" else "s1n1"
     with SyncClient(cluster[node_id].address) as client:
+        # Both runs of a test use the same groups, whose offsets go with their topics.
+        for topic in client.list_topics():
+            if topic.name != "default":
+                client.delete_topic(topic.name)
         client.create_topic(distlog.topic, shards=0)
     return SimpleNamespace(address=cluster[node_id].address, topic=distlog.topic)

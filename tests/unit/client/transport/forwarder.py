@@ -19,9 +19,9 @@ PIECE_SIZE = 8192
 class Forwarder:
     """Listens on its own address and forwards all traffic."""
 
-    def __init__(self, target: str) -> None:
+    def __init__(self, target: str, address: str = "") -> None:
         self._target = host_and_port(target)
-        self.address = ""
+        self.address = address
         self.connection_count = 0
         # Bytes per second of each connection in each direction; None for no limit.
         self.rate: float | None = None
@@ -34,10 +34,11 @@ class Forwarder:
         self._server: asyncio.Server | None = None
 
     async def __aenter__(self) -> Self:
-        self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0, limit=PIECE_SIZE)
+        host, port = host_and_port(self.address) or ("127.0.0.1", 0)
+        self._server = await asyncio.start_server(self._accept, host, port, limit=PIECE_SIZE)
         # As on a real line, most bytes wait at their sender.
         self._server.sockets[0].setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, PIECE_SIZE)
-        self.address = f"127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
+        self.address = f"{host}:{self._server.sockets[0].getsockname()[1]}"
         return self
 
     async def __aexit__(

@@ -10,7 +10,7 @@ import pytest
 from distlog.api.route import ROUTE
 from distlog.client import Client
 from distlog.client.admin import routing_of
-from distlog.client.transport import address_book, connections, member_route, routing
+from distlog.client.transport import address_book, connections, lines, member_route, routing
 from distlog.errors import Unreachable
 from tests.support.client_faults import Fault
 from tests.support.fake_cluster import FakeCluster
@@ -228,6 +228,26 @@ async def test_balancer_chooses_again(entry):
             await client.produce(b"b")
             assert [each.is_leader for each in await client.servers()] == [False, False, True]
         assert cluster.log == [b"a", b"b"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", ["isolated", "frozen"])
+async def test_tail_leaves_a_lost_entry(monkeypatch, fault):
+    monkeypatch.setattr(lines, "PING_TIMEOUT_S", 3600)
+    monkeypatch.setattr(routing, "POLL_INTERVAL_S", 0.05)
+    async with hidden() as cluster, Forwarder(cluster.addresses[1]) as balancer:
+        leader, entry, other = cluster.nodes
+        cluster.fill([b"a"])
+        entry.tail_stops_at = 1
+        prefer = leader.advertised if fault == "frozen" else balancer.address
+        async with client_at(balancer.address) as client, client.consume(prefer=prefer) as tail:
+            await anext(tail)
+            balancer.redirect(other.address)
+            if fault == "frozen":
+                balancer.forget_connections()
+            entry.is_cut_off = True
+            await cluster.append_value(b"b")
+            assert (await anext(tail)).value == b"b"
 
 
 async def test_answer_of_an_older_entry_is_not_the_members():
