@@ -277,9 +277,9 @@ class Calls:
                 )
                 code = CODES[type(refusal)].name
                 outcome = refusal.reason
-                _free_frames(error)
+                free_frames(error)
             except asyncio.CancelledError as error:
-                _free_frames(error)
+                free_frames(error)
                 raise
             except grpc.aio.AbortError:
                 # Only the health service aborts calls itself: for services that it does not know.
@@ -305,7 +305,7 @@ class Calls:
             try:
                 return await self.refuse(context, refusal)
             except grpc.aio.AbortError as error:
-                _free_frames(error)
+                free_frames(error)
                 raise
 
         return guarded
@@ -431,7 +431,7 @@ class Calls:
         return InternalError(incident_id=incident_id)
 
 
-def _free_frames(error: BaseException) -> None:
+def free_frames(error: BaseException) -> None:
     """Drop the traceback of an error that ends a call.
 
     Its frames hold the call's messages, and often the error itself.  Such a cycle would keep the

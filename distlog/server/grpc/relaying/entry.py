@@ -15,6 +15,7 @@ import msgspec
 from distlog.api.route import ROUTE
 from distlog.cluster.pipes import PIECE_SIZE_MAX, Kind, Multiplexer, Pipe, PipeBroken
 from distlog.errors import DistlogError, InvalidRequest, NotRelayed, ShuttingDown
+from distlog.server.grpc.calls import free_frames
 from distlog.server.grpc.relaying.messages import (
     CODES,
     TIMEOUT_MAX_S,
@@ -67,12 +68,12 @@ class RelayEntry(grpc.GenericRpcHandler):  # type: ignore[misc]
         """Return a handler of the same kind as this node's own, since streams are slower."""
         own = self._target.handler_of(details)
         if own is None or own.request_streaming:
-            return grpc.stream_stream_rpc_method_handler(partial(_stream_stream, run))
+            return grpc.stream_stream_rpc_method_handler(partial(_handle, _stream_stream, run))
         # The jobs of a response count as unread until the client takes them, which only a stream
         # can tell the target.
         if own.response_streaming or _method_of(details.method) == TAKE_JOBS:
-            return grpc.unary_stream_rpc_method_handler(partial(_unary_stream, run))
-        return grpc.unary_unary_rpc_method_handler(partial(_unary_unary, run))
+            return grpc.unary_stream_rpc_method_handler(partial(_handle, _unary_stream, run))
+        return grpc.unary_unary_rpc_method_handler(partial(_handle, _unary_unary, run))
 
     async def _refuse(
         self, error: DistlogError, _request: bytes | None, context: Any, _write: Write
@@ -85,6 +86,7 @@ class RelayEntry(grpc.GenericRpcHandler):  # type: ignore[misc]
         try:
             opening = self._opening(connection, path, context)
         except NotRelayed as error:
+            free_frames(error)
             await self._calls.refuse(context, error)
             return
         # A stop ends streams at once, and waits for the other calls.
@@ -134,6 +136,15 @@ class RelayEntry(grpc.GenericRpcHandler):  # type: ignore[misc]
         if len(data) > PIECE_SIZE_MAX:
             raise NotRelayed(f"its metadata and certificate exceed {PIECE_SIZE_MAX} bytes")
         return data
+
+
+async def _handle(kind: Callable[..., Awaitable[Any]], run: Run, request: Any, context: Any) -> Any:
+    """Run a call as one of the three kinds below, and keep none of its messages afterwards."""
+    try:
+        return await kind(run, request, context)
+    except (grpc.aio.AbortError, asyncio.CancelledError) as error:
+        free_frames(error)
+        raise
 
 
 async def _stream_stream(run: Run, _requests: object, context: Any) -> None:

@@ -14,6 +14,7 @@ import msgspec
 
 from distlog.cluster.pipes import Kind, Multiplexer, Pipe, PipeBroken, PipeHub
 from distlog.errors import InvalidRequest, NotRelayed, Overloaded
+from distlog.server.grpc.calls import free_frames
 from distlog.server.grpc.relaying.messages import Ending, Metadata, Opening, decode, pack, unpack
 from distlog.server.grpc.relaying.rights import AuthContext, RelayTerms
 from distlog.server.grpc.services import Services
@@ -98,6 +99,9 @@ class RelayTarget:
             except grpc.aio.BaseError:
                 # The call has its status already, or its pipe is closed.
                 pass
+            except asyncio.CancelledError as error:
+                free_frames(error)
+                raise
             await pipe.drain(needs_credit=False)
 
     async def _admit(

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import tracemalloc
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from types import SimpleNamespace
@@ -212,3 +214,29 @@ async def test_relayed_calls_count_at_both_nodes():
         tail = await open_tail(pair)
         assert (await refusal(pair.log.Produce(RECORD))).code is grpc.StatusCode.RESOURCE_EXHAUSTED
         tail.cancel()
+
+
+@pytest.mark.parametrize("end", ["refused", "not relayed", "cancelled"])
+@pytest.mark.slow
+async def test_ended_calls_free_their_requests_without_a_collection(end):
+    request = log_pb2.ConsumeRequest(topic="nowhere" if end == "refused" else "")
+    # Each of these pairs is a field of a later version.
+    data = request.SerializeToString() + b"\x78\x00" * 100_000
+    async with relayed() as pair:
+        if end == "not relayed":
+            pair.wire.close()
+        gc.disable()
+        tracemalloc.start()
+        try:
+            for _ in range(10):
+                call = pair.channel.unary_stream("/log.v1.Log/ConsumeStream")(data)
+                if end == "cancelled":
+                    await call.initial_metadata()
+                    call.cancel()
+                await call.code()
+            await eventually(lambda: not pair.target.calls.running_count)
+            kept = [each for each in tracemalloc.take_snapshot().traces if each.size >= len(data)]
+        finally:
+            tracemalloc.stop()
+            gc.enable()
+        assert len(kept) < 5
