@@ -19,9 +19,10 @@ from tests.simulation.consoles import Console
 from tests.simulation.moves.moving import move
 from tests.simulation.shards.queue_jobs import state_of
 from tests.support.kafka_batches import kafka_batch
+from tests.support.released import RELEASES
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
-from tests.support.stories import led, simulated
+from tests.support.stories import followers, led, simulated
 
 DAY_MS = 24 * 3600 * 1000
 PARTITION = TopicPartition("t", 0)
@@ -148,3 +149,20 @@ async def test_cluster_at_level_8_gains_a_shard(shards):
     await move(shards, "t", to=1)
     assert await write(shards[1], 1) == 2
     assert state_of(shards[1]).level == DORMANT_WINDOWS_LEVEL
+
+
+@run_by(simulated)
+async def test_level_waits_for_the_last_old_member(cluster):
+    await create(cluster)
+    member = followers(cluster)[0]
+    await write(cluster, 0)
+    for release, level in ((RELEASES["0.6.0"], 2), (None, DORMANT_WINDOWS_LEVEL)):
+        await member.stop()
+        member.release = release
+        await member.start()
+        await pass_days(cluster, 8)
+        await write(cluster, 0, QUIET + level)
+        assert state_of(cluster).level == level
+    assert await write(cluster, 1, QUIET + 2) == 3
+    with pytest.raises(ProducerUnknown):
+        await write(cluster, 1)
