@@ -205,7 +205,7 @@ def interrupt_wait():
     def place():
         frames = [frame for frame, _ in walk_stack(sys._current_frames()[main])]
         names = {frame.f_code.co_name for frame in frames}
-        is_waiting = frames[0].f_code.co_name == "wait" and "start" not in names
+        is_waiting = frames[0].f_code.co_name.startswith("wait") and "start" not in names
         return [frame.f_lasti for frame in frames] if is_waiting else None
 
     earlier = None
