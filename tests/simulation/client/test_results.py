@@ -35,7 +35,9 @@ async def fill(client, count, partition_count=1):
 
 
 async def committed(client):
-    return [each.offset or 0 for each in (await client.describe_group("g")).partitions]
+    # An empty group lists only the partitions that have an offset.
+    found = {each.partition: each.offset for each in (await client.describe_group("g")).partitions}
+    return [found.get(partition) or 0 for partition in range(max(found, default=-1) + 1)]
 
 
 async def records_of(consumer, loop, batch_count=4, take_count=9):
