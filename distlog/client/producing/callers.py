@@ -2,17 +2,22 @@
 
 asyncio has no public way to ask who waits, so this module reads the callbacks of futures.  If a
 later Python changes them, the search finds fewer tasks.
+
+Each call that a `ThreadPoolExecutor` runs counts as a task, because one thread of a pool works for
+many inputs.  That has no public interface either, so this module searches the thread's stack.
 """
 
 from __future__ import annotations
 
 import asyncio
+import inspect
 import threading
 from collections.abc import Collection, Iterator
+from concurrent.futures import Future
 from functools import partial
 from typing import Any, TypeAlias
 
-Caller: TypeAlias = "asyncio.Task[Any] | threading.Thread"
+Caller: TypeAlias = "asyncio.Task[Any] | Future[Any] | threading.Thread"
 
 # In the callbacks of `gather` and `shield`, this variable is the future that gets the outcome.
 OUTER = "outer"
@@ -21,10 +26,34 @@ WAITER = "waiter"
 
 
 def current_caller() -> Caller:
-    """Return the running task, or else the running thread."""
+    """Return the running task, the future of a pool's running call, or else the thread."""
     loop = asyncio._get_running_loop()
     task = None if loop is None else asyncio.current_task(loop)
-    return task or threading.current_thread()
+    if task is not None:
+        return task
+    thread = threading.current_thread()
+    target = getattr(thread, "_target", None)
+    if getattr(target, "__module__", None) == "concurrent.futures.thread":
+        return _future_of_pool_call() or thread
+    return thread
+
+
+def _future_of_pool_call() -> Future[Any] | None:
+    frame = inspect.currentframe()
+    while frame is not None and frame.f_code.co_qualname != "_WorkItem.run":
+        frame = frame.f_back
+    if frame is None:
+        return None
+    variables = frame.f_locals
+    future = getattr(variables.get("self"), "future", None)
+    if isinstance(variables, dict):
+        # Before Python 3.13 this is a copy, which would form a cycle with the call's exception.
+        variables.clear()
+    return future
+
+
+def is_thread(caller: Caller | None) -> bool:
+    return isinstance(caller, threading.Thread)
 
 
 def is_running(caller: Caller) -> bool:
@@ -38,7 +67,7 @@ def with_waiting_tasks(caller: Caller) -> list[Caller]:
     """Return a caller, and all tasks that wait for its end, also through other tasks."""
     found = [caller]
     for each in found:
-        if not isinstance(each, threading.Thread):
+        if not isinstance(each, threading.Thread | Future):
             found += set(tasks_awaiting(each, (OUTER, WAITER))).difference(found)
     return found
 

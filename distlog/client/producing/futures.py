@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from typing import Any, TypeVar
 
 from distlog.client.callback_thread import CallbackFuture
@@ -67,6 +67,8 @@ class SyncRecordFuture(CallbackFuture[Result]):
     """The future of a `SyncProducer`."""
 
     _receipts: Receipts | None = None
+    # A finished future runs a new callback at once, in the author's thread.  That is no receipt.
+    _is_adding_callback = False
 
     def claim(self) -> bool:
         """Keep the program from cancelling the future; return False if it has done so."""
@@ -88,8 +90,15 @@ class SyncRecordFuture(CallbackFuture[Result]):
         self._note_receipt()
         return error
 
+    def add_done_callback(self, fn: Callable[[Any], object]) -> None:
+        self._is_adding_callback = True
+        try:
+            super().add_done_callback(fn)
+        finally:
+            self._is_adding_callback = False
+
     def _note_receipt(self) -> None:
-        if self._receipts is not None:
+        if self._receipts is not None and not self._is_adding_callback:
             self._receipts.note(current_caller())
 
 

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 from weakref import WeakKeyDictionary, ref
 
-from distlog.client.producing.callers import Caller, current_caller, is_running
+from distlog.client.producing.callers import Caller, current_caller, is_running, is_thread
 from distlog.errors import DistlogError
 
 
@@ -34,6 +34,11 @@ class Author:
     def is_running(self) -> bool:
         caller = None if self._caller is None else self._caller()
         return caller is not None and is_running(caller)
+
+    def may_work_for_others(self, opener: Caller | None) -> bool:
+        """Tell whether this is a thread that ends no inputs, and uses another thread's producer."""
+        caller = None if self._caller is None else self._caller()
+        return is_thread(caller) and caller is not opener and not self.input_ended_at
 
 
 class Authors:

@@ -141,6 +141,8 @@ class Producer:
         self._linger_s = linger_s
         self._loop = asyncio.get_running_loop()
         self._backlog = backlog or Backlog()
+        # The thread that has opened this producer as a `SyncProducer`.
+        self._opener: Caller | None = None
         self._next_serial = self._backlog.next_serial
         self.intake = Intake(self._take_from_intake)
         self.pipeline = Pipeline(
@@ -914,7 +916,10 @@ class Producer:
             self.pipeline.untold_failure = None
             if isinstance(self.pipeline.failure, ClientForked):
                 raise self.pipeline.failure
-            self.pipeline.stop_receipts.note(current_caller())
+            caller = current_caller()
+            # The failed records of a pool's thread may be the results of earlier inputs.
+            if not self._backlog.authors.of(caller).may_work_for_others(self._opener):
+                self.pipeline.stop_receipts.note(caller)
             if isinstance(self.pipeline.failure, ProducerStopped):
                 raise ProducerStopped(cause=self.pipeline.failure.cause)
             raise ProducerStopped(cause=str(self.pipeline.failure))

@@ -12,6 +12,7 @@ import math
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from concurrent.futures import Future
 from functools import partial
+from threading import current_thread
 from types import TracebackType
 from typing import Self, TypeVar
 
@@ -56,6 +57,7 @@ class SyncProducer:
         self._thread = thread
         self._callbacks = callbacks
         self._producer = producer
+        producer._opener = current_thread()
 
     # --- State ---
 

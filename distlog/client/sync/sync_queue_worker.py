@@ -160,6 +160,7 @@ class SyncQueueWorker:
     def _work(self, handler: Callable[[Job], object], places: Places) -> None:
         session = self._session
         author = session.backlog.authors.of(current_caller())
+        author.input_ended_at = session.backlog.next_serial()
         while (job := self._next()) is not None:
             if not places.begin(job):
                 continue

@@ -2,6 +2,7 @@
 
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
+from multiprocessing.pool import ThreadPool
 
 import pytest
 
@@ -85,3 +86,47 @@ def test_earlier_input_is_repeated(log, distlog, loop):
     offsets = offsets_of(log, distlog.topic, loop, process)
     assert [offsets.count(each) for each in (0, 1, 3)] == [1, 2, 1]
     assert loop == "group" or offsets.count(2) == 1
+
+
+@pytest.mark.parametrize("loop", ["group", "queue"])
+def test_call_in_pool_handles_no_earlier_call(log, distlog, loop):
+    producer = log.producer("missing", linger_s=600, stop_on_failure=False)
+
+    def process(record):
+        if record.offset == 1:
+            pool.submit(producer.produce, b"result").result()
+        if record.offset == 2:
+            assert isinstance(pool.submit(producer.flush).exception(), TopicNotFound)
+
+    with ThreadPoolExecutor(1) as pool:
+        assert offsets_of(log, distlog.topic, loop, process).count(1) == 2
+
+
+def test_refusal_in_pool_handles_no_earlier_input(log, distlog):
+    producer = log.producer("missing", linger_s=600)
+
+    def process(record):
+        if record.offset == 1:
+            pool.apply(producer.produce, [b"result"])
+        if record.offset == 2:
+            with pytest.raises(TopicNotFound):
+                producer.flush()
+            with pytest.raises(ProducerStopped):
+                pool.apply(producer.produce, [b"result"])
+            pool.close()
+
+    with ThreadPool(1) as pool:
+        assert offsets_of(log, distlog.topic, "group", process).count(1) == 2
+
+
+@pytest.mark.parametrize("loop", ["group", "queue"])
+def test_late_callback_handles_nothing(log, distlog, loop):
+    def process(record):
+        if record.offset == 1:
+            producer = log.producer("missing")
+            future = producer.produce(b"result")
+            wait([future])
+            future.add_done_callback(lambda done: done.exception())
+            producer.abort()
+
+    assert offsets_of(log, distlog.topic, loop, process).count(1) == 2
