@@ -48,6 +48,7 @@ OTHERS_FLAGS = {
     "--enable-threads",
     "--full",
     "--full-counts",
+    "--max-tasks-per-child",
     "--only",
     "--quick",
     "--release",
