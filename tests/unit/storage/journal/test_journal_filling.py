@@ -8,11 +8,11 @@ import pytest
 
 from distlog.base.disk import BLOCK_SIZE
 from distlog.base.reserve import Reserve, ReservedDisk
-from distlog.errors import CorruptJournal
+from distlog.errors import CorruptJournal, StorageFull
 from distlog.storage.journal.format import file_path, operation_size
 from distlog.storage.journal.journal import FILL_SIZE_MAX, Journal, read_operations
 from tests.support.damage import files_of
-from tests.support.journal_history import DIRECTORY, state, sync
+from tests.support.journal_history import DIRECTORY, History, run_ticket, state, sync
 from tests.support.released import RELEASES
 from tests.support.simulated_disk import SimulatedDisk
 
@@ -100,6 +100,41 @@ def test_zeros_leave_the_reserve_alone() -> None:
     write(journal, 5000)
     assert zero_count(disk) == 0
     assert journal.size == disk.size_of(FIRST_FILE)
+
+
+@pytest.mark.seeds(100, sample=4)
+def test_power_cut_on_full_disk_loses_nothing_durable(seed: int) -> None:
+    random = Random(seed)
+    disk, journal = filled()
+    history = History(journal)
+
+    def cut_or_refuse(operation: str, path: str) -> None:
+        recovered = Journal.open(disk.crash(random), DIRECTORY)
+        history.check_recovered(recovered, durable_sequence=journal.durable_sequence)
+        # A file system that copies on write may also refuse a write into allocated space.
+        if operation in ("write", "reserve") and random.random() < 0.3:
+            raise StorageFull(path)
+
+    for _ in range(15):
+        if random.random() < 0.2:
+            journal.roll()
+        history.append(random.randbytes(random.choice((8, 3000, 5000, 17_000))))
+        ticket = journal.begin_sync()
+        assert ticket is not None
+        # This entry gets its position before the ticket writes zeros there.
+        history.append(random.randbytes(50))
+        disk.hook = cut_or_refuse
+        try:
+            run_ticket(ticket)
+        except StorageFull:
+            disk.hook = None
+            run_ticket(ticket)
+        journal.finish_sync(ticket)
+    disk.hook = None
+    history.sync()
+    recovered = Journal.open(disk.crash_keeping([]), DIRECTORY)
+    assert state(recovered) == history.now
+    assert recovered.size == journal.size
 
 
 def test_recovery_does_not_mention_zeros() -> None:
