@@ -206,8 +206,8 @@ class TimeSearch:
         assert isinstance(segment, Segment), "the legacy format kept no Kafka batches"
         offset = max(start, row.base_offset)
         reads_all = offset == segment.base_offset
-        # The batches before `offset` are trimmed, or older than the wanted time.
-        latest_ms = -1 if offset == start else timestamp_ms - 1
+        # The kept batches before `offset` are older than the wanted time.
+        latest_ms = -1 if reads_all else timestamp_ms - 1
         size = STEP_SIZE if reads_all else FIRST_STEP_SIZE
         while offset < segment.next_offset:
             for batch in segment.read(offset, size):
@@ -222,8 +222,9 @@ class TimeSearch:
                 yield None
         if reads_all:
             segment.note_latest(latest_ms)
-        else:
-            # This time is not stored, because a restart may undo the trim.
+        elif start == segment.base_offset:
+            # Trimmed records must count too: compaction may have moved them to another log, while
+            # an earlier search still expects them here.
             segment.latest_ms = min(segment.latest_ms, latest_ms)
 
     def release(self) -> None:

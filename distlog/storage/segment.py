@@ -112,7 +112,7 @@ class Segment:
         self.ahead_s = 0
         # Why reads of this segment are refused; its files stay as they were found.
         self.quarantine: CorruptBatch | None = None
-        # Invariant: no record that is still kept is later than this time.
+        # Invariant: no record is later than this time, not even a trimmed one.
         self.latest_ms = -1
         # The next two attributes cache the results of searches in a sealed segment, so that the
         # next search need not open its files.

@@ -107,6 +107,15 @@ def test_time_of_a_partly_trimmed_segment_is_not_stored() -> None:
     assert node.stored() == stored
 
 
+def test_later_seek_hides_no_record_from_an_earlier_one() -> None:
+    node = Node([50, 1, 2, 60, 3])
+    earlier = node.log.plan_time_search(50)
+    # Compaction trims the records that it has copied to a log which the earlier seek does not know.
+    node.log.trim(1)
+    assert node.seek(50)[0] == 3
+    assert earlier.run().offset == 0
+
+
 def test_check_of_a_segment_finds_its_time() -> None:
     node = Node([9, 4, 2 * NOW_MS, 5, 6])
     node.log.append(Block.from_records([b"x"]), timestamp_ms=NOW_MS, raft_index=1, term=1)
