@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import weakref
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -90,7 +91,7 @@ class RelayTarget:
             opening = decode(data, Opening)
             context = RelayedContext(pipe, opening, self._limits.message_size_max)
             try:
-                async with context.deadline:
+                async with asyncio.timeout_at(context.ends_at):
                     await self._admit(pipe.connection, opening, context, overload)
                     await self._run(opening.path, context)
                 context.end(grpc.StatusCode.OK)
@@ -151,10 +152,14 @@ class RelayedContext:
         self._address = opening.address
         self._metadata = unpack(opening.metadata)
         self._message_size_max = message_size_max
-        self._task = asyncio.current_task()
+        task = asyncio.current_task()
+        assert task is not None
+        # The task's context variables hold this object.  A cycle would wait for a full collection.
+        self._task = weakref.proxy(task)
         self._has_all_requests = False
         self._has_status = False
-        self.deadline = asyncio.timeout(opening.timeout_s)
+        self._now = task.get_loop().time
+        self.ends_at = None if opening.timeout_s is None else self._now() + opening.timeout_s
         # For the audit log.
         self.entry = pipe.connection.name
         self.shown: AuthContext = {}
@@ -170,11 +175,9 @@ class RelayedContext:
         return self.shown
 
     def time_remaining(self) -> float | None:
-        ends_at = self.deadline.when()
-        return None if ends_at is None else max(0.0, ends_at - asyncio.get_running_loop().time())
+        return None if self.ends_at is None else max(0.0, self.ends_at - self._now())
 
     def add_done_callback(self, callback: Callable[[Any], object]) -> None:
-        assert self._task is not None
         self._task.add_done_callback(callback)
 
     async def read(self) -> Any:

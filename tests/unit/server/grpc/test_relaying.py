@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import tracemalloc
+import weakref
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from types import SimpleNamespace
@@ -240,3 +241,16 @@ async def test_ended_calls_free_their_requests_without_a_collection(end):
             tracemalloc.stop()
             gc.enable()
         assert len(kept) < 5
+
+
+async def test_ended_call_frees_its_task_without_a_collection():
+    async with relayed() as pair:
+        gc.disable()
+        try:
+            tail = await open_tail(pair)
+            tasks = weakref.WeakSet(pair.target._target.tasks)
+            assert tasks
+            tail.cancel()
+            await eventually(lambda: not tasks)
+        finally:
+            gc.enable()
