@@ -50,6 +50,13 @@ class Responder(NamedTuple):
         members = view_of(self.response, self.response.shard).servers
         return [each.id for each in members] == [node_id]
 
+    def as_stranger(self) -> str:
+        """Describe this node for an error, because it has answered instead of the expected one."""
+        node = self.node_id or "a node"
+        if not self.cluster_id:
+            return f"{node} answers there, and has not joined a cluster yet"
+        return f"{node} of cluster {self.cluster_id} answers there"
+
 
 class AddressBook:
     """Shared by the routings and routes of one client and event loop."""

@@ -321,7 +321,7 @@ class MemberRoute:
         elif self._is_member(responder):
             self._probe_problem = "several members advertise this address"
         else:
-            self._probe_problem = _stranger(responder)
+            self._probe_problem = responder.as_stranger()
         if responder.cluster_id and not self._book.is_in_cluster(responder):
             self._direct.give_up(connection)
         return False
@@ -370,7 +370,7 @@ class MemberRoute:
                 is_in_cluster = self._book.is_in_cluster(responder)
                 if is_in_cluster and responder.node_id:
                     return
-                problem = UPGRADE_ADVICE if is_in_cluster else _stranger(responder)
+                problem = UPGRADE_ADVICE if is_in_cluster else responder.as_stranger()
                 if address not in self._book.named:
                     # A balancer may choose a better node for the next connection.
                     connections.give_up(connection)
@@ -447,11 +447,3 @@ class MemberRoute:
     def learn_from(self, stream: Stream, failure: grpc.aio.AioRpcError) -> None:
         self._streams[stream].connections.learn_from(stream, failure)
         self._note_failure(self._streams[stream], failure)
-
-
-def _stranger(responder: Responder) -> str:
-    """Describe a node that has answered instead of the expected one."""
-    node = responder.node_id or "a node"
-    if not responder.cluster_id:
-        return f"{node} answers there, and has not joined a cluster yet"
-    return f"{node} of cluster {responder.cluster_id} answers there"

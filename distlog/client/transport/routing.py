@@ -32,6 +32,7 @@ import grpc.aio
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER
 from distlog.client.responses import leader_of, normalized_address, servers_of
+from distlog.client.transport.address_book import Advertiser, Responder
 from distlog.client.transport.attempts import (
     OnRetry,
     RetryPauses,
@@ -220,7 +221,7 @@ class Routing:
         """Return the node that a program means by an address.
 
         That is the member which advertises the address, unless the address was given.
-        Raises Unreachable if several members advertise it, and none of them answers there.
+        Raises Unreachable if a stranger answers at the address of a former member, or of several.
         """
         node = self.pool.at(address)
         self._note_use()
@@ -233,7 +234,18 @@ class Routing:
             members = [each for each in members if node_id in ("", each.node_id)]
             if not members:
                 raise Unreachable(address, f"another node answers there, {node_id}")
-        return self.node(self.book.name(*members[0])) if members else node
+        if members:
+            return self.node(self.book.name(*members[0]))
+        return await self._successor_at(address) if address in self.book.named else node
+
+    async def _successor_at(self, address: str) -> RemoteNode:
+        """Return the node at the address of a former member.  Raises Unreachable for a stranger."""
+        response = await self.of_shard(CONTROLLER)._get_servers(address, at_address=True)
+        responder = Responder.of(response)
+        if responder.cluster_id and not self.book.is_in_cluster(responder):
+            raise Unreachable(address, responder.as_stranger())
+        successor = Advertiser(response.shard, responder.node_id, address)
+        return self.pool.member(responder.cluster_id, successor)
 
     def _note_use(self) -> None:
         self._use.set()

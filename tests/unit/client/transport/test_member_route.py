@@ -132,6 +132,36 @@ async def test_forming_member_shows_its_status_without_login():
         assert arrived(forming) == {PROBE, ("Status", False)}
 
 
+async def test_address_of_a_former_member_needs_a_proof():
+    async with hidden() as cluster, other_node() as stranger:
+        former = cluster.nodes[2]
+        former.advertised = stranger.address
+        async with client_at(cluster.addresses[0]) as client:
+            assert (await client.node_status(stranger.address)).node_id == "n3"
+            await former.stop()
+            cluster.nodes.remove(former)
+            assert len(await client.servers()) == 2
+            for call in (client.node_status, client.membership, client.leave):
+                with pytest.raises(Unreachable, match="n1 of cluster other answers there"):
+                    await call(stranger.address)
+        assert arrived(stranger) == {PROBE}
+
+
+@pytest.mark.parametrize("cluster_id", ["", "c1"], ids=["forming", "joined"])
+async def test_new_node_answers_at_a_former_address(cluster_id):
+    async with hidden() as cluster, other_node(cluster_id) as new:
+        new.node_id = "n4"
+        former = cluster.nodes[2]
+        former.advertised = new.address
+        async with client_at(cluster.addresses[0]) as client:
+            await client.servers()
+            await former.stop()
+            cluster.nodes.remove(former)
+            assert len(await client.servers()) == 2
+            assert (await client.node_status(new.address)).node_id == "n4"
+        assert arrived(new) == {PROBE, ("Status", bool(cluster_id))}
+
+
 async def test_passed_address_never_chooses_the_cluster():
     async with hidden(1) as cluster, other_node() as stranger:
         cluster.fill([b"a"])
