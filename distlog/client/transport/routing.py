@@ -376,6 +376,9 @@ class Routing:
         idle_s = 0.0
         # The duration of the last refresh.
         took_s = 0.0
+        # The members that no entry has reached, until a node reports them as connected.  Each
+        # further question would give up the entry's connection, and so move its readers.
+        missing: set[str] = set()
         now = asyncio.get_running_loop().time
         for turn in itertools.count():
             busy_s = min(POLL_PAUSE_FACTOR * took_s, POLL_INTERVAL_MAX_S)
@@ -386,14 +389,15 @@ class Routing:
             longer_s = min(2 * idle_s + POLL_INTERVAL_S, POLL_INTERVAL_MAX_S - POLL_INTERVAL_S)
             idle_s = 0.0 if self._use.is_set() else longer_s
             self._use.clear()
-            addresses = self._announced or self._given
+            present = [each for each in self._announced if each not in missing]
+            addresses = present or self._announced or self._given
             # Ask the leader, which has the newest configuration, unless it was silent or cut off
             # last time: it may have lost its leadership.
             address = "" if doubts_leader else self._leader_address
             began_at = now()
             members: list[Server] = []
+            asked = address or addresses[turn % len(addresses)]
             try:
-                asked = address or addresses[turn % len(addresses)]
                 response = await self._get_servers(asked, POLL_TIMEOUT_S)
                 members = self._record_response(asked, response)
                 self._announce([members])
@@ -409,7 +413,13 @@ class Routing:
             # Behind a balancer, the next connection may lead to a healthy node, so ask again soon.
             has_lost_entry = not members and self.pool.members and not self.book.proven
             took_s = 0.0 if has_lost_entry else now() - began_at
+            if has_lost_entry:
+                missing.add(asked)
+            missing -= self._connected_names(members)
             await self._leave_lost_nodes(members)
+
+    def _connected_names(self, members: Sequence[Server]) -> set[str]:
+        return {self.name_of(each.node_id, each.address) for each in members if each.is_connected}
 
     async def _leave_lost_nodes(self, members: Sequence[Server]) -> None:
         """Move readers away from a node that is frozen, or cut off from its working cluster.
@@ -419,9 +429,7 @@ class Routing:
         if all(each.is_connected for each in members) or not _reaches_leader(members):
             return
         # Any other address may be a second name of the missing member.
-        connected = {
-            self.name_of(each.node_id, each.address) for each in members if each.is_connected
-        }
+        connected = self._connected_names(members)
         for node in (*self.pool.nodes.values(), *self.pool.members.values()):
             # A member may be connected to its cluster, while the entry of a stream is frozen.
             is_safe = node.name in connected and node.route is None

@@ -280,6 +280,21 @@ async def test_tail_leaves_a_lost_entry(monkeypatch, fault):
             assert (await anext(tail)).value == b"b"
 
 
+async def test_refreshes_skip_a_member_while_it_is_down(monkeypatch):
+    monkeypatch.setattr(routing, "POLL_INTERVAL_S", 0.001)
+    monkeypatch.setattr(routing, "POLL_PAUSE_FACTOR", 0.0)
+    monkeypatch.setattr(routing, "POLL_INTERVAL_MAX_S", 0.002)
+    async with hidden() as cluster, client_at(cluster.addresses[1]) as client:
+        leader, entry, down = cluster.nodes
+        down.is_down = True
+        cluster.fill([b"a"])
+        await client.read(0)
+        await leader.called("GetServers", 5)
+        assert [metadata.get(ROUTE) for _, metadata in entry.arrivals].count("c1/n3") == 1
+        down.is_down = False
+        await down.called("GetServers")
+
+
 async def test_answer_of_an_older_entry_is_not_the_members():
     async with hidden() as cluster, client_at(cluster.addresses[1]) as client:
         await client.servers()
