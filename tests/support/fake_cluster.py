@@ -503,6 +503,9 @@ class FakeNode:
         self.advertised = ""
         # False for a node before 0.7.0, which sends no id and ignores the route of a call.
         self.relays = True
+        # The node's shard and the data shards, only for its response to GetServers.
+        self.shard = 0
+        self.shards: list[log_pb2.ShardServers] = []
         # The method and the metadata of the latest calls at this node's port.
         self.arrivals: deque[tuple[str, dict[str, str]]] = deque(maxlen=1000)
         # The calls received, by method name, and "block" for each block on a stream.

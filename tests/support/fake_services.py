@@ -158,6 +158,8 @@ class FakeLogService(log_pb2_grpc.LogServicer):
             named = self._node.delusion
         return log_pb2.GetServersResponse(
             node_id=self._node.node_id if self._node.relays else "",
+            shard=self._node.shard,
+            shards=self._node.shards,
             cluster_id=self._node.other_cluster_id or self._cluster.cluster_id,
             problem=self._cluster.problem,
             record_size_max=self._cluster.record_size_max,

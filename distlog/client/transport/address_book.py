@@ -132,6 +132,21 @@ class AddressBook:
         """Return whether a node belongs to one of the cluster's shards."""
         return responder.cluster_id == self.cluster_ids.get(responder.response.shard)
 
+    def identifies_cluster(self, response: log_pb2.GetServersResponse) -> bool:
+        """Return whether a response has the id of shard 0 that the given nodes withhold.
+
+        A fenced data shard withholds it.  The responder must be connected to a known data shard,
+        because a cluster that was restored from a backup may list the same ids.
+        """
+        if CONTROLLER in self.cluster_ids or not response.cluster_id:
+            return False
+        return any(
+            server.connected
+            for shard in response.shards
+            if shard.cluster_id == self.cluster_ids.get(shard.shard)
+            for server in shard.servers
+        )
+
     def proves(self, responder: Responder, cluster_id: str, member: Advertiser) -> bool:
         """Return whether the answer from a member's advertised address proves that address."""
         if not cluster_id or responder.cluster_id != cluster_id:

@@ -228,6 +228,10 @@ class Routing:
         if address in self._given:
             return node
         await self.discover()
+        if self._announced and not self.cluster_id:
+            # The given nodes may be fenced.  The announced ones then identify the cluster.
+            with contextlib.suppress(DistlogError):
+                await self.ask_all()
         members = [each for each in self.book.members if each.address == address]
         if len(members) > 1:
             node_id = (await self._get_servers(address, at_address=True)).node_id
@@ -721,7 +725,9 @@ class Routing:
             if now() - began_at > ASK_TIMEOUT_S / 2:
                 self._silent_at[address] = now()
             response = error.other if isinstance(error, NoRoute) else None
-            if response is None or not self._is_foreign(response):
+            if response is None or not (
+                self._is_foreign(response) or self.book.identifies_cluster(response)
+            ):
                 raise read_error(error, node.title) from None
         if not self.has_answered:
             self.book.probe_wait_s = max(self.book.probe_wait_s, 2 * (now() - began_at))

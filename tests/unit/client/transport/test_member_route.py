@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from distlog.api.log.v1 import log_pb2
 from distlog.api.route import ROUTE
 from distlog.client import Client
 from distlog.client.admin import routing_of
@@ -160,6 +161,36 @@ async def test_new_node_answers_at_a_former_address(cluster_id):
             assert len(await client.servers()) == 2
             assert (await client.node_status(new.address)).node_id == "n4"
         assert arrived(new) == {PROBE, ("Status", bool(cluster_id))}
+
+
+@asynccontextmanager
+async def fenced_shard(listed_id, *, is_connected):
+    """Yield a client of the group "fenced", and the node at the address that it has for shard 0."""
+
+    def listing(cluster_id, connected):
+        server = log_pb2.Server(id="s1n1", connected=connected)
+        return [log_pb2.ShardServers(shard=1, cluster_id=cluster_id, servers=[server])]
+
+    async with other_node("") as fenced, other_node("c1") as controller:
+        fenced.shard = 1
+        fenced.shards = listing("fenced", True)
+        fenced.advertised = controller.address
+        controller.shards = listing(listed_id, is_connected)
+        async with client_at(fenced.address) as client:
+            yield client, controller
+
+
+async def test_fenced_shard_leads_to_its_cluster():
+    async with fenced_shard("fenced", is_connected=True) as (client, controller):
+        assert (await client.node_status(controller.address)).cluster_id == "c1"
+
+
+@pytest.mark.parametrize(("listed_id", "is_connected"), [("another", True), ("fenced", False)])
+async def test_fenced_shard_leads_to_no_stranger(listed_id, is_connected):
+    async with fenced_shard(listed_id, is_connected=is_connected) as (client, stranger):
+        with pytest.raises(Unreachable, match="knows the id of its cluster"):
+            await client.node_status(stranger.address)
+        assert arrived(stranger) == {PROBE}
 
 
 async def test_passed_address_never_chooses_the_cluster():
