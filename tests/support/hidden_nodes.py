@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -9,6 +10,7 @@ from urllib.request import urlopen
 
 import pytest
 
+from distlog import SyncClient
 from tests.support.process_cluster import NodeProcess, ProcessCluster, free_ports
 
 # Runs a test of the client with the fixture `distlog` through two kinds of entries too.
@@ -48,3 +50,17 @@ def open_relayed_count(node: NodeProcess) -> float:
     samples = [each for each in lines if each.startswith("distlog_relayed_calls_open")]
     assert samples
     return sum(float(each.split()[-1]) for each in samples)
+
+
+def emptied_entry(request, entry):
+    """Delete the records of `hidden_cluster`, and return the address of a node that must relay."""
+    cluster = request.getfixturevalue("hidden_cluster")
+    node_id = asyncio.run(cluster.shards[0].followers())[0] if entry == "follower" else "s1n1"
+    with SyncClient(cluster[node_id].address) as client:
+        # Tests use the same groups, whose offsets go with their topics.
+        for topic in client.list_topics():
+            if topic.name == "default":
+                client.trim_topic(topic.name, start_offset=topic.high_watermark)
+            else:
+                client.delete_topic(topic.name)
+    return cluster[node_id].address

@@ -6,8 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
+import distlog as package
 from distlog import SyncClient
-from tests.support.hidden_nodes import hide
+from tests.support.hidden_nodes import emptied_entry, hide
 from tests.support.process_cluster import ProcessCluster
 
 
@@ -22,6 +23,8 @@ def hidden_cluster(tmp_path_factory):
     """Two shards of two nodes, whose advertised addresses lead nowhere."""
     cluster = ProcessCluster(tmp_path_factory.mktemp("hidden"), ("n1", "n2"), shards=2)
     hide(cluster)
+    for node in cluster:
+        node.arguments += ["--default-shards", "0"]
     try:
         cluster.start()
         asyncio.run(cluster.all_ready())
@@ -36,12 +39,18 @@ def distlog(request, distlog):
     entry = getattr(request, "param", "direct")
     if entry == "direct":
         return distlog
-    cluster = request.getfixturevalue("hidden_cluster")
-    node_id = asyncio.run(cluster.shards[0].followers())[0] if entry == "follower" else "s1n1"
-    with SyncClient(cluster[node_id].address) as client:
-        # Both runs of a test use the same groups, whose offsets go with their topics.
-        for topic in client.list_topics():
-            if topic.name != "default":
-                client.delete_topic(topic.name)
+    address = emptied_entry(request, entry)
+    with SyncClient(address) as client:
         client.create_topic(distlog.topic, shards=0)
-    return SimpleNamespace(address=cluster[node_id].address, topic=distlog.topic)
+    return SimpleNamespace(address=address, topic=distlog.topic)
+
+
+@pytest.fixture(params=["embedded", pytest.param("follower", marks=pytest.mark.slow)])
+def empty_log(request, tmp_path):
+    """A client of an empty log: an embedded one, and one whose calls a follower relays."""
+    if request.param == "embedded":
+        client = package.open(tmp_path / "log", durability="os")
+    else:
+        client = SyncClient(emptied_entry(request, "follower"))
+    with client:
+        yield client

@@ -1,10 +1,10 @@
-"""Python's transactions at an embedded node: contents, limits, and an exactly-once consumer."""
+"""Python's transactions: contents, limits, and an exactly-once consumer."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -30,13 +30,12 @@ INPUTS = [b"0", b"1", b"2", b"3"]
 
 
 @pytest.fixture
-def log(tmp_path: Path) -> Iterator[SyncClient]:
-    with distlog.open(tmp_path, durability="os") as client:
-        client.create_topic("in")
-        client.create_topic("out", partition_count=3)
-        for value in INPUTS:
-            client.produce("in", value)
-        yield client
+def log(empty_log: SyncClient) -> SyncClient:
+    empty_log.create_topic("in")
+    empty_log.create_topic("out", partition_count=3)
+    for value in INPUTS:
+        empty_log.produce("in", value)
+    return empty_log
 
 
 def values(log: SyncClient, topic: str = "out") -> list[bytes]:

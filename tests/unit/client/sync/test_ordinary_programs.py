@@ -13,6 +13,7 @@ import pytest
 import distlog as package
 from distlog import SyncClient
 from distlog.errors import PartitionNotFound, RecordTooLarge, TopicNotFound, Unreachable
+from tests.support.hidden_nodes import emptied_entry
 from tests.support.running import TEST_TIMEOUT_S
 
 
@@ -21,10 +22,14 @@ def topic(distlog):
     return distlog.topic
 
 
-@pytest.fixture(params=["server", "embedded"])
+@pytest.fixture(params=["server", "embedded", pytest.param("follower", marks=pytest.mark.slow)])
 def log(request, distlog, tmp_path):
-    is_embedded = request.param == "embedded"
-    opened = package.open(tmp_path, durability="os") if is_embedded else SyncClient(distlog.address)
+    if request.param == "embedded":
+        opened = package.open(tmp_path, durability="os")
+    elif request.param == "follower":
+        opened = SyncClient(emptied_entry(request, "follower"))
+    else:
+        opened = SyncClient(distlog.address)
     with opened as client:
         client.create_topic(distlog.topic, exist_ok=True)
         yield client

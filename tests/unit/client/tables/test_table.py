@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import islice
@@ -23,9 +22,8 @@ pytestmark = pytest.mark.usefixtures("each_channel")
 
 
 @pytest.fixture
-def log(tmp_path: Path) -> Iterator[SyncClient]:
-    with package.open(tmp_path / "tables", durability="os") as client:
-        yield client
+def log(empty_log: SyncClient) -> SyncClient:
+    return empty_log
 
 
 @pytest.mark.parametrize("partition_count", [1, 4])
