@@ -49,8 +49,8 @@ def distlog(request, distlog):
 def empty_log(request, tmp_path):
     """A client of an empty log: an embedded one, and one whose calls a follower relays."""
     if request.param == "embedded":
-        client = package.open(tmp_path / "log", durability="os")
+        opened = package.open(tmp_path / "log", durability="os")
     else:
-        client = SyncClient(emptied_entry(request, "follower"))
-    with client:
+        opened = SyncClient(emptied_entry(request, "follower"))
+    with opened as client:
         yield client
