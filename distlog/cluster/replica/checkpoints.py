@@ -111,6 +111,7 @@ class Checkpoints:
         # The limit on the journal bytes after the checkpoint, which compaction cannot remove.
         self._journal_behind_max = journal_size_max // 2
         self._journal_size_max = journal_size_max
+        raft.journal.size_max = journal_size_max
         self._interfaces = interfaces
         # The latest checkpoint or cleanup task; it may still be running.
         self._task: asyncio.Task[None] | None = None

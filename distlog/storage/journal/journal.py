@@ -158,6 +158,8 @@ class Journal:
         self._required_sequence = 0
         # The size of the retained files, including queued operations and zeros.
         self.size = 0
+        # The size at which the owner refuses writes, or None.  Zeros keep away from it.
+        self.size_max: int | None = None
         # Bytes that are written but not yet synced.
         self.unsynced_size = 0
         # Notes from recovery for the operator, as sentences.
@@ -443,6 +445,9 @@ class Journal:
         self.queue = []
         writes = [self._writer.encode(batch, self.durable_sequence) for batch in batches]
         size = sum(write.size for write in writes)
+        if self.size_max is not None:
+            room_size = max(0, self.size_max - self.size)
+            self._writer.zeros_size_max = min(FILL_SIZE_MAX, room_size // 2)
         is_small = len(writes) == 1 and writes[0].position > 0 and size <= LOOP_WRITE_MAX
         self._under_way = SyncTicket(
             run=partial(self._writer.write, deque(writes), syncs, self.unsynced_size > 0),
@@ -628,6 +633,8 @@ class JournalWriter:
         self._disk = disk
         self._directory = directory
         self._filled_size_max = filled_size_max
+        # The most zeros that the next write may add, beside the rest of their last block.
+        self.zeros_size_max = FILL_SIZE_MAX
         # The checksum of the last operation encoded.
         self.crc32c = 0
         # The open last file.  It belongs to the thread that is currently writing.
@@ -713,7 +720,7 @@ class JournalWriter:
         self._small_size += write.size
         if not self.filled_size < end < self._filled_size_max:
             return
-        wanted = end + min(self._small_size, FILL_SIZE_MAX)
+        wanted = end + min(self._small_size, self.zeros_size_max)
         wanted += -wanted % BLOCK_SIZE
         with suppress(StorageFull):
             # `reserve` takes the wanted bytes only from free space, never from the node's reserve.
