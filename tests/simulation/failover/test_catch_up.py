@@ -174,14 +174,22 @@ async def test_missed_topic_changes_are_transferred(cluster: SimulatedCluster) -
     await append_many(log, "gone", 3)
     await append_many(log, "trimmed", 5)
     log, away = await left_behind(cluster)
+    await wait_for_room(cluster)
     await log.admin.delete_topic("gone")
     await append_many(log, "trimmed", 20)
+    await wait_for_room(cluster)
     await log.admin.trim_topic(partition_named("trimmed"), 15)
     await log.admin.create_topic("new", LIMITS)
     await append_many(log, "new", 40)
     await away.start()
     await caught_up(cluster, log, away)
     assert copies_of(away) == 1
+
+
+async def wait_for_room(cluster: SimulatedCluster) -> None:
+    """A flood can leave the small journal full, and the leader then refuses other commands."""
+    checkpoints = cluster.leader().replica.checkpoints
+    assert await cluster.wait_until(lambda: not checkpoints.is_awaited, "the journal has room")
 
 
 @run_by(simulated, copy_rate_max=1 << 20)
