@@ -9,7 +9,7 @@
     policy, users          access control
     queues                 hands out and settles jobs
     queue_admin            describes and changes queues
-    whole_queues           describes queues across their shards
+    queues_across_shards   describes the parts of a queue on all shards together
     schemas                judges new schemas
     decoder                decodes records by their schemas
     shards                 the other shards, and the cluster metadata
@@ -181,7 +181,7 @@ class ReplicatedLog:
             attachment, reads, writes, self.clock, read_worker, capacity, self.shards
         )
         self.queue_admin = QueueAdmin(attachment, writes, self.queues, self.clock, self.shards)
-        self.whole_queues = WholeQueues(
+        self.queues_across_shards = WholeQueues(
             attachment, reads, self.shards, self.queues, self.queue_admin
         )
         self.redrive = Redrive(attachment, writes, self.queues, self.clock, self.shards)

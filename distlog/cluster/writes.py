@@ -64,7 +64,7 @@ class OwnShard(Protocol):
 
     takes_appends: bool
 
-    def takes_appends_anyway(self) -> bool:
+    def serves_without_moves(self) -> bool:
         """Without `takes_appends`: tell whether the shard serves, and nothing can have moved."""
 
     @property
@@ -170,7 +170,7 @@ class Writes:
             if replica is None or attachment.is_closing or not replica.raft.is_ready_leader:
                 raise attachment.refusal()
             own = self._shards.own
-            if not (own.takes_appends or own.takes_appends_anyway()):
+            if not (own.takes_appends or own.serves_without_moves()):
                 # An open stream may have been admitted before the shard closed.
                 raise no_leader(own.message)
             found = replica.state_machine.partition_by_name(partition)

@@ -29,7 +29,7 @@ from distlog.cluster.raft.messages import Message
 from distlog.cluster.raft.rules import Rules, complete_rules
 from distlog.cluster.relay import Relay
 from distlog.cluster.replica.checkpoints import Recovered
-from distlog.cluster.replica.members import ReplacementPolicy, Surroundings
+from distlog.cluster.replica.members import MembershipContext, ReplacementPolicy
 from distlog.cluster.replica.replica import GROUP, Replica, ReplicaInterfaces
 from distlog.cluster.replicated_log import Host, ReplicatedLog
 from distlog.cluster.schemas.job_queue import JobQueue
@@ -438,7 +438,7 @@ class Node:
                 failed=self._fail,
                 checkpoint_needed=self.files.catch_up.needed,
                 level_raised=self._known_peers.level_raised,
-                surroundings=Surroundings(
+                membership_context=MembershipContext(
                     heard_at=self._known_peers.heard_at,
                     view=self.discovery.view,
                     changed=self._known_peers.members_changed,

@@ -532,30 +532,28 @@ class TableScan:
             self._gap = number if self._gap is None else self._gap
             self._index_row = None
             return
-        whole = _are_intact(rows, data)
-        if self._gap is None and whole.all() and self._continue(rows):
+        intact = _are_intact(rows, data)
+        if self._gap is None and intact.all() and self._continue(rows):
             index_row = self._index_row
             self._accept(rows[-1])
             yield Run(number, rows, index_row)
             return
-        first = 0
+        run_start = 0
         index_row = self._index_row
-        for place in range(len(rows)):
-            fault = self._fault(
-                number + place, rows[place], bool(whole[place]), bool(written[place])
-            )
-            if fault is not None or not whole[place]:
-                if first < place:
-                    yield Run(number + first, rows[first:place], index_row)
-                first = place if whole[place] else place + 1
+        for row in range(len(rows)):
+            fault = self._fault(number + row, rows[row], bool(intact[row]), bool(written[row]))
+            if fault is not None or not intact[row]:
+                if run_start < row:
+                    yield Run(number + run_start, rows[run_start:row], index_row)
+                run_start = row if intact[row] else row + 1
             if fault is not None:
                 yield fault
-            if whole[place]:
-                if first == place:
-                    index_row = self._index_row_of(rows[place : place + 1])
-                self._accept(rows[place])
-        if first < len(rows):
-            yield Run(number + first, rows[first:], index_row)
+            if intact[row]:
+                if run_start == row:
+                    index_row = self._index_row_of(rows[row : row + 1])
+                self._accept(rows[row])
+        if run_start < len(rows):
+            yield Run(number + run_start, rows[run_start:], index_row)
 
     def _continue(self, rows: Rows) -> bool:
         """Tell whether these rows continue the previous ones and each other."""
@@ -598,9 +596,9 @@ class TableScan:
         self._ahead_s = int(row["ahead_s"])
         self._index_row = self._offset - self._base_offset - self._unindexed_count
 
-    def _fault(self, number: int, row: np.void, whole: bool, written: bool) -> Fault | None:
+    def _fault(self, number: int, row: np.void, intact: bool, written: bool) -> Fault | None:
         """Return the fault for a row.  Consecutive damaged rows are one fault."""
-        if not whole:
+        if not intact:
             self._index_row = None
             self._gap = number if self._gap is None else self._gap
             if not written or self._is_gap_reported:
@@ -642,9 +640,9 @@ def _are_intact(rows: Rows, data: bytes) -> Flags:
     """Tell for each row whether its checksum is right."""
     value = google_crc32c.value
     found = [value(data[at : at + CHECKED_SIZE]) for at in range(0, len(data), ROW_SIZE)]
-    whole: Flags = np.array(found, dtype=np.uint32) == rows["row_crc32c"]
-    whole &= rows["record_count"] > 0
-    return whole
+    intact: Flags = np.array(found, dtype=np.uint32) == rows["row_crc32c"]
+    intact &= rows["record_count"] > 0
+    return intact
 
 
 def batch_row(row: np.void) -> BatchRow:

@@ -85,7 +85,7 @@ class Faults:
         for machine in cluster.machines.values():
             machine.resume()
             if machine.process is not None:
-                machine.process.let_be()
+                machine.process.cancel_interruption()
             machine.slow_disk = False
             machine.mend_disks()
             machine.free_disk()

@@ -56,7 +56,7 @@ class Process:
         self._callbacks_left = callback_count
         self._interruption = interruption
 
-    def let_be(self) -> None:
+    def cancel_interruption(self) -> None:
         """Undo `interrupt_after`."""
         self._callbacks_left = None
 

@@ -19,7 +19,7 @@ from distlog.cluster.raft.pysyncobj_adapter import RaftSettings
 from distlog.cluster.raft.rules import Rules, complete_rules
 from distlog.cluster.raft.space import Space
 from distlog.cluster.raft.voter import Raft, RestorePoint
-from distlog.cluster.replica.members import MembershipChanges, ReplacementPolicy, Surroundings
+from distlog.cluster.replica.members import MembershipChanges, MembershipContext, ReplacementPolicy
 from distlog.state.commands import ENTRY_TYPE_OPAQUE, HIGHEST_LEVEL
 from distlog.state.configuration import CONFIGURATION_START, Addresses, Configuration
 from distlog.state.levels import FIRST_LEVEL
@@ -101,7 +101,7 @@ class Voter:
             space,
             cluster.clock,
             ELECTION_S,
-            surroundings=Surroundings(
+            context=MembershipContext(
                 lambda _: None, lambda: NOTHING_SEEN, lambda *_: None, ReplacementPolicy(), 0
             ),
             level=lambda: FIRST_LEVEL,

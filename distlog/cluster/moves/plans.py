@@ -165,7 +165,7 @@ class Planner:
         return Share([], {}, 0, 0, unmovable)
 
     async def _ask(self, shard: int, partitions: Iterable[AnyPartition], target: int) -> Survey:
-        if self._shards.is_silent(shard):
+        if self._shards.is_unavailable(shard):
             # A call could outlast the client's deadline, and the client would then blame shard 0.
             raise ShardUnavailable("it is silent or stuck", RETRY_DELAY_S, shard)
         request = [each.partition_id for each in partitions], target

@@ -435,7 +435,7 @@ NOTHING = Plan((), None)
 
 
 @dataclass(frozen=True, slots=True)
-class Surroundings:
+class MembershipContext:
     """The node's settings for membership, and its knowledge of the other nodes."""
 
     # Returns the addresses that a member last announced; None if this node has not heard from it.
@@ -460,7 +460,7 @@ class MembershipChanges:
         clock: Clock,
         silence_max_s: float,
         *,
-        surroundings: Surroundings,
+        context: MembershipContext,
         level: Callable[[], int],
         is_held_up: Callable[[], bool],
         hand_over: Callable[[], None],
@@ -485,7 +485,7 @@ class MembershipChanges:
         self._leads_since = 0.0
         # What the disk lacked for the planned change in the last step, or "".
         self._shortage = ""
-        self.surroundings = surroundings
+        self.context = context
         self._level = level
         self._is_held_up = is_held_up
         self._hand_over = hand_over
@@ -539,7 +539,7 @@ class MembershipChanges:
         return [f"{node_id} ({reason})" for node_id, reason in reasons.items()]
 
     def announce(self) -> None:
-        """Call `Surroundings.changed` if the members have changed.
+        """Call `MembershipContext.changed` if the members have changed.
 
         Run this after each step, unless `announced` is the current configuration.
         """
@@ -549,7 +549,7 @@ class MembershipChanges:
         indexes = (newest.raft_index, committed.raft_index)
         if indexes != self._announced:
             self._announced = indexes
-            self.surroundings.changed(newest, committed)
+            self.context.changed(newest, committed)
 
     @property
     def is_settled(self) -> bool:
@@ -714,7 +714,7 @@ class MembershipChanges:
 
         Call it a few times per second.
         """
-        view = self.surroundings.view()
+        view = self.context.view()
         self._note_failures(view.members)
         if not self._raft.is_leader:
             self.give_up()
@@ -724,7 +724,7 @@ class MembershipChanges:
         if self._raft.term != self._leading_term:
             self._leading_term = self._raft.term
             self._leads_since = self._raft.now
-        self.plan = plan(self._view(view), self.surroundings.policy)
+        self.plan = plan(self._view(view), self.context.policy)
         former_shortage = self._shortage
         self._shortage = ""
         action = self.plan.action
@@ -810,14 +810,14 @@ class MembershipChanges:
                     answers=each in answering,
                     lag=raft.journal.last_index - raft.matched.get(each, 0),
                     has_caught_up=each in caught_up,
-                    heard_at=self.surroundings.heard_at(each),
+                    heard_at=self.context.heard_at(each),
                 )
                 for each in raft.replicas.others
             },
             pending_joins={node_id: join for node_id, (join, _) in self._pending_joins.items()},
             view=view,
             voters_at_failure=dict(self._voters_at_failure),
-            expect=self.surroundings.expect,
+            expect=self.context.expect,
         )
 
     def _learners_heard(self) -> set[str]:
@@ -867,9 +867,7 @@ class MembershipChanges:
 
     def _announced_addresses(self) -> dict[str, Addresses]:
         """Return the addresses that the members themselves have announced."""
-        heard = {
-            each: self.surroundings.heard_at(each) for each in self._raft.configuration.members
-        }
+        heard = {each: self.context.heard_at(each) for each in self._raft.configuration.members}
         return {each: where for each, where in heard.items() if where is not None}
 
     def _propose(self, configuration: Configuration, change: str, node_id: str, done: Done) -> None:

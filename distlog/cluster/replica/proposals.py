@@ -744,8 +744,8 @@ def _check_room(window: _Window[Pending], stamp: ProducerStamp) -> DistlogError 
 # The client resends all of them in order, and keeps its epoch.
 
 
-# Transient errors: the client retries the same batch.
-PASSING = (
+# After these errors, the client retries the same batch.
+TRANSIENT_ERRORS = (
     DescriptorsExhausted,
     NoLeader,
     NotLeader,
@@ -786,7 +786,7 @@ class RefusedBatches:
     ) -> DistlogError:
         """Return the error for a client whose append was refused immediately with `error`."""
         key = (stamp.producer_id, stamp.epoch, partition)
-        if isinstance(error, PASSING):
+        if isinstance(error, TRANSIENT_ERRORS):
             earlier = self._refused.pop(key, None)
             has_first = not stamp.sequence or (earlier is not None and earlier.has_first)
             self._refused[key] = _Refused(_copy(error), BATCH_COUNT - 1, has_first)

@@ -48,7 +48,7 @@ from distlog.cluster.replica.cluster_level import ClusterLevel
 from distlog.cluster.replica.delegation import DelegatedWrite, Delegation
 from distlog.cluster.replica.disk_watch import DiskWatch, is_slow
 from distlog.cluster.replica.leader_clock import LeaderClock
-from distlog.cluster.replica.members import MembershipChanges, Surroundings
+from distlog.cluster.replica.members import MembershipChanges, MembershipContext
 from distlog.cluster.replica.proposals import Proposals
 from distlog.cluster.replica.stalls import Stalls
 from distlog.cluster.transport.limits import Channel
@@ -115,7 +115,7 @@ class ReplicaInterfaces:
     checkpoint_needed: Callable[[int], None]
     # Called when an entry has raised the cluster level.
     level_raised: Callable[[], None]
-    surroundings: Surroundings
+    membership_context: MembershipContext
     tracer: Tracer = NO_TRACER
 
 
@@ -309,7 +309,7 @@ class Replica:
             self.space,
             self._interfaces.leader_clock,
             settings.election_timeout_max_s,
-            surroundings=self._interfaces.surroundings,
+            context=self._interfaces.membership_context,
             level=lambda: self.level.reached,
             is_held_up=lambda: self._transfer.under_way is not None,
             hand_over=self._hand_over,

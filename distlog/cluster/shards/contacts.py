@@ -133,15 +133,15 @@ class Contacts:
         """Whether a poll has proved that the controller has lost a metadata record."""
         return any(each.is_ahead for each in self.all().values())
 
-    def is_silent(self, shard: int) -> bool:
-        """Tell whether a data shard has stopped polling, or applying metadata."""
+    def is_unavailable(self, shard: int) -> bool:
+        """Tell whether a data shard is silent, or polls but cannot apply metadata."""
         if shard not in self._logs or not self._attachment.is_leader:
             return False
         contact = self.of(shard)
         is_stuck = contact.state in (ShardState.STALLED, ShardState.DIVERGED)
-        return is_stuck or self._is_unheard(contact)
+        return is_stuck or self._is_silent(contact)
 
-    def _is_unheard(self, contact: Contact) -> bool:
+    def _is_silent(self, contact: Contact) -> bool:
         return self._clock.monotonic() - contact.heard_at > SILENCE_S
 
     def usage(self, shard: int) -> Usage:
@@ -149,7 +149,7 @@ class Contacts:
         if shard not in self._logs or not self._attachment.is_leader:
             return Usage()
         contact = self.of(shard)
-        return Usage() if contact.poll is None or self._is_unheard(contact) else contact.poll.usage
+        return Usage() if contact.poll is None or self._is_silent(contact) else contact.poll.usage
 
     def reports(self) -> dict[int, ShardReport]:
         """Describe each data shard."""
@@ -161,7 +161,7 @@ class Contacts:
             state=contact.state,
             problem=poll.problem if poll else "",
             metadata_lag=contact.log.published - contact.applied,
-            is_silent=self._is_unheard(contact),
+            is_silent=self._is_silent(contact),
             size=poll.size if poll else None,
             usage=self.usage(shard),
             is_log_full=contact.log.is_full,
@@ -202,7 +202,7 @@ class Contacts:
         needed = [
             (self.of(shard), log.published)
             for shard, log in self._logs.items()
-            if not self.is_silent(shard) and self._links.view(shard).leader_id
+            if not self.is_unavailable(shard) and self._links.view(shard).leader_id
         ]
         await self.progress.until(
             lambda: all(contact.applied >= number for contact, number in needed), SPREAD_WAIT_S

@@ -46,7 +46,7 @@ RETRY_DELAY_S = 0.1
 REFUSED_DELAY_S = 1.0
 LOG_INTERVAL_S = 60.0
 # An election or a busy moment ends within this time, so only a longer failure is logged.
-PASSING_S = 5.0
+WARN_AFTER_S = 5.0
 
 
 class MetadataFetcher:
@@ -99,7 +99,7 @@ class MetadataFetcher:
                 self._report(f"shard {self._number if is_own else 0} is full: {error}")
                 await asyncio.sleep(REFUSED_DELAY_S)
             except DistlogError as error:
-                if self._clock.monotonic() - answered_at > PASSING_S:
+                if self._clock.monotonic() - answered_at > WARN_AFTER_S:
                     self._warn(error)
                 await asyncio.sleep(RETRY_DELAY_S)
             else:

@@ -67,7 +67,7 @@ class ShardGate:
         needs_metadata = isinstance(command, TrimFinishedUpTo)
         if not own.serves_clients or (needs_metadata and not own.changes_metadata):
             raise ShardUnavailable(own.message, RETRY_DELAY_S, shard=own.number)
-        if isinstance(command, Atomic) and not (own.takes_appends or own.takes_appends_anyway()):
+        if isinstance(command, Atomic) and not (own.takes_appends or own.serves_without_moves()):
             raise ShardUnavailable(own.message, RETRY_DELAY_S, shard=own.number)
         kind = kind_of(command)
         if kind.is_central or kind.metadata_key is not None:
@@ -79,7 +79,7 @@ class ShardGate:
         if isinstance(command, BeginTransaction):
             # The transaction could not even abort before the shard is back.
             added = by_data_shard(self._attachment.state, command.added or ())
-            for shard in filter(self.contacts.is_silent, added):
+            for shard in filter(self.contacts.is_unavailable, added):
                 raise ShardUnavailable("it applies no metadata", RETRY_DELAY_S, shard=shard)
 
     def require_controller(self) -> None:

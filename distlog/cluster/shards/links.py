@@ -332,15 +332,15 @@ class Links:
         return shard != self._shard and remote is not None and remote.is_silent
 
     @property
-    def has_met(self) -> bool:
+    def has_views(self) -> bool:
         """Whether each other shard has described itself, or this node has tried all its nodes."""
         remotes = (self._remotes.get(each) for each in self._metadata if each != self._shard)
         return all(remote is not None and remote.is_met for remote in remotes)
 
-    async def meet(self) -> None:
-        """Wait for `has_met`, but at most for LEADER_WAIT_S."""
+    async def wait_for_views(self) -> None:
+        """Wait for `has_views`, but at most for LEADER_WAIT_S."""
         deadline = self._loop.time() + LEADER_WAIT_S
-        while not self.has_met and self._loop.time() < deadline:
+        while not self.has_views and self._loop.time() < deadline:
             await self._next_update()
 
     def problem(self, shard: int) -> str:

@@ -68,8 +68,12 @@ class OwnState:
         backup = info.cluster_id if info else ""
         return message_of(self.number, self.state, backup=backup, cause=cause or "a group")
 
-    def takes_appends_anyway(self) -> bool:
-        """Without `takes_appends`: tell whether the group serves, and nothing can have moved."""
+    def serves_without_moves(self) -> bool:
+        """Tell whether the group serves clients, at a cluster level that has no moves.
+
+        Such a group may append even without `takes_appends`, because no other shard can have become
+        the owner of its partitions.
+        """
         levels = [self._attachment.state.level, *(each.level for each in self._waiting.current())]
         return self.serves_clients and max(levels) < FENCING_LEVEL
 
@@ -152,7 +156,7 @@ class OwnState:
             is_retired=is_retired,
             has_lost_history=is_fenced or self._contacts.is_any_ahead,
             awaits_backup=is_from_backup and not self._waiting.current(),
-            is_registered=is_registered if info else not self._waiting.seek_successor(),
+            is_registered=is_registered if info else not self._waiting.is_taken_for_controller(),
             is_verified=is_verified or self._contacts.are_all_in_step,
             is_stalled=self._waiting.newer_group(self._contacts) is not None,
         )

@@ -29,19 +29,20 @@ FREE_SIZE_MIN = 64 << 20
 class Placement:
     """Completes the commands that create partitions.
 
-    Its methods raise InvalidRequest for a missing shard, and ShardUnavailable for a silent one.
+    Its methods raise InvalidRequest for a missing shard, and ShardUnavailable for a shard that
+    applies no metadata.
     """
 
     def __init__(
         self,
         state: Callable[[], State],
-        is_silent: Callable[[int], bool],
+        is_unavailable: Callable[[int], bool],
         usage: Callable[[int], Usage],
         default: str,
     ) -> None:
         self._usage = usage
         self._state = state
-        self._is_silent = is_silent
+        self._is_unavailable = is_unavailable
         self._default = default
         # Name of a deleted topic -> its shards in the order of its partitions; the oldest first.
         self._deleted: dict[str, tuple[int, ...]] = {}
@@ -124,7 +125,7 @@ class Placement:
         usable = [
             shard
             for shard in named
-            if not self._is_silent(shard) and check_shards(self._state(), (shard,)) is None
+            if not self._is_unavailable(shard) and check_shards(self._state(), (shard,)) is None
         ]
         return usable or self._available(named)
 
@@ -140,7 +141,7 @@ class Placement:
         shards = [each for each in shards if each not in draining]
         if refused := check_shards(self._state(), tuple(shards)):
             raise refused
-        for shard in filter(self._is_silent, shards):
+        for shard in filter(self._is_unavailable, shards):
             problem = "it applies no metadata, so it can get no new partition"
             raise ShardUnavailable(problem, RETRY_DELAY_S, shard=shard)
         return shards

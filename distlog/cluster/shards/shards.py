@@ -61,7 +61,7 @@ class Shards:
         self.changed.append(self._own_changed)
         self._contacts = gate.contacts
         self._waiting = gate.waiting
-        self.is_silent = gate.contacts.is_silent
+        self.is_unavailable = gate.contacts.is_unavailable
         self.reports = gate.contacts.reports
         self.awaited = gate.contacts.awaited
         self.spread = gate.contacts.spread
@@ -79,7 +79,7 @@ class Shards:
         )
         self.owners = Owners(attachment, reads, links)
         self.placement = Placement(
-            lambda: attachment.state, self.is_silent, self.usage_of, settings.default_shards
+            lambda: attachment.state, self.is_unavailable, self.usage_of, settings.default_shards
         )
         links.serve(POLL, self._answer_poll, is_open=True)
         links.serve(LAST_RECORD, self._answer_last_record)

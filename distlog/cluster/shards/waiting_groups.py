@@ -82,7 +82,7 @@ class WaitingGroups:
             and not table.is_registered(number, each.group.info.cluster_id)
         ]
 
-    def seek_successor(self) -> bool:
+    def is_taken_for_controller(self) -> bool:
         """Tell whether shards take this group, which lists none, for their new controller."""
         callers = [each for each in self.current() if each.identity.founder_id]
         if all(map(self._follows_this_group, callers)):

@@ -29,10 +29,10 @@ logger = logging.getLogger("distlog.peer")
 class LogThrottle:
     """Decides which warnings are logged."""
 
-    def __init__(self, clock: Clock, passing: tuple[str, ...] = ()) -> None:
-        """Begin with no history.  `passing` holds the endings of the transient problems."""
+    def __init__(self, clock: Clock, transient_refusals: tuple[str, ...] = ()) -> None:
+        """Begin with no history.  `transient_refusals` holds the endings of their texts."""
         self._clock = clock
-        self._passing = passing
+        self._transient_refusals = transient_refusals
         # (node id or STRANGER, event) -> when it was last logged, and with which problem.
         self._last: dict[tuple[str, str], tuple[float, str]] = {}
         # (node id or STRANGER, event) -> when a transient problem was first and last seen.
@@ -45,7 +45,7 @@ class LogThrottle:
             node_id: A known node, or STRANGER.
         """
         now = self._clock.monotonic()
-        if problem.endswith(self._passing) and not self._lasts((node_id, event), now):
+        if problem.endswith(self._transient_refusals) and not self._lasts((node_id, event), now):
             return
         if (node_id, event) in self._last:
             logged_at, logged_problem = self._last[node_id, event]

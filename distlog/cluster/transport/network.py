@@ -130,7 +130,7 @@ class PeerNetwork:
         events: PeerEvents,
         is_expected: Callable[[Hello], PeerRefused | None],
         limits: PeerLimits = DEFAULT_LIMITS,
-        passing: tuple[str, ...] = (),
+        transient_refusals: tuple[str, ...] = (),
     ) -> None:
         """Prepare the network; `start` opens it.
 
@@ -139,8 +139,8 @@ class PeerNetwork:
             peers: The address of each node.  This node itself may be among the nodes.
             is_expected: Returns why a node is not welcome, or None.  Called before and again after
                 `hello_received`.
-            passing: The endings of refusals that usually pass by themselves.  Such a refusal is
-                logged only if it lasts.
+            transient_refusals: The endings of refusals that usually end by themselves.  Such a
+                refusal is logged only if it lasts.
         """
         self._network = network
         self._random = random
@@ -150,7 +150,7 @@ class PeerNetwork:
         self._events = events
         self._is_expected = is_expected
         self._limits = limits
-        self._log_throttle = LogThrottle(clock, passing)
+        self._log_throttle = LogThrottle(clock, transient_refusals)
         # Set by `start`, because the owner cannot tell its identity earlier.
         self._own_id = ""
         # Distinguishes the greetings of this process from the greetings of an earlier process on

@@ -44,8 +44,8 @@ OLD_COPY = (
 )
 NO_MEMBER = "it is not one of the nodes named in --peers, no member, and does not ask to --join"
 WAITS = "this node waits to join a cluster"
-# Transient refusals.  A new or joining member gets them from nodes that do not know it yet.
-PASSING = (NO_MEMBER, WAITS)
+# A new or joining member gets these refusals from nodes that do not know it yet.
+TRANSIENT_REFUSALS = (NO_MEMBER, WAITS)
 
 
 class Formation:

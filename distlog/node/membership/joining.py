@@ -44,7 +44,7 @@ RESPONSE_TIMEOUT_S = 3.0
 DELAY_MIN_S = 0.25
 DELAY_MAX_S = 5.0
 # After this many failed rounds, the log reports a warning.
-PASSING_MAX = 3
+WARN_AFTER_ROUND_COUNT = 3
 # Time between two hellos to the members, because the leader may have changed.
 GREETING_DELAY_S = 1.0
 # Time between two searches while discovery has found no member.
@@ -54,7 +54,7 @@ SEARCH_DELAY_MAX_S = 3.0
 # If the list has more addresses than --expect, the expected nodes wait this long for the others.
 SPARES_WAIT_S = 20.0
 # The log reports a node after this many unanswered questions, which takes about three seconds.
-SILENCES_MAX = 6
+WARN_AFTER_ATTEMPT_COUNT = 6
 # A member asks the addresses in --join for their cluster: soon after its start, and then less and
 # less often.
 CHECK_DELAY_MIN_S = 1.0
@@ -374,7 +374,7 @@ class JoinRequester:
                 delay_s *= self._random.uniform(0.75, 1.0)
                 # Nodes that start together do not answer each other at once.
                 logger.log(
-                    logging.WARNING if failure_count >= PASSING_MAX else logging.INFO,
+                    logging.WARNING if failure_count >= WARN_AFTER_ROUND_COUNT else logging.INFO,
                     "cannot join yet, trying again: start that node, or correct --join "
                     "address=%s:%d problem=%s delay_s=%.1f",
                     host,
@@ -451,7 +451,7 @@ class NodeFinder:
         self._answers: dict[tuple[str, int], NodeDescription] = {}
         # The last logged problem of each address.
         self._problems: dict[tuple[str, int], str] = {}
-        # How often each address was asked.  Its problems are logged from SILENCES_MAX on, and the
+        # How often each address was asked.  Its problems are logged from a limit on, and the
         # first answer raises the count to that number at once.
         self._silences: Counter[tuple[str, int]] = Counter()
 
@@ -461,7 +461,7 @@ class NodeFinder:
         while not self._is_finished():
             addresses = self._addresses()
             self._answers = {}
-            responses = await asyncio.gather(*(self._meet(each) for each in addresses))
+            responses = await asyncio.gather(*(self._ask_and_dial(each) for each in addresses))
             self.members = tuple(
                 address
                 for address, each in zip(addresses, responses, strict=True)
@@ -472,7 +472,7 @@ class NodeFinder:
             await asyncio.sleep(delay_s * self._random.uniform(0.75, 1.0))
             delay_s = min(2 * delay_s, SEARCH_DELAY_MAX_S)
 
-    async def _meet(self, address: tuple[str, int]) -> NodeDescription | None:
+    async def _ask_and_dial(self, address: tuple[str, int]) -> NodeDescription | None:
         """Ask who is at an address, and dial the node if it belongs and is not connected.
 
         Return the node's description if it belongs.
@@ -496,7 +496,7 @@ class NodeFinder:
         except (DistlogError, OSError) as error:
             problem: str | None = _problem_of(error)
         else:
-            self._silences[address] = SILENCES_MAX
+            self._silences[address] = WARN_AFTER_ATTEMPT_COUNT
             self._answers[address] = found
             if found.node_id == self._own_id:
                 return None
@@ -506,7 +506,7 @@ class NodeFinder:
                 return found
         is_new = problem and self._problems.get(address) != problem
         # Nodes that start together do not answer each other at once.
-        if is_new and self._silences[address] >= SILENCES_MAX:
+        if is_new and self._silences[address] >= WARN_AFTER_ATTEMPT_COUNT:
             self._problems[address] = str(problem)
             logger.warning(
                 "cannot use a node in --join: see the problem, or correct the address "

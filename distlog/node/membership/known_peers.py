@@ -29,7 +29,7 @@ from distlog.cluster.transport.handshake import Hello, other_shard_problem
 from distlog.cluster.transport.network import PeerEvents, PeerNetwork
 from distlog.errors import InvalidRequest, PeerRefused
 from distlog.node.membership.discovered import DiscoveredNodes
-from distlog.node.membership.formation import OLD_COPY, PASSING, REMOVED, Formation
+from distlog.node.membership.formation import OLD_COPY, REMOVED, TRANSIENT_REFUSALS, Formation
 from distlog.node.settings import NodeInterfaces, NodeSettings
 from distlog.state.commands import HIGHEST_LEVEL
 from distlog.state.configuration import NOWHERE, Addresses, Configuration
@@ -110,7 +110,7 @@ class KnownPeers:
             events=events,
             limits=settings.peer_limits,
             is_expected=self.judge,
-            passing=PASSING,
+            transient_refusals=TRANSIENT_REFUSALS,
         )
 
     async def listen(self) -> None:

@@ -63,10 +63,10 @@ REQUEST_ID_SIZE = 8
 PROBLEM_LENGTH_MAX = 250
 # How many permissions are checked in one step of the event loop.  Each takes 0.1 ms, or 1 ms if a
 # hundred rules concern the subject.
-QUESTIONS_PER_STEP = 10
-# How many topics of a stream are checked again when the policy changes.  Each request of the stream
-# is checked anyway.
-STREAM_TOPIC_COUNT_MAX = 1000
+CHECKS_PER_STEP = 10
+# How many resources of a stream are checked again when the policy changes.  Each request of the
+# stream is checked anyway.
+STREAM_RESOURCE_COUNT_MAX = 1000
 DONE = "DONE"
 CANCELLED = "CANCELLED"
 # The time between two searches for the calls of removed users.  Many users may change at once.
@@ -168,7 +168,7 @@ class Gate:
         # The streams and waiting calls, each with the scope that interrupts it.
         self._watched: dict[Access, asyncio.Timeout] = {}
         # The task that checks the watched calls again after a change of the policy.
-        self._asking: asyncio.Task[None] | None = None
+        self._recheck_task: asyncio.Task[None] | None = None
         # Whether the policy has changed since that task began its last pass.
         self._is_outdated = False
         # How often the policy changed.
@@ -268,9 +268,9 @@ class Gate:
                 # The user may have gone while the call waited for its admission.
                 if access.is_logged_out:
                     raise NotAuthenticated(LOGGED_OUT)
-                # At this point the call has used one topic, or none yet.
-                for topic in access.topics:
-                    access.check_again(topic)
+                # At this point the call has used one resource, or none yet.
+                for resource in access.resources:
+                    access.check_again(resource)
                 yield
         except TimeoutError:
             if scope.expired():
@@ -289,8 +289,8 @@ class Gate:
         self.admits_all = self.is_open and not self.has_users
         self.change_count += 1
         self._is_outdated = True
-        if self._watched and self._asking is None:
-            self._asking = asyncio.get_running_loop().create_task(self._ask_again())
+        if self._watched and self._recheck_task is None:
+            self._recheck_task = asyncio.get_running_loop().create_task(self._recheck())
 
     def _users_changed(self) -> None:
         self.admits_all = self.is_open and not self.has_users
@@ -310,25 +310,25 @@ class Gate:
         for callback in self.users_checked:
             callback()
 
-    async def _ask_again(self) -> None:
+    async def _recheck(self) -> None:
         try:
-            await self._ask_watched()
+            await self._recheck_watched()
         finally:
-            self._asking = None
+            self._recheck_task = None
 
-    async def _ask_watched(self) -> None:
+    async def _recheck_watched(self) -> None:
         while self._is_outdated:
             self._is_outdated = False
             watched = list(self._watched)
-            questions = ((access, topic) for access in watched for topic in access.topics)
-            for count, (access, topic) in enumerate(questions, 1):
+            checks = ((access, resource) for access in watched for resource in access.resources)
+            for count, (access, resource) in enumerate(checks, 1):
                 scope = self._watched.get(access)
                 if scope is not None and access.refusal is None:
                     try:
-                        access.check_again(topic)
+                        access.check_again(resource)
                     except DistlogError:
                         expire_now(scope)
-                if count % QUESTIONS_PER_STEP == 0:
+                if count % CHECKS_PER_STEP == 0:
                     await asyncio.sleep(0)
 
 
@@ -343,7 +343,8 @@ class Access:
     __slots__ = (
         "_changes_seen",
         "_gate",
-        "_topics",
+        "_resources",
+        "audited_resource",
         "certificate",
         "entry_field",
         "groups",
@@ -355,7 +356,6 @@ class Access:
         "refusal",
         "request_id",
         "subject",
-        "topic",
         "unconfirmed",
         "user",
     )
@@ -375,7 +375,7 @@ class Access:
         self.operation = operation
         self.is_stream = is_stream
         # The resources that were allowed, each with its action.
-        self._topics: dict[str, Action] = {}
+        self._resources: dict[str, Action] = {}
         self.method = method
         self.subject = subject
         self.peer = peer
@@ -389,7 +389,7 @@ class Access:
         self.user: User | None = None
         self.groups = NO_GROUPS
         # The first resource that was allowed, for the audit log.
-        self.topic = ANY
+        self.audited_resource = ANY
         self.request_id = ""
         # Why the call was refused.
         self.refusal: DistlogError | None = None
@@ -418,7 +418,7 @@ class Access:
         """As `check`, for many topics, in several steps of the event loop."""
         for count, topic in enumerate(topics, 1):
             self.check(topic)
-            if count % QUESTIONS_PER_STEP == 0:
+            if count % CHECKS_PER_STEP == 0:
                 await asyncio.sleep(0)
 
     def check_group(self, name: str) -> None:
@@ -432,7 +432,7 @@ class Access:
     def check_schema(self, schema_subject: str) -> None:
         """As `check`, for a subject of the schema registry."""
         self._check(self.operation.rights[On.SCHEMA], schema_resource(schema_subject))
-        self.topic = SCHEMA + schema_subject
+        self.audited_resource = SCHEMA + schema_subject
 
     def schemas_denied(self) -> NotAuthorized:
         """Record and return the refusal of a schema id, without naming the schema's subjects."""
@@ -459,14 +459,14 @@ class Access:
                 gate.end_stream(self)
             raise logged_out(self.user)
         # A stream checks each request.  An earlier permission holds until the policy changes.
-        is_known = resource in self._topics and self._changes_seen == gate.change_count
+        is_known = resource in self._resources and self._changes_seen == gate.change_count
         if not is_known and not self._is_allowed(action, resource):
             raise self._denied(action, resource)
         gate.decision_counts[action, ALLOWED] += 1
-        if not is_known and len(self._topics) < STREAM_TOPIC_COUNT_MAX:
-            if not self._topics:
-                self.topic = resource
-            self._topics[resource] = action
+        if not is_known and len(self._resources) < STREAM_RESOURCE_COUNT_MAX:
+            if not self._resources:
+                self.audited_resource = resource
+            self._resources[resource] = action
 
     def _is_allowed(self, action: Action, resource: str) -> bool:
         return self._gate.authorizer.is_allowed(self.subject, action, resource, self.groups)
@@ -505,7 +505,7 @@ class Access:
         for count, name in enumerate(dict.fromkeys(names), 1):
             if allows(name):
                 found.add(name)
-            if count % QUESTIONS_PER_STEP == 0:
+            if count % CHECKS_PER_STEP == 0:
                 await asyncio.sleep(0)
         return found
 
@@ -533,9 +533,9 @@ class Access:
         raise self._denied(action, ANY)
 
     @property
-    def topics(self) -> tuple[str, ...]:
+    def resources(self) -> tuple[str, ...]:
         """The resources that were allowed, up to a limit."""
-        return tuple(self._topics)
+        return tuple(self._resources)
 
     @property
     def left_s(self) -> float | None:
@@ -558,10 +558,10 @@ class Access:
         logins = self._gate.logins
         return isinstance(user, StoredUser) and logins is not None and not logins.is_current(user)
 
-    def check_again(self, topic: str) -> None:
-        """As `check`, for one of `topics`.  Also keeps the error in `refusal`."""
+    def check_again(self, resource: str) -> None:
+        """As `check`, for one of `resources`.  Also keeps the error in `refusal`."""
         try:
-            self._check(self._topics[topic], topic)
+            self._check(self._resources[resource], resource)
         except DistlogError as error:
             self.refusal = error
             raise
@@ -574,7 +574,7 @@ class Access:
         if self.operation in DELIVERING and self.is_logged_out:
             raise NotAuthenticated(LOGGED_OUT)
         if self.is_outdated and not self.operation.is_administrative:
-            for resource, action in tuple(self._topics.items()):
+            for resource, action in tuple(self._resources.items()):
                 if action in READING:
                     self._check(action, resource)
 
@@ -589,31 +589,31 @@ class Access:
 
     def record(self, outcome: str) -> None:
         """Write the call to the audit log."""
-        self._note(self.topic, outcome)
+        self._note(self.audited_resource, outcome)
 
-    def _denied(self, action: Action, topic: str) -> NotAuthorized:
+    def _denied(self, action: Action, resource: str) -> NotAuthorized:
         self._gate.decision_counts[action, DENIED_OUTCOME] += 1
         groups = None
         if self.subject.startswith(TOKEN_SUBJECT):
             groups = names_text(sorted(self.groups))
-            self._note(topic, DENIED, groups=groups)
+            self._note(resource, DENIED, groups=groups)
         else:
-            self._note(topic, DENIED)
+            self._note(resource, DENIED)
         return NotAuthorized(
             subject=self.subject or (NAMELESS if self.is_nameless else "anonymous"),
             action=str(action),
-            resource=topic,
+            resource=resource,
             request_id=self.request_id,
             groups=groups,
         )
 
-    def _note(self, topic: str, outcome: str, **more: str) -> None:
+    def _note(self, resource: str, outcome: str, **more: str) -> None:
         self.request_id = self.request_id or self._gate.random_bytes(REQUEST_ID_SIZE).hex()
         self._gate.audit.note(
             subject=self.subject,
             peer=self.peer,
             method=self.method,
-            topic=topic,
+            topic=resource,
             outcome=outcome,
             request_id=self.request_id,
             **self.entry_field,

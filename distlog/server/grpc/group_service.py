@@ -27,7 +27,7 @@ from distlog.errors import (
 )
 from distlog.records.partitions import TopicPartition
 from distlog.server.common.deadlines import read_deadline, write_deadline
-from distlog.server.common.gate import DEFAULT_TOPIC, QUESTIONS_PER_STEP, Access
+from distlog.server.common.gate import CHECKS_PER_STEP, DEFAULT_TOPIC, Access
 from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.group_lags import ForeignEnds
 from distlog.server.grpc.group_stalls import stalled_ms
@@ -288,7 +288,7 @@ class GroupService:
                     if request.finds_stalls and summary.member_count and summary.lag:
                         summary.stalled_ms = await stalled_ms(self._log, view, progress)
                     response.groups.append(summary)
-            if number % (GROUPS_PER_STEP if access is None else QUESTIONS_PER_STEP) == 0:
+            if number % (GROUPS_PER_STEP if access is None else CHECKS_PER_STEP) == 0:
                 await asyncio.sleep(0)
         return response
 
@@ -446,7 +446,7 @@ async def _hidden_topics(access: Access | None, topics: Iterable[str]) -> set[st
         for count, topic in enumerate(dict.fromkeys(topics), 1):
             if not access.allows(topic):
                 hidden.add(topic)
-            if count % QUESTIONS_PER_STEP == 0:
+            if count % CHECKS_PER_STEP == 0:
                 await asyncio.sleep(0)
     return hidden
 

@@ -44,7 +44,7 @@ class MoveCalls:
             plan = await self._log.moves.start(wanted)
         if access is not None and plan.topics:
             # The audit log then names the topics, also those of a drain.
-            access.topic = ",".join(each.name for each in plan.topics)
+            access.audited_resource = ",".join(each.name for each in plan.topics)
         return log_pb2.StartMoveResponse(plan=_plan_message(plan))
 
     async def describe(

@@ -86,7 +86,7 @@ BLOCK_FIELD = log_pb2.ProduceBatchRequest.BLOCK_FIELD_NUMBER
 UNARY_WRITES = ("/log.v1.Log/Produce", "/log.v1.Log/Transact")
 # If the node's limit for records is at most this, a Produce call that does not announce its size is
 # received before its handler runs.
-UNTOLD_SIZE_MAX = 4 * MIB
+UNANNOUNCED_SIZE_MAX = 4 * MIB
 # A slow client loses the reservation for its large record after this time.
 READ_TIME_MAX_S = 5.0
 # In blocks with more records, the worker looks for the delays, instead of the event loop.
@@ -553,7 +553,8 @@ class LargeRecordsWait(grpc.GenericRpcHandler):  # type: ignore[misc]
     class serves large calls as streams.  Streams are slower, so small calls stay unary.
 
     Clients announce the size in the metadata of the call.
-    A call without a size counts as large only if the node accepts records above UNTOLD_SIZE_MAX.
+    A call without a size counts as large only if the node accepts records above
+    UNANNOUNCED_SIZE_MAX.
     """
 
     def __init__(
@@ -561,8 +562,8 @@ class LargeRecordsWait(grpc.GenericRpcHandler):  # type: ignore[misc]
     ) -> None:
         self._handlers = handlers
         self._budget = budget
-        self._untold_size = (
-            limits.record_size_max if limits.record_size_max > UNTOLD_SIZE_MAX else 0
+        self._unannounced_size = (
+            limits.record_size_max if limits.record_size_max > UNANNOUNCED_SIZE_MAX else 0
         )
 
     def service(self, handler_call_details: Any) -> grpc.RpcMethodHandler | None:
@@ -574,7 +575,7 @@ class LargeRecordsWait(grpc.GenericRpcHandler):  # type: ignore[misc]
             return found
         size = told_size(metadata)
         if size is None:
-            size = self._untold_size
+            size = self._unannounced_size
         if size <= SMALL_SIZE_MAX:
             return found
         return grpc.stream_stream_rpc_method_handler(

@@ -62,7 +62,7 @@ class QueueAdminCalls:
                     response.queues.add(name=name, unavailable_shards=lacking)
                 await asyncio.sleep(0)
             names = sorted(set(names) - {each.name for each in response.queues})
-        async for view in self._log.whole_queues.describe_all(names):
+        async for view in self._log.queues_across_shards.describe_all(names):
             gap = self._log.queue_admin.dead_letter_gap(view.name)
             response.queues.append(_summary(view, await _visible(view, access), gap))
             await asyncio.sleep(0)
@@ -73,7 +73,7 @@ class QueueAdminCalls:
     ) -> log_pb2.DescribeQueueResponse:
         """Describe the settings, the workers and the partitions of a queue."""
         await self._confirm()
-        view = await self._log.whole_queues.describe(request.group)
+        view = await self._log.queues_across_shards.describe(request.group)
         partitions = await _visible(view, access)
         response = log_pb2.DescribeQueueResponse(
             queue=_summary(view, partitions, self._log.queue_admin.dead_letter_gap(view.name)),
@@ -123,7 +123,7 @@ class QueueAdminCalls:
         check_topic(request.topic)
         check_count("partitions", request.partitions)
         await self._confirm()
-        view = await self._log.whole_queues.describe(request.group)
+        view = await self._log.queues_across_shards.describe(request.group)
         response = log_pb2.ResetOffsetsResponse()
         await self._log.queue_admin.require_empty(request.group)
         topics = [request.topic] if request.topic else _topics(view.partitions)

@@ -14,7 +14,7 @@ from distlog.errors import InvalidRequest, SchemaChangeRefused, SchemaInvalid, S
 from distlog.schemas.source import AVRO, REFERENCES_MAX, SCHEMA_SIZE_MAX, TYPES
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import confirm, confirm_leadership, write_deadline
-from distlog.server.common.gate import DONE, QUESTIONS_PER_STEP, Access
+from distlog.server.common.gate import CHECKS_PER_STEP, DONE, Access
 from distlog.server.common.limits import ServerLimits
 from distlog.state.entry import Command
 from distlog.state.kinds.schemas import ConfigureSchemas, DeleteSchemas, check_name, check_settings
@@ -166,7 +166,7 @@ class SchemaService:
                         await asyncio.sleep(0)
                         row_count = 0
             # A check of permissions costs as much as many rows.
-            row_count += 1 if access is None else ROWS_PER_STEP // QUESTIONS_PER_STEP
+            row_count += 1 if access is None else ROWS_PER_STEP // CHECKS_PER_STEP
             if row_count >= ROWS_PER_STEP:
                 await asyncio.sleep(0)
                 row_count = 0
@@ -244,7 +244,7 @@ async def readable_use(
     for count, use in enumerate(uses, 1):
         if access is None or access.allows_schema(use[0]):
             return use
-        if count % QUESTIONS_PER_STEP == 0:
+        if count % CHECKS_PER_STEP == 0:
             await asyncio.sleep(0)
     return None
 

@@ -14,7 +14,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.cluster.reads.status import ForeignDescription, PartitionDescription, TopicDescription
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.server.common.deadlines import read_deadline
-from distlog.server.common.gate import QUESTIONS_PER_STEP, Access
+from distlog.server.common.gate import CHECKS_PER_STEP, Access
 from distlog.server.common.limits import ServerLimits
 from distlog.server.common.topic_configs import further_configs
 from distlog.server.grpc.requests import check_topic, record_size_max_of
@@ -129,6 +129,6 @@ async def visible_topics(
     """
     if access is not None and access.allows_cluster():
         access = None
-    for page in log.reads.topic_pages(TOPICS_PER_STEP if access is None else QUESTIONS_PER_STEP):
+    for page in log.reads.topic_pages(TOPICS_PER_STEP if access is None else CHECKS_PER_STEP):
         yield page if access is None else [each for each in page if access.allows(each.name)]
         await asyncio.sleep(0)

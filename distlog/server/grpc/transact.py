@@ -11,7 +11,7 @@ from distlog.cluster.coordinators.group_offsets import NewOffset
 from distlog.cluster.writes import ATOMIC_APPEND_COUNT_MAX, NewAppend
 from distlog.errors import GroupProtocolMismatch, InvalidRequest
 from distlog.server.common.deadlines import write_deadline
-from distlog.server.common.gate import DEFAULT_TOPIC, QUESTIONS_PER_STEP
+from distlog.server.common.gate import CHECKS_PER_STEP, DEFAULT_TOPIC
 from distlog.server.grpc.blocks import RECORD_COUNT_MAX
 from distlog.server.grpc.group_service import KAFKA
 from distlog.server.grpc.produce import ProduceCalls, stamp_of
@@ -40,7 +40,7 @@ class TransactCall:
             block = await self._produce.block(each, memoryview(each.block), partition.topic)
             expected = each.expected_offset if each.HasField("expected_offset") else None
             appends.append(NewAppend(partition, block, stamp_of(each), expected))
-            if count % QUESTIONS_PER_STEP == 0:
+            if count % CHECKS_PER_STEP == 0:
                 await asyncio.sleep(0)
         async with write_deadline(self._produce.limits.write_timeout_s):
             result = await self._log.writes.append_atomically(

@@ -11,7 +11,7 @@ from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.cluster.shards.transactions import Holdings
 from distlog.errors import TopicNotFound, TransactionNotFound
 from distlog.server.common.deadlines import confirm, write_deadline
-from distlog.server.common.gate import QUESTIONS_PER_STEP, Access
+from distlog.server.common.gate import CHECKS_PER_STEP, Access
 from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.requests import check_topic, check_transactional_id
 from distlog.state.transactions.table import Transaction
@@ -43,7 +43,7 @@ class TransactionCalls:
                 may_hold = topic_shards.intersection(foreign.awaited_shards)
                 if may_hold or request.topic in ("", *(each.topic for each in found.partitions)):
                     response.transactions.append(found.transaction)
-            if count % QUESTIONS_PER_STEP == 0:
+            if count % CHECKS_PER_STEP == 0:
                 await asyncio.sleep(0)
         return response
 

@@ -392,7 +392,7 @@ class WorkCall:
                     await confirm(self._log, self._limits.read_timeout_s)
                     is_empty = queues.is_empty(member)
                     if is_empty and self._log.shards.is_sharded:
-                        is_empty = await self._log.whole_queues.is_empty(member)
+                        is_empty = await self._log.queues_across_shards.is_empty(member)
                     await self._write(log_pb2.WorkResponse(is_empty=is_empty))
                 del taken
         # The member has left.

@@ -236,7 +236,7 @@ def test_nodes_converge_despite_transfer_crashes(seed: int) -> None:
         for machine in cluster.machines.values():
             machine.disk.hook = None
             if machine.process is not None:
-                machine.process.let_be()
+                machine.process.cancel_interruption()
         await cluster.restart_all()
         await caught_up(cluster, await led(cluster), away)
 

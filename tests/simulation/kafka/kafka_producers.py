@@ -19,7 +19,7 @@ from typing import Any
 
 from aiokafka.record.default_records import DefaultRecordBatch
 
-from distlog.cluster.replica.proposals import PASSING
+from distlog.cluster.replica.proposals import TRANSIENT_ERRORS
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import DistlogError, OutcomeUnknown
 from distlog.records.block import Block
@@ -250,7 +250,7 @@ class KafkaProducer:
         try:
             async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 result = await answer
-        except (*PASSING, OutcomeUnknown):
+        except (*TRANSIENT_ERRORS, OutcomeUnknown):
             # This node cannot take the batch, or does not know the outcome.  Another node may.
             partition.is_draining = True
             if connection is self._connection and self._random.random() < 0.5:

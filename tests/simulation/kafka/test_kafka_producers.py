@@ -52,7 +52,7 @@ async def _load(cluster: SimulatedCluster) -> None:
         # Crash all nodes at once, while the producers have batches in flight.
         for machine in cluster.machines.values():
             if machine.process is not None:
-                machine.process.let_be()
+                machine.process.cancel_interruption()
             machine.crash()
         await cluster.restart_all()
     await faults.heal()

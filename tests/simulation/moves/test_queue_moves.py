@@ -147,7 +147,7 @@ async def test_administration_retries_during_the_cutover(shards, *, source, targ
                 lambda: admin.delete("q", "jobs"),
                 lambda: admin.configure("q", {"errors.deadletterqueue.topic.name": "other.dead"}),
                 lambda: first.queues.join("new", "m", ["jobs"], subject=""),
-                lambda: first.whole_queues.describe("q"),
+                lambda: first.queues_across_shards.describe("q"),
                 lambda: first.redrive.step("q", {}, ALL_RIGHTS),
                 lambda: first.redrive.step("q", ends, ALL_RIGHTS, skips=True),
             ):

@@ -61,8 +61,8 @@ def copy_out(disk, path, target):
         file.close()
 
 
-def beside(shards):
-    """Return a cluster without shards on the same network."""
+def second_cluster(shards):
+    """Return another cluster on the same network, which has no shards yet."""
     new = SimulatedShards(shards.loop, shards.random.getrandbits(64))
     new.network = shards.network
     new.groups = shards.groups
@@ -81,7 +81,7 @@ def restore_group(new, repository, number, name, **options):
 
 async def restored(shards, repository, numbers=None, prefix="r", **options):
     """Restore all shards, or some, and wait until they have applied all metadata."""
-    new = beside(shards)
+    new = second_cluster(shards)
     for number in numbers or shards.by_number:
         await restore_group(new, repository, number, f"{prefix}{number}", **options).start()
     await new.ready()

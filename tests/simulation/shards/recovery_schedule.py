@@ -28,7 +28,7 @@ from distlog.errors import InvalidRequest
 from distlog.storage.journal.durability import Durability
 from tests.simulation.backups.instants import ignore
 from tests.simulation.shards import recoveries
-from tests.simulation.shards.backups import back_up, beside, restored
+from tests.simulation.shards.backups import back_up, restored, second_cluster
 from tests.simulation.shards.recovery_clients import FAILURES, Programs
 from tests.simulation.shards.recovery_model import TOPIC, Model
 from tests.support.released import RELEASES
@@ -447,7 +447,7 @@ class Schedule:
                 self._shards.cut(other, number)
 
     def _create_stray(self, number):
-        others = beside(self._shards)
+        others = second_cluster(self._shards)
         others.by_number[0] = self._shards[0]
         stray = others.create(number, names=(f"x{len(others.groups)}",))
         self._strays.append(stray)

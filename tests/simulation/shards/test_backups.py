@@ -20,10 +20,10 @@ from tests.simulation.object_store.tiered import SETTINGS
 from tests.simulation.shards.backups import (
     Transactions,
     back_up,
-    beside,
     instants_of,
     restore_group,
     restored,
+    second_cluster,
 )
 from tests.simulation.shards.python_clients import any_client, spread, values_in
 from tests.support.backup_load import BEYOND, NO_RESULT, TORN, BackupLoad, flaws_in
@@ -161,7 +161,7 @@ async def test_drill_never_learns_an_old_address(shards):
     await shards.wait_until(lambda: shards.machines["s2n1"].log.readiness().is_ready, "shard 2")
     repository = await back_up(shards)
     shards.heal()
-    new = beside(shards)
+    new = second_cluster(shards)
     known = set()
 
     def watch(machine):
@@ -201,7 +201,7 @@ async def test_only_one_group_of_the_same_backup_is_accepted(shards):
 
     earlier = await back_up(shards)
     repository = await back_up(shards)
-    new = beside(shards)
+    new = second_cluster(shards)
     await restore_group(new, repository, 0, "r0").start()
     other = restore_group(new, earlier, 1, "other")
     assert repository.choose(None).name in await refusal_of(other, new[0])
@@ -271,7 +271,7 @@ async def test_older_backup_supplies_an_absent_shard(shards, *, absent, shard_co
             await client.create_topic(value.decode(), shards=[1 - absent])
             repositories.append(await back_up(shards, left_out))
     older, incomplete = repositories
-    new = beside(shards)
+    new = second_cluster(shards)
     for number in range(shard_count):
         repository = older if number == absent else incomplete
         await restore_group(new, repository, number, f"r{number}", skips_damage=True).start()

@@ -8,7 +8,7 @@ import pytest
 from distlog.cli.admin import members
 from distlog.client.admin import at_shard
 from distlog.errors import ShardUnavailable
-from tests.simulation.shards.backups import back_up, beside, restore_group
+from tests.simulation.shards.backups import back_up, restore_group, second_cluster
 from tests.simulation.shards.python_clients import any_client
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
@@ -17,7 +17,7 @@ from tests.support.stories import led
 
 @run_by(sharded, node_count=1)
 async def test_members_names_a_shard_without_addresses(shards, *, monkeypatch):
-    new = beside(shards)
+    new = second_cluster(shards)
     await restore_group(new, await back_up(shards), 0, "r0").start()
     await led(new[0])
     async with any_client(new) as client:

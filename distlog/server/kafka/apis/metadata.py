@@ -152,7 +152,7 @@ async def _meet_peers(context: KafkaContext) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(context.limits.read_timeout_s):
                 await met.wait()
-    await context.log.links.meet()
+    await context.log.links.wait_for_views()
 
 
 def _partitions(

@@ -97,7 +97,7 @@ async def _described(
 async def _views(context: KafkaContext, name: str) -> Mapping[TopicPartition, PartitionView]:
     if context.log.queue_admin.configs(name) is None:
         return {}
-    view = await context.log.whole_queues.describe(name)
+    view = await context.log.queues_across_shards.describe(name)
     return {each.partition: each for each in view.partitions}
 
 

@@ -44,7 +44,7 @@ from distlog.server.kafka.wire.error_codes import Code
 from distlog.state.transaction_commands import EndTransaction, Participant, TransactionalProducer
 
 # Temporary errors, after which clients other than KafkaJS repeat an EndTxn.
-PASSING = (Code.NOT_COORDINATOR, Code.COORDINATOR_LOAD_IN_PROGRESS)
+TRANSIENT_CODES = (Code.NOT_COORDINATOR, Code.COORDINATOR_LOAD_IN_PROGRESS)
 RETRY_DELAY_S = 0.05
 
 
@@ -167,11 +167,11 @@ async def _end_in_epoch(
     while True:
         ended = context.log.transactions.end(producer, caller.connection_number, commit=commit)
         code, _ = await coordinated(context, request, ended)
-        if code not in PASSING or not caller.may_be_kafkajs:
+        if code not in TRANSIENT_CODES or not caller.may_be_kafkajs:
             return code
         if (command := _numbered_end(context, caller, producer, commit=commit)) is not None:
             passed, _ = await coordinated(context, request, _pass_on(context, request, command))
-            if passed not in PASSING:
+            if passed not in TRANSIENT_CODES:
                 # After a refusal, only the leader can tell whether the client means a later
                 # transaction.
                 return code if passed else Code.NONE

@@ -125,7 +125,7 @@ async def _repeat(
             if unknown is not None and is_done():
                 return
             if access is not None:
-                for resource in access.topics:
+                for resource in access.resources:
                     access.check_again(resource)
         except DistlogError as error:
             # After an unknown outcome, any other error would tell the client that nothing changed.

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from distlog.errors import DistlogError, NoLeader, TopicExists
 from distlog.security.operations import Operation
 from distlog.server.common.deadlines import write_deadline
-from distlog.server.common.gate import DONE, QUESTIONS_PER_STEP
+from distlog.server.common.gate import CHECKS_PER_STEP, DONE
 from distlog.server.kafka.handling.context import KafkaContext
 from distlog.server.kafka.handling.pacing import paced
 from distlog.server.kafka.handling.request import Request
@@ -64,7 +64,7 @@ async def all_topics(context: KafkaContext, request: Request) -> list[KnownTopic
     found = []
     try:
         for count, name in enumerate(context.log.reads.partition_counts()):
-            if access is not None and count % QUESTIONS_PER_STEP == 0:
+            if access is not None and count % CHECKS_PER_STEP == 0:
                 await asyncio.sleep(0)
             if access is None or access.allows(name):
                 found.append(KnownTopic(name))

@@ -58,7 +58,7 @@ def remove(cluster: Voters, leader: str, name: str, *helpers: str) -> None:
 
 
 def surround(voter, **changes) -> None:
-    voter.membership.surroundings = replace(voter.membership.surroundings, **changes)
+    voter.membership.context = replace(voter.membership.context, **changes)
 
 
 def test_learner_catches_up_and_votes() -> None:

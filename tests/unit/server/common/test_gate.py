@@ -12,7 +12,7 @@ from distlog.security.authorizer import Authorizer
 from distlog.security.enforcer import PolicyEnforcer
 from distlog.security.operations import Operation
 from distlog.security.policy import Action, Permission, Policy
-from distlog.server.common.gate import QUESTIONS_PER_STEP, STREAM_TOPIC_COUNT_MAX, Access, Gate
+from distlog.server.common.gate import CHECKS_PER_STEP, STREAM_RESOURCE_COUNT_MAX, Access, Gate
 from tests.support.secured_server import RecordedAudit
 
 PRODUCE = Operation.WRITE_RECORDS
@@ -58,7 +58,7 @@ async def test_open_streams_are_rechecked_in_batches() -> None:
             before = decider.asked_count
             await asyncio.sleep(0)
             steps.append(decider.asked_count - before)
-        assert max(steps) <= QUESTIONS_PER_STEP
+        assert max(steps) <= CHECKS_PER_STEP
 
 
 async def test_revoking_last_topic_ends_only_its_stream() -> None:
@@ -77,4 +77,7 @@ async def test_revoking_last_topic_ends_only_its_stream() -> None:
 
 async def test_topics_per_stream_are_limited() -> None:
     _, gate = made()
-    assert len(stream(gate, "a", STREAM_TOPIC_COUNT_MAX + 10).topics) == STREAM_TOPIC_COUNT_MAX
+    assert (
+        len(stream(gate, "a", STREAM_RESOURCE_COUNT_MAX + 10).resources)
+        == STREAM_RESOURCE_COUNT_MAX
+    )
