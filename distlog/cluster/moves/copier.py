@@ -14,7 +14,7 @@ from distlog.cluster.shards.shards import Shards
 from distlog.cluster.writes import Writes
 from distlog.errors import DistlogError, InvalidRequest
 from distlog.records.block import crc32c
-from distlog.state.kinds.cleaning import CLEANED_ENTRY_SIZE_MAX
+from distlog.state.entry import CLEANED_ENTRY_SIZE_MAX
 from distlog.state.kinds.copying import clean_copy_of
 from distlog.state.moves.following import parked_by
 from distlog.state.shards.records import Count, Move, MovePhase

@@ -21,5 +21,6 @@ Invariants
 - A voter accepts an entry only while its reserve of disk space covers all its unapplied entries.
   `Space.admissible` has the exceptions.
 
-Deliberately absent: sockets, timers, threads, and files other than the journal.
+Deliberately absent: sockets, timers, threads, files other than the journal, and the meaning of
+commands.  Of `state`, this package imports only `entry` and `configuration`.
 """

@@ -34,7 +34,7 @@ from distlog.base.reserve import KEPT_PART, ReservePair, Reserves
 from distlog.base.runtime import Clock, Worker
 from distlog.errors import DistlogError, StorageFull
 from distlog.errors.shortages import DELETE_RECORDS, shortage_of
-from distlog.state.commands import COMMAND_HEADER, ENTRY_HEADER, NO_OP
+from distlog.state.entry import COMMAND_HEADER, ENTRY_HEADER, NO_OP
 
 # These limits bound the cost of an entry: the partitions that it writes to, and the partitions
 # whose files it creates.  Creating a topic creates the files of partition 0.  Any other partition

@@ -46,13 +46,12 @@ from distlog.cluster.raft.pysyncobj_adapter import (
 )
 from distlog.cluster.raft.rules import AppendFilter, ConsensusViolated, Rules
 from distlog.cluster.raft.space import Space
-from distlog.state.commands import NO_OP
 from distlog.state.configuration import (
     CONFIGURATION_START,
     Configuration,
     decode_configuration_entry,
 )
-from distlog.state.kinds.cleaning import CLEANED_ENTRY_SIZE_MAX
+from distlog.state.entry import CLEANED_ENTRY_SIZE_MAX, NO_OP
 from distlog.storage.journal.durability import Durability
 from distlog.storage.journal.journal import Journal, JournalEntry
 

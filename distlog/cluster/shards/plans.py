@@ -27,8 +27,8 @@ from distlog.cluster.shards.states import RECOVER_FIRST
 from distlog.errors import InvalidRequest, ShardUnavailable
 from distlog.records.partitions import log_name
 from distlog.state.access import decode_change
+from distlog.state.entry import CLEANED_ENTRY_SIZE_MAX
 from distlog.state.ids import index_of
-from distlog.state.kinds.cleaning import CLEANED_ENTRY_SIZE_MAX
 from distlog.state.kinds.replacing import Adoption, Replacement, ReplaceShards, partitions_checksum
 from distlog.state.levels import FENCING_LEVEL
 from distlog.state.metadata.changes import image_for

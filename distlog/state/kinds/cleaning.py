@@ -27,9 +27,6 @@ from distlog.state.topics import HiddenLog, Topics
 
 # The fields of AppendCleaned in order.  The block follows.
 APPEND_HEAD = struct.Struct("<QQQqQ")
-# The size limit of an entry with the output of a pass or with dead letters.  It ignores the current
-# limit on records, because any record that is already stored must fit.
-CLEANED_ENTRY_SIZE_MAX = 48 << 20
 # Nodes below level 5 may refuse a Raft message with more output of a pass than this.
 OLD_OUTPUT_SIZE_MAX = 31 << 20
 LARGE_OUTPUT = Need(5, "Compacted records of more than 31 MiB")

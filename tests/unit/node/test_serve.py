@@ -23,7 +23,7 @@ from distlog.node.security_setup import reached_by
 from distlog.node.serve import _disk, client_address
 from distlog.records.block import Block
 from distlog.state.commands import ENTRY_HEADER, Append, ProducerStamp, command_size
-from distlog.state.kinds.cleaning import CLEANED_ENTRY_SIZE_MAX
+from distlog.state.entry import CLEANED_ENTRY_SIZE_MAX
 from tests.support.running import run_by
 
 MIB = 1 << 20
