@@ -106,7 +106,11 @@ class JournalSurvey:
         return None
 
     def add_created(self, topics: KnownTopics, image: CheckpointImage | None) -> None:
-        """Add the partitions that the entries after a checkpoint create."""
+        """Add the partitions that the entries after a checkpoint create.
+
+        Commands do not contain the ids of their new logs: the state machine assigns them in order
+        (state/ids.py).  Applying would change the files, so this method counts in the same way.
+        """
         replay = MetadataReplay(image)
         for raft_index, commands in self.created.items():
             if image is not None and raft_index <= image.raft_index:
@@ -148,7 +152,7 @@ class JournalSurvey:
         return table
 
     def provenance(self, last_applied: int, *, has_entry_terms: bool = True) -> Provenance:
-        """Return a function that finds the rows that came from no entry of the journal.
+        """Return a function that finds the rows that contradict the journal.
 
         The entry that such a row names has another term, or lies after `last_applied`.
 
@@ -164,8 +168,12 @@ class JournalSurvey:
             wrong = indexes > last_applied
             known = np.flatnonzero((indexes >= first) & (indexes < first + len(terms)))
             places = (indexes[known] - np.uint64(first)).astype(np.intp)
-            differs = np.not_equal if has_entry_terms else np.less
-            wrong[known] |= differs(terms[places], rows["term"][known])
+            row_terms = rows["term"][known]
+            if has_entry_terms:
+                wrong[known] |= row_terms != terms[places]
+            else:
+                # The input of compaction cannot be newer than the entry with its output.
+                wrong[known] |= row_terms > terms[places]
             return np.flatnonzero(wrong)
 
         return wrong_rows

@@ -66,7 +66,8 @@ SAMPLE_ROWS = 64
 # Smaller batches are checked as slices of bytes, which are cheaper to make than slices of arrays.
 COPIED_SIZE_MAX = 8 << 10
 
-# Returns the numbers of the rows whose batch came from no entry of the journal.
+# Each row names the raft index and the term of the entry that wrote its batch.  This function
+# returns the numbers of the rows in which they contradict the journal.
 Provenance = Callable[[Rows], npt.NDArray[np.intp]]
 Progress = Callable[[int], None]
 Octets = npt.NDArray[np.uint8]
@@ -409,13 +410,16 @@ def _common_step(index_words: npt.NDArray[np.uint64], octets: Octets) -> int:
     if len(octets) % count:
         return 0
     step = len(octets) // count
+    # Try a sample first, which fails quickly for records of different sizes.
     for end in (min(count, SAMPLE_ROWS), count):
         rows = index_words[: 2 * end]
+        # The words alternate between offset and position.  From row to row, they must grow by
+        # 1, step, 1, step, and so on: the first pair is right, and each pair equals the one before.
         steps = rows[2:] - rows[:-2]
         if len(steps) and (steps[:2].tolist() != [1, step] or (steps[2:] != steps[:-2]).any()):
             return 0
-    words = np.ndarray((count,), dtype="<u8", buffer=octets, strides=(step,))
-    return step if step >= PREFIX_SIZE and bool((words == step - PREFIX_SIZE).all()) else 0
+    prefixes = np.ndarray((count,), dtype="<u8", buffer=octets, strides=(step,))
+    return step if step >= PREFIX_SIZE and bool((prefixes == step - PREFIX_SIZE).all()) else 0
 
 
 def _positions_match(octets: Octets, positions: npt.NDArray[np.int64]) -> bool:
@@ -538,6 +542,7 @@ class TableScan:
             self._accept(rows[-1])
             yield Run(number, rows, index_row)
             return
+        # A fault ends the run.  The next run begins with the next intact row.
         run_start = 0
         index_row = self._index_row
         for row in range(len(rows)):

@@ -49,9 +49,10 @@ class Followers:
         # Followers whose last rejection asked for entries that the journal has compacted.
         self._far_behind: set[str] = set()
         # Followers that seem to need compacted entries, and so must fetch a snapshot.
-        # The value is True once the leader has sent the follower a heartbeat.  The leader probes
-        # with that heartbeat first, because its view may be stale.
-        self.stranded: dict[str, bool] = {}
+        self.stranded: set[str] = set()
+        # The stranded followers that have been sent a heartbeat.  The leader probes with that
+        # heartbeat before it demands a snapshot, because its view may be stale.
+        self.probed: set[str] = set()
 
     def heard(self, follower: str, now: float, reply: AppendReply) -> None:
         """Record the time of a follower's reply, and the disks and the readers that it reports."""
@@ -124,6 +125,11 @@ class Followers:
         # A stale rejection must not rewind past entries that the follower has acknowledged since.
         self.next_index[follower] = max(next_index, self.matched.get(follower, 0) + 1)
 
+    def clear_stranded(self, follower: str) -> None:
+        """Forget that a follower has seemed to need a snapshot."""
+        self.stranded.discard(follower)
+        self.probed.discard(follower)
+
     def came_back(self, follower: str, next_index: int) -> None:
         """Resume after the last entry that a reconnected follower acknowledged.
 
@@ -143,7 +149,7 @@ class Followers:
         self.lacking_space.pop(follower, None)
         self.allowances.pop(follower, None)
         self.free_sizes.pop(follower, None)
-        self.stranded.pop(follower, None)
+        self.clear_stranded(follower)
         self.told.pop(follower, None)
         self.with_readers.discard(follower)
         self._disk_reports.pop(follower, None)

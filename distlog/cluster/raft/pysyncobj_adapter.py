@@ -225,6 +225,9 @@ LEADER = ROLES.index("leader")
 
 # A timeout that never expires.  elections.py decides when to campaign, not the library.
 NEVER_S = 1e9
+# Replaces the library's functions that must do nothing.  A built-in is quicker than a function in
+# Python, and each tick calls several.  Without an argument, it returns False.
+DO_NOTHING = bool
 
 
 def _source(name: str) -> bytes:
@@ -512,24 +515,23 @@ class _SyncObj(SyncObj):  # type: ignore[misc]
         self._SyncObj__getCurrentLogIndex = partial(attrgetter("last_index"), journal)
         SyncObj.__init__(self, node, others, conf, nodeClass=_Node, transport=transport)
         # The library has no sockets: there is nothing to wait for.
-        self._poller = SimpleNamespace(poll=bool)
+        self._poller = SimpleNamespace(poll=DO_NOTHING)
 
     def _SyncObj__getCurrentLogTerm(self) -> int | None:
         return self._journal.term_at(self._journal.last_index)
 
     def _SyncObj__getEntries(self, first: int, count: int | None = None, size: int = 0) -> Any:
-        """Return the entries that the library asks for.
-
-        The send loop passes `size`, and gets the entries of one message.  The apply loop gets
-        `applicable`.  All other callers need only terms: they get entry `first` without its
-        payload, and then a None if they ask for the whole rest and more entries follow.
-        """
+        """Serve the library's three kinds of reads, which all call this method."""
+        # Only the send loop passes a size.  It gets the entries of one message.
         if size:
             return self._owner.entries_to_send(first)
+        # The apply loop gets the entries that `Library.apply` has just set.
         if self.applicable is not None:
             entries = self.applicable
             self.applicable = None
             return entries
+        # All other callers need only the term of `first`, so no payload is read.  A caller that
+        # asks for the whole rest only tests whether more entries follow: one None stands for them.
         term = self._journal.term_at(first)
         if term is None:
             return []
@@ -551,10 +553,9 @@ class _SyncObj(SyncObj):  # type: ignore[misc]
 
     # `Library.apply` and `Library.propose` run the first two methods below themselves, and distlog
     # compacts the journal.
-    # `bool` is a no-op that avoids a Python function call.
-    _SyncObj__applyLogEntries = staticmethod(bool)
-    _checkCommandsToApply = staticmethod(bool)
-    _SyncObj__tryLogCompaction = staticmethod(bool)
+    _SyncObj__applyLogEntries = staticmethod(DO_NOTHING)
+    _checkCommandsToApply = staticmethod(DO_NOTHING)
+    _SyncObj__tryLogCompaction = staticmethod(DO_NOTHING)
 
 
 class _Transport(LibraryTransport):  # type: ignore[misc]

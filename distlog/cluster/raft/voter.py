@@ -451,7 +451,7 @@ class Raft:
             next_index = followers.next_index[follower]
             if next_index <= journal.last_index:
                 if next_index <= journal.first_index:
-                    followers.stranded.setdefault(follower, False)
+                    followers.stranded.add(follower)
                 is_blocked = follower in followers.stranded or follower in followers.full
                 if not is_blocked and window.has_room(follower):
                     ready[follower] = next_index
@@ -529,14 +529,14 @@ class Raft:
         )
         self._send_append(follower, heartbeat)
         if follower in followers.stranded:
-            if followers.stranded[follower]:
+            if follower in followers.probed:
                 # Repeat the request with every heartbeat: a follower forgets it after a restart or
                 # a change of leader.  Ask for at least `retain_from`, because a transfer triggers a
                 # checkpoint, and each checkpoint compacts the journal up to there.
                 self._send(
                     follower, CheckpointNeeded(self.term, max(first_index, self.retain_from))
                 )
-            followers.stranded[follower] = True
+            followers.probed.add(follower)
 
     @property
     def has_news(self) -> bool:
@@ -700,7 +700,7 @@ class Raft:
         is_within_journal = message.next_index > self.journal.first_index
         if sender in followers.stranded and reports_position and is_within_journal:
             # The follower needs no compacted entries after all.
-            del followers.stranded[sender]
+            followers.clear_stranded(sender)
             followers.next_index[sender] = message.next_index
         lacks_entries = followers.next_index[sender] <= self.journal.last_index
         if lacks_entries and sender not in followers.full:
@@ -713,26 +713,34 @@ class Raft:
         """Decide whether full voters leave this leader without a majority that has space."""
         lacking = self.followers.lacking_space
         full = {each: cause for each, cause in lacking.items() if each in self.voters}
-        absent: set[str] = set()
-        without_allowance: dict[str, bool | None] = {}
-        if full:
-            counting = self.replicas.counting
-            since = self.now - self._settings.election_timeout_max_s
-            silent = self.followers.silent_since(counting, since)
-            disconnected = set(self.voters) - counting.keys()
-            absent = silent | disconnected
-            # A silent voter cannot store entries either, nor can a voter that needs a snapshot.
-            working = counting.keys() - silent - self.followers.stranded.keys()
-            with_space = working - full.keys()
-            own_count = 0 if self._space.is_full else 1
-            if len(with_space) + own_count >= self.majority_size:
-                full = {}
-            allowances = self.followers.allowances
-            without_allowance = {each: allowances[each] for each in full if not allowances[each]}
-            # This node counts, because it checks its own allowance for each command.
-            if len(working - without_allowance.keys()) + 1 >= self.majority_size:
-                without_allowance = {}
-        self._space.judge_cluster(full, absent, without_allowance)
+        if not full:
+            self._space.judge_cluster({})
+            return
+        absent = self._absent_voters()
+        # An absent voter cannot store entries either, nor can a voter that needs a snapshot.
+        working = self.replicas.counting.keys() - absent - self.followers.stranded
+        own_count = 0 if self._space.is_full else 1
+        if len(working - full.keys()) + own_count >= self.majority_size:
+            self._space.judge_cluster({}, absent)
+        else:
+            self._space.judge_cluster(full, absent, self._without_allowance(full, working))
+
+    def _absent_voters(self) -> set[str]:
+        """Return the voters that are disconnected, or silent for an election timeout."""
+        counting = self.replicas.counting
+        since = self.now - self._settings.election_timeout_max_s
+        disconnected = self.voters - counting.keys()
+        return self.followers.silent_since(counting, since) | disconnected
+
+    def _without_allowance(
+        self, full: Collection[str], working: set[str]
+    ) -> dict[str, bool | None]:
+        """Return the reports of the full voters without an allowance, unless a majority has one."""
+        allowances = self.followers.allowances
+        lacking = {each: allowances[each] for each in full if not allowances[each]}
+        # This node counts, because it checks its own allowance for each command.
+        has_majority = len(working - lacking.keys()) + 1 >= self.majority_size
+        return {} if has_majority else lacking
 
     def _count(self, voter: str, reply: AppendReply) -> None:
         """Report a reply that has passed the commit gate to the library."""

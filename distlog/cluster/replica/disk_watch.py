@@ -191,7 +191,7 @@ class DiskWatch:
         """Return the voters that take entries, and would lead much faster than this node."""
         followers = self._raft.followers
         taking = self._raft.heard_lately(self._raft.replicas.counting)
-        taking -= followers.full | followers.stranded.keys()
+        taking -= followers.full | followers.stranded
         faster = []
         for voter in sorted(taking):
             times = self._raft.disk_times_of(voter)

@@ -310,14 +310,7 @@ class Proposals:
             self._refuse_waiting(self._refusal_by_full_disks)
             if not self.waiting:
                 return ()
-        if self._space.allows_management:
-            self._finishing_size = 0
-        else:
-            self._finishing_size += sum(
-                each.size + ENTRY_OVERHEAD
-                for each in self.waiting
-                if kind_of(each.command).finishes_work
-            )
+        self._count_finishing_size()
         self.gathering.end()
         timestamp_ms = self._clock.wall_ms()
         entries: list[tuple[bytes, Done]] = []
@@ -331,6 +324,29 @@ class Proposals:
             self._size += size
             entries.append(self._entry([Proposal(raising, size)], timestamp_ms))
             self._level.proposed(self._level_wanted)
+        self._pack_waiting(entries, room, timestamp_ms)
+        if self.waiting and self._space.is_full:
+            self._refuse_waiting(lambda _command: self._space.refusal())
+        return entries
+
+    def _count_finishing_size(self) -> None:
+        """Count the waiting commands that finish work, while the allowance is used up."""
+        if self._space.allows_management:
+            self._finishing_size = 0
+        else:
+            self._finishing_size += sum(
+                each.size + ENTRY_OVERHEAD
+                for each in self.waiting
+                if kind_of(each.command).finishes_work
+            )
+
+    def _pack_waiting(
+        self, entries: list[tuple[bytes, Done]], room: int, timestamp_ms: int
+    ) -> None:
+        """Move waiting commands into further `entries`, while their cost fits into `room`.
+
+        Only the first entry of a step can exceed the room (`Space.may_exceed`).
+        """
         waiting = self.waiting
         first = 0
         while first < len(waiting):
@@ -343,9 +359,6 @@ class Proposals:
             self._waiting_size -= size - ENTRY_HEADER.size
             first = end
         self.waiting = waiting[first:]
-        if self.waiting and self._space.is_full:
-            self._refuse_waiting(lambda _command: self._space.refusal())
-        return entries
 
     def _makes_files(self, partition_id: int) -> bool:
         """Tell whether an append would create a partition's files, by this node's applied state."""

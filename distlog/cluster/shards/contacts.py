@@ -17,7 +17,8 @@ from distlog.state.shards.table import RIGHTS, MetadataLog
 
 # A shard that has not polled for this long is silent.
 SILENCE_S = 10.0
-# A shard counts as in step for this long after a poll that its metadata log continues.
+# A poll *matches* if the metadata records that the shard has applied are a prefix of its metadata
+# log on the controller.  The shard then counts as in step for this long.
 IN_STEP_S = 2 * POLL_WAIT_S
 # How long a change waits for the shards that it does not concern.
 SPREAD_WAIT_S = 1.0
@@ -31,6 +32,8 @@ class ShardReport(NamedTuple):
     # The cause, if it is stalled.
     problem: str
     metadata_lag: int
+    # Whether it has polled this leader at all.
+    has_polled: bool
     is_silent: bool
     # The bytes of its partitions; None until it has reported them to this leader.
     size: int | None
@@ -51,12 +54,14 @@ class Contact:
     # The newest poll, and the state that it shows.
     poll: Poll | None = None
     state: ShardState = ShardState.ACTIVE
-    # The time of the last poll that the log continued.
+    # The time of the last matching poll.
     in_step_at: float = -math.inf
     # Whether the shard has applied a metadata record that the log has never had.
     is_ahead: bool = False
-    # The writes on both sides that the last no-op has followed, and when the next one may come.
+    # The write counts of the controller and the shard at the last no-op record.  When they change,
+    # the controller publishes another no-op record.
     covered_writes: tuple[int, ...] = ()
+    # The earliest time for that record.
     no_op_due_at: float = 0.0
 
 
@@ -119,7 +124,7 @@ class Contacts:
     # --- Facts -----------------------------------------------------------------------------------
 
     def is_in_step(self, shard: int) -> bool:
-        """Tell whether the registered group of a shard polls, and its metadata log continues it."""
+        """Tell whether the registered group of a shard has sent a matching poll lately."""
         if shard not in self._logs:
             return False
         return self._clock.monotonic() - self.of(shard).in_step_at < IN_STEP_S
@@ -161,6 +166,7 @@ class Contacts:
             state=contact.state,
             problem=poll.problem if poll else "",
             metadata_lag=contact.log.published - contact.applied,
+            has_polled=poll is not None,
             is_silent=self._is_silent(contact),
             size=poll.size if poll else None,
             usage=self.usage(shard),
@@ -210,7 +216,7 @@ class Contacts:
 
 
 def continues(log: MetadataLog, poll: Poll) -> bool:
-    """Tell whether a log continues the metadata records that its shard has applied."""
+    """Tell whether a poll matches: the shard has applied a prefix of its metadata log."""
     return log.checksum_at(poll.applied) == poll.checksum
 
 

@@ -50,7 +50,7 @@ WARN_AFTER_S = 5.0
 
 
 class MetadataFetcher:
-    """The end of the polls on a data shard."""
+    """Polls the controller's `MetadataPublisher`, while this node leads a data shard."""
 
     def __init__(
         self,
@@ -173,7 +173,11 @@ class MetadataFetcher:
             raise InvalidRequest("shard", problem)
 
     async def _fence(self, reply: PollReply) -> None:
-        """Replicate the verdict.  Below its level, each leader finds the proof for itself."""
+        """Propose `Fence`, so that all members and later leaders know of the lost history.
+
+        A cluster below FENCING_LEVEL lacks that command.  There, each new leader notices the loss
+        by its own poll.
+        """
         state = self._attachment.state
         own_id = self._attachment.replica.configuration.cluster_id
         if state.shards.fenced_id != own_id and max(reply.level, state.level) >= FENCING_LEVEL:

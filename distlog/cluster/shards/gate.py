@@ -101,7 +101,12 @@ class ShardGate:
             raise ShardUnavailable(problem, RETRY_DELAY_S, shard=shard)
 
     async def settle(self, key: str, version: int) -> None:
-        """Wait for the metadata records of a command, which found the metadata at `version`."""
+        """Wait for the metadata records of an applied command.
+
+        Args:
+            version: The version of the cluster metadata before the command.  If it has changed,
+                the shards that the command does not concern also get a moment to catch up.
+        """
         await self.confirm_applied(key)
         if self._attachment.is_leader and self._attachment.state.shards.version != version:
             await self.contacts.spread()
@@ -125,6 +130,9 @@ class ShardGate:
 
 
 def _changes_metadata(command: Command) -> bool:
+    """Tell whether the controller needs `Right.CHANGE_METADATA` for a command."""
     if kind_of(command).metadata_key is None:
+        # These commands change queues, owners or shards, although their kinds have no key.
         return isinstance(command, (StartQueue, StartOnShards, ChangeMove, RemoveShard))
+    # Kafka's transactions have a key only because metadata records carry them to the data shards.
     return not isinstance(command, ProducerCommand | JoinTransaction)

@@ -158,8 +158,9 @@ def is_newer(state: State, group: WaitingGroup) -> bool:
     log = state.shards.metadata_logs.get(group.number)
     if group.copy.version > state.shards.version:
         return True
-    # A shard 0 that ran on after a rollback has counted the same versions again.  Its changes of
-    # rights have all reported errors, so they yield to those that it has lost.
+    # A shard 0 that ran on after a rollback has counted the same versions again.  The group's copy
+    # then wins: no change of users or rules since the rollback has reached the group, so shard 0
+    # has acknowledged none of them.
     return group.has_lost_metadata(state) and not (log and log.needs_image)
 
 
@@ -246,9 +247,10 @@ def lacking_queues(own: ClusterMetadata, merged: ClusterMetadata) -> list[DropQu
 def deleted_queues(
     state: State, lacking: Sequence[DropQueue], groups: Sequence[WaitingGroup]
 ) -> list[DropQueue]:
-    """Return those of `lacking_queues` that the lost history has had, and so has deleted.
+    """Return those of `lacking_queues` that somebody deleted in the history that shard 0 lost.
 
-    Shard 0 may have created the others after a rollback, so their progress must stay.
+    If a shard has once confirmed a queue, and its newer copy lacks it, the queue was deleted.
+    Shard 0 may have created an unconfirmed queue after its rollback, so that progress must stay.
     """
     names = {each.name for each in lacking}
     for group in groups:

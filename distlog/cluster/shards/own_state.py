@@ -16,7 +16,8 @@ from distlog.state.shards.records import is_backup_name
 
 logger = logging.getLogger("distlog.consensus.shards")
 
-# A node that has started waits this long for matching polls, from the first leader that it knows.
+# After its start, a node waits at most this long for polls that show that its group was not rolled
+# back.  The time begins when the node first knows a leader of its own group.
 VERIFY_S = 5.0
 
 
@@ -123,7 +124,8 @@ class OwnState:
             return False
         state = state_of(self._facts())
         if self._attachment.is_leader and state is not ShardState.VERIFYING:
-            # A leader that has passed this state never returns to it, as after an acceptance.
+            # A leader never enters VERIFYING from another state.  For example, a recovered group
+            # serves as soon as `distlog shard replace` has accepted it.
             self._is_verified = True
         if state is self.state:
             return False

@@ -1,6 +1,6 @@
 """On the leader of shard 0: lists, replaces and removes shards.
 
-    refused group -- Petition, each second --> plan (plans.py) -> the operator agrees
+    refused group -- registration request, each second --> plan (plans.py) -> the operator agrees
                   -> one command (state/kinds/replacing.py) -> the group's next poll succeeds
 
 Before that command nothing has changed, and after it the metadata records do the rest.  So `distlog
@@ -147,7 +147,7 @@ class ShardRecovery:
         if table.is_data_shard and self._links.problem(CONTROLLER):
             return sorted(table.by_number.keys() - {CONTROLLER, table.number})
         reports = self._contacts.reports().items()
-        return [shard for shard, report in reports if report.is_silent or report.size is None]
+        return [shard for shard, report in reports if report.is_silent or not report.has_polled]
 
     async def _take_request(self, origin: Origin, request: RegistrationRequest) -> None:
         self._waiting.add(origin, request)
@@ -209,7 +209,15 @@ class ShardRecovery:
         return self._publisher.differing_flags(poll) if poll else ()
 
     def _condition(self, number: int, report: ShardReport) -> tuple[str, str]:
-        """Return the listed state of a data shard, and its problem."""
+        """Return the listed state of a data shard, and its problem.
+
+        The states are those of `ShardSummary` in log.proto, and each has several causes:
+
+            unaccepted   a new group waits for `distlog shard replace`
+            silent       the shard has no leader, has stopped polling, or is VERIFYING or RETIRED
+            stuck        the shard runs, but waits for a new controller, has lost moved partitions,
+                         or is STALLED or DIVERGED
+        """
         is_led = bool(self._links.view(number).leader_id)
         callers = [each.group.info.number for each in self._waiting.current()]
         if not self._own.changes_metadata and number in callers:
@@ -348,7 +356,7 @@ class ShardRecovery:
             raise ShardUnavailable(problem, RETRY_DELAY_S, shard=CONTROLLER)
         for shard, report in self._contacts.reports().items():
             # Only a poll shows that shard 0 was not rolled back.
-            if report.size is None and not report.is_silent:
+            if not report.has_polled and not report.is_silent:
                 raise no_group_waits(shard)
         return None
 

@@ -10,6 +10,7 @@ from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.reads.topic_reads import TopicReads
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
+from distlog.cluster.shards.contacts import ShardReport
 from distlog.cluster.shards.fetcher import MetadataFetcher
 from distlog.cluster.shards.gate import AWAIT_RECORDS, RETRY_DELAY_S, ShardGate
 from distlog.cluster.shards.links import Links, Method, Origin
@@ -61,12 +62,7 @@ class Shards:
         self.changed.append(self._own_changed)
         self._contacts = gate.contacts
         self._waiting = gate.waiting
-        self.is_unavailable = gate.contacts.is_unavailable
-        self.reports = gate.contacts.reports
-        self.awaited = gate.contacts.awaited
-        self.spread = gate.contacts.spread
-        self.require_controller = gate.require_controller
-        self.confirm_applied = gate.confirm_applied
+        self._gate = gate
         self._publisher = MetadataPublisher(attachment, writes, links, clock, gate, shared_settings)
         registration = RegistrationClient(attachment, writes, links)
         self.meter = UsageMeter(attachment, clock)
@@ -154,6 +150,14 @@ class Shards:
         if self.own.state is not ShardState.ACTIVE:
             raise ShardUnavailable(self.own.message, RETRY_DELAY_S, shard=self.number)
 
+    def require_controller(self) -> None:
+        """On a data shard, raise NotLeader with the controller's leader, or ShardUnavailable."""
+        self._gate.require_controller()
+
+    async def confirm_applied(self, key: str) -> None:
+        """Wait until the shards have applied the metadata with this key.  Raises OutcomeUnknown."""
+        await self._gate.confirm_applied(key)
+
     def usage_of(self, shard: int) -> Usage:
         return self.meter.usage() if shard == self.number else self._contacts.usage(shard)
 
@@ -181,6 +185,24 @@ class Shards:
         if not is_applied():
             problem = self.own.stall or "it lacks metadata records of shard 0"
             raise ShardUnavailable(problem, RETRY_DELAY_S, shard=self.number)
+
+    # --- On the controller's leader --------------------------------------------------------------
+
+    def reports(self) -> dict[int, ShardReport]:
+        """Describe each data shard."""
+        return self._contacts.reports()
+
+    def is_unavailable(self, shard: int) -> bool:
+        """Tell whether a data shard is silent, or polls but cannot apply metadata."""
+        return self._contacts.is_unavailable(shard)
+
+    def awaited(self, key: str) -> list[int]:
+        """Return the shards that may not have applied the metadata with this key."""
+        return self._contacts.awaited(key)
+
+    async def spread(self) -> None:
+        """Give the shards that are in reach a moment to apply all metadata records so far."""
+        await self._contacts.spread()
 
     # --- Calls from other nodes ------------------------------------------------------------------
 

@@ -20,7 +20,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import math
 from collections import Counter
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from random import Random
@@ -33,7 +32,7 @@ from distlog.cluster.discovery.view import Liveness, NodeDescription
 from distlog.cluster.transport.network import PeerNetwork
 from distlog.errors import ConfigurationInvalid, DistlogError
 from distlog.node.membership.formation import Agreement, Formation, FormationProposal
-from distlog.node.membership.known_peers import KnownPeers
+from distlog.node.membership.known_peers import KnownPeers, Verdict
 from distlog.node.membership.node_discovery import NodeDiscovery
 from distlog.node.settings import AskMembers, NodeInterfaces, NodeSettings
 from distlog.storage.data_directory import DataDirectory
@@ -101,10 +100,12 @@ class JoinProcess:
         self._missing = ""
         # The answers in the last complete search.
         self._answers: Mapping[tuple[str, int], NodeDescription] = {}
-        # Monotonic time from which spare addresses need not answer; None while too few empty nodes
-        # are known.
-        self._excuse_at: float | None = None
-        self._has_excused = False
+        # Monotonic time from which spare addresses need not answer; None until the expected number
+        # of empty nodes has answered.
+        self._ignore_spares_at: float | None = None
+        # Whether more empty nodes than expected have ever answered.  Then all addresses must.
+        self._has_seen_extra_nodes = False
+        self._has_warned_of_spares = False
 
     def start(self) -> None:
         """Start to search for other nodes if any are missing."""
@@ -227,7 +228,7 @@ class JoinProcess:
         """Return the silent addresses that must answer before this node agrees to form a cluster.
 
         A list with more addresses than --expect may name spares that start much later.
-        Their silence cannot be told from that of nodes with data, so it is excused only if exactly
+        Their silence cannot be told from that of nodes with data, so it is ignored only if exactly
         the expected nodes have been alone for a while.
         """
         settings = self._settings
@@ -242,11 +243,11 @@ class JoinProcess:
                 spare += silent
             else:
                 required += silent
-        may_excuse = self._may_excuse_spares(empty_count)
-        if required or not may_excuse:
+        may_ignore_spares = self._may_ignore_spares(empty_count)
+        if required or not may_ignore_spares:
             return list(dict.fromkeys((*required, *spare)))
-        if spare and not self._has_excused:
-            self._has_excused = True
+        if spare and not self._has_warned_of_spares:
+            self._has_warned_of_spares = True
             logger.warning(
                 "taking silent addresses for spares: if a node there has data, stop the new "
                 "nodes before clients write to a second cluster addresses=%s",
@@ -286,14 +287,16 @@ class JoinProcess:
             ]
         return addresses
 
-    def _may_excuse_spares(self, empty_count: int) -> bool:
+    def _may_ignore_spares(self, empty_count: int) -> bool:
         """Tell whether exactly the expected nodes have been alone for `SPARES_WAIT_S`."""
         now = self._interfaces.clock.monotonic()
         if empty_count > self._settings.expect:
-            self._excuse_at = math.inf
-        elif empty_count == self._settings.expect and self._excuse_at is None:
-            self._excuse_at = now + SPARES_WAIT_S
-        return self._excuse_at is not None and now >= self._excuse_at
+            self._has_seen_extra_nodes = True
+        if self._has_seen_extra_nodes:
+            return False
+        if empty_count == self._settings.expect and self._ignore_spares_at is None:
+            self._ignore_spares_at = now + SPARES_WAIT_S
+        return self._ignore_spares_at is not None and now >= self._ignore_spares_at
 
     def _log_missing(self) -> None:
         missing = ", ".join(self.waiting_for())
@@ -321,7 +324,7 @@ class JoinProcess:
         """
         found, _ = await self._interfaces.ask_node(address)
         if found.shard != self._settings.shard:
-            raise ConfigurationInvalid("--join", str(self._known_peers.judge_found(found)))
+            raise ConfigurationInvalid("--join", self._known_peers.judge_found(found).problem)
         return await self._interfaces.ask_members(address)
 
 
@@ -424,7 +427,7 @@ class NodeFinder:
         peers: PeerNetwork,
         random: Random,
         *,
-        judge: Callable[[NodeDescription], str | None],
+        judge: Callable[[NodeDescription], Verdict],
         is_finished: Callable[[], bool],
         discovery_finished: Callable[[Mapping[tuple[str, int], NodeDescription]], None],
     ) -> None:
@@ -432,8 +435,7 @@ class NodeFinder:
 
         Args:
             addresses: Returns client addresses of nodes, perhaps including this node.
-            judge(node): Returns None if that node belongs together with this one.  Otherwise it
-                returns the reason, or "" if the node may belong later.
+            judge(node): Decides whether that node belongs together with this one.
             is_finished: Tells whether no node is missing.
             discovery_finished(answers): Called after each round that asked all addresses.
         """
@@ -451,9 +453,9 @@ class NodeFinder:
         self._answers: dict[tuple[str, int], NodeDescription] = {}
         # The last logged problem of each address.
         self._problems: dict[tuple[str, int], str] = {}
-        # How often each address was asked.  Its problems are logged from a limit on, and the
-        # first answer raises the count to that number at once.
-        self._silences: Counter[tuple[str, int]] = Counter()
+        # How often each address was asked, and the addresses that have ever answered.
+        self._attempt_counts: Counter[tuple[str, int]] = Counter()
+        self._ever_answered: set[tuple[str, int]] = set()
 
     async def run(self) -> None:
         """Ask and dial until no node is missing, or the task is cancelled."""
@@ -489,32 +491,38 @@ class NodeFinder:
 
     async def _ask(self, address: tuple[str, int]) -> NodeDescription | None:
         """Return the node at an address if it belongs together with this one."""
-        self._silences[address] += 1
+        self._attempt_counts[address] += 1
         try:
             async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                 found, _ = await self._ask_node(address)
         except (DistlogError, OSError) as error:
-            problem: str | None = _problem_of(error)
-        else:
-            self._silences[address] = WARN_AFTER_ATTEMPT_COUNT
-            self._answers[address] = found
-            if found.node_id == self._own_id:
-                return None
-            problem = self._judge(found)
-            if problem is None:
-                self._problems.pop(address, None)
-                return found
-        is_new = problem and self._problems.get(address) != problem
-        # Nodes that start together do not answer each other at once.
-        if is_new and self._silences[address] >= WARN_AFTER_ATTEMPT_COUNT:
-            self._problems[address] = str(problem)
+            # Nodes that start together do not answer each other at once.
+            is_overdue = self._attempt_counts[address] >= WARN_AFTER_ATTEMPT_COUNT
+            if is_overdue or address in self._ever_answered:
+                self._warn(address, _problem_of(error))
+            return None
+        self._ever_answered.add(address)
+        self._answers[address] = found
+        if found.node_id == self._own_id:
+            return None
+        verdict = self._judge(found)
+        if verdict.belongs:
+            self._problems.pop(address, None)
+            return found
+        if verdict.problem:
+            self._warn(address, verdict.problem)
+        return None
+
+    def _warn(self, address: tuple[str, int], problem: str) -> None:
+        """Log the problem of an address, unless it is the same as the last time."""
+        if self._problems.get(address) != problem:
+            self._problems[address] = problem
             logger.warning(
                 "cannot use a node in --join: see the problem, or correct the address "
                 "address=%s:%d problem=%s",
                 *address,
                 problem,
             )
-        return None
 
 
 def _problem_of(error: Exception) -> str:

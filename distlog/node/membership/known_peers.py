@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
+from typing import NamedTuple
 
 import msgspec
 
@@ -38,6 +39,14 @@ logger = logging.getLogger("distlog.membership.known_peers")
 
 # After a restart, Metadata waits at most this long for the addresses of the other voters.
 MEETING_S = 10.0
+
+
+class Verdict(NamedTuple):
+    """Whether a node that has answered belongs together with this one."""
+
+    belongs: bool
+    # The mistake that the operator must correct, if there is one.
+    problem: str = ""
 
 
 class KnownPeers:
@@ -239,28 +248,30 @@ class KnownPeers:
         has_leader = raft.is_ready_leader or raft.leader_id in connected
         return has_leader or connected >= raft.replicas.others
 
-    def judge_found(self, found: NodeDescription) -> str | None:
-        """Return None if a node belongs together with this one.
-
-        Otherwise return the reason, or "" if the node may belong later.
-        """
-        base = self._formation.configuration
+    def judge_found(self, found: NodeDescription) -> Verdict:
+        """Decide whether a node belongs together with this one."""
+        if problem := self._mismatch(found):
+            return Verdict(belongs=False, problem=problem)
+        if self._formation.configuration is None:
+            return Verdict(belongs=True)
+        # A node that is no member may still join, so that is no problem.
         replica = self._replica()
+        known = replica.configuration.directory_of(found.node_id) if replica is not None else None
+        return Verdict(belongs=known == found.directory_id)
+
+    def _mismatch(self, found: NodeDescription) -> str:
+        """Return why a node's shard, cluster or --expect does not fit this node, or ""."""
+        base = self._formation.configuration
         agreement = self._formation.agreement
         settings = self._settings
         if found.shard != settings.shard:
             return other_shard_problem(found.node_id, found.shard, settings.node_id, settings.shard)
         if base is not None:
-            if found.cluster_id not in ("", base.cluster_id):
-                return (
-                    f"it belongs to cluster {found.cluster_id}, but this node to {base.cluster_id}"
-                )
-            known = (
-                replica.configuration.directory_of(found.node_id) if replica is not None else None
-            )
-            return None if known == found.directory_id else ""
+            if found.cluster_id in ("", base.cluster_id):
+                return ""
+            return f"it belongs to cluster {found.cluster_id}, but this node to {base.cluster_id}"
         if found.cluster_id or agreement is None or found.expect == agreement.expect:
-            return None
+            return ""
         if found.expect:
             return (
                 f"it was started with --expect {found.expect}, but this node with --expect "

@@ -333,9 +333,10 @@ class RequestStream(Generic[Outcome]):
         try:
             await self._calls.routes.check(partition, is_older=self._is_older_client)
         except InvalidRequest:
-            # The error says that the block was never written.  But an earlier attempt may have
-            # come before the topic gained a shard.  If the partition has moved away, the append
-            # gets WrongShard, after which an older client knows that the outcome is unknown.
+            # This error would tell the client that the block was never written.  That is wrong for
+            # a retry whose first attempt came before the topic gained a shard, so let a retry pass.
+            # It gets the first attempt's result.  If the partition has moved away, it gets
+            # WrongShard, after which an older client knows that the outcome is unknown.
             if stamp is None or not self._calls.log.writes.may_repeat(partition, block, stamp):
                 raise
 

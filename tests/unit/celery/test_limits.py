@@ -1,4 +1,4 @@
-"""The limits of a log do not show: sizes of messages, and delays that would keep finished tasks."""
+"""Large messages pass, up to the operator's limit.  Tasks with similar delays wait together."""
 
 import json
 import os

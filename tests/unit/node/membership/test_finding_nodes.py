@@ -15,6 +15,7 @@ import pytest
 from distlog.cluster.discovery.view import NodeDescription
 from distlog.errors import Unreachable
 from distlog.node.membership.joining import RESPONSE_TIMEOUT_S, SEARCH_DELAY_MAX_S, NodeFinder
+from distlog.node.membership.known_peers import Verdict
 from tests.support.replica_nodes import on_virtual_time
 from tests.support.virtual_loop import VirtualLoop
 
@@ -38,10 +39,10 @@ def node(name: str, cluster_id: str = "", expect: int = 3) -> NodeDescription:
     return NodeDescription(name, f"{name}-dir", f"{name}:8401", f"{name}:8400", cluster_id, expect)
 
 
-def judge(found: NodeDescription) -> str | None:
+def judge(found: NodeDescription) -> Verdict:
     if found.expect != 3:
-        return "it expects another number"
-    return None if found.node_id != "later" else ""
+        return Verdict(belongs=False, problem="it expects another number")
+    return Verdict(belongs=found.node_id != "later")
 
 
 def met(

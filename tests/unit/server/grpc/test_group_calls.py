@@ -207,13 +207,15 @@ async def test_waiters_are_limited_and_see_leader_change(server: Serving) -> Non
     await create(server, 1)
     first = await server.groups.AttendGroup(attendance("a"))
     held = {"generation": first.generation, "held": first.partitions}
-    waiting = asyncio.ensure_future(refusal(server.groups.AttendGroup(attendance("a", 2, **held))))
-    too_many = refusal(server.groups.AttendGroup(attendance("a", 3, **held)))
-    # The call that arrives second is refused.
-    found = await too_many
-    assert found.code in (grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.INVALID_ARGUMENT)
+    calls = [
+        asyncio.ensure_future(refusal(server.groups.AttendGroup(attendance("a", number, **held))))
+        for number in (2, 3)
+    ]
+    # Either call may arrive first.  That one waits, and the other is refused.
+    (refused,), (waiting,) = await asyncio.wait(calls, return_when=asyncio.FIRST_COMPLETED)
+    assert refused.result().code == grpc.StatusCode.RESOURCE_EXHAUSTED
     server.node.change_role(is_leader=False, has_leader=True)
-    assert isinstance((await waiting).error, errors.NotLeader | errors.Overloaded)
+    assert isinstance((await waiting).error, errors.NotLeader)
 
 
 @pytest.mark.parametrize(
