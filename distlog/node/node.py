@@ -16,7 +16,6 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 
 from distlog.base.addresses import address_text
@@ -392,6 +391,7 @@ class Node:
                 checkpoint_path=directory.checkpoint_path,
                 topics_path=directory.topics_path,
                 journal_file_size_max=min(FILE_SIZE_MAX, limit // JOURNAL_FILES_MIN),
+                journal_size_max=limit,
                 disk=self._reserved_disk,
                 durability=self.settings.durability,
                 report=self._report_opening,
@@ -448,9 +448,7 @@ class Node:
                 tracer=self._interfaces.tracer,
             ),
             service=self.replicated_log,
-            settings=replace(
-                settings.replica, journal_size_max=settings.replicated_log.journal_size_max
-            ),
+            settings=settings.replica,
             rules=self._rules,
         )
         self.links.attach(self.replica)

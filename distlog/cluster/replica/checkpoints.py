@@ -40,7 +40,7 @@ from distlog.state.commands import NO_OP
 from distlog.state.entry import entry_time_ms
 from distlog.state.machine import StateMachine
 from distlog.storage.journal.durability import Durability
-from distlog.storage.journal.journal import FILE_SIZE_MAX, Journal, JournalEntry
+from distlog.storage.journal.journal import FILE_SIZE_MAX, UNLIMITED_SIZE, Journal, JournalEntry
 from distlog.storage.segment import LogSync
 
 logger = logging.getLogger("distlog.consensus.checkpoints")
@@ -88,7 +88,6 @@ class Checkpoints:
         index: int,
         interval_s: float,
         journal_size: int,
-        journal_size_max: int,
         interfaces: CheckpointInterfaces,
     ) -> None:
         """Schedule the checkpoints.
@@ -97,7 +96,7 @@ class Checkpoints:
             index: The raft index of the checkpoint that this node started from, or 1.
             interval_s: A checkpoint is due this long after the previous checkpoint.
             journal_size: A checkpoint is due when the journal has grown by this many bytes.
-            journal_size_max: A checkpoint is due earlier if the journal would exceed this size.
+                It is due earlier if the journal would exceed its `size_max`.
         """
         self._raft = raft
         self._state_machine = state_machine
@@ -107,11 +106,9 @@ class Checkpoints:
         self._interval_s = interval_s
         self._journal_size = journal_size
         # The journal keeps at most this many bytes of its newest entries for lagging voters.
-        self._journal_kept_size = journal_size_max // 4 * 3
+        self._journal_kept_size = raft.journal.size_max // 4 * 3
         # The limit on the journal bytes after the checkpoint, which compaction cannot remove.
-        self._journal_behind_max = journal_size_max // 2
-        self._journal_size_max = journal_size_max
-        raft.journal.size_max = journal_size_max
+        self._journal_behind_max = raft.journal.size_max // 2
         self._interfaces = interfaces
         # The latest checkpoint or cleanup task; it may still be running.
         self._task: asyncio.Task[None] | None = None
@@ -161,7 +158,7 @@ class Checkpoints:
         journal = self._journal
         # A single entry may exceed the limit.  So writes do not wait if the checkpoint already
         # covers all entries.
-        return journal.size >= self._journal_size_max and self.index < journal.last_index
+        return journal.size >= journal.size_max and self.index < journal.last_index
 
     def tick(self) -> None:
         """Write buffered batches, compact the journal, and start a checkpoint if one is due.
@@ -487,6 +484,7 @@ def recover(
     checkpoint_path: str,
     topics_path: str,
     journal_file_size_max: int = FILE_SIZE_MAX,
+    journal_size_max: int = UNLIMITED_SIZE,
     durability: Durability = Durability.FSYNC,
     is_checkpoint_transferred: bool = False,
     report: Callable[[str], None] = lambda _words: None,
@@ -498,7 +496,9 @@ def recover(
 
     Args:
         journal_file_size_max: The size of a journal file, in bytes.  Compaction removes whole
-            files, so this should be a small part of the journal's size limit.
+            files, so this should be a small part of `journal_size_max`.
+        journal_size_max: To stay below this size, the journal drops even entries that an absent
+            voter still needs.
         is_checkpoint_transferred: Whether the checkpoint was copied from another node after the
             journal was written.  A journal that does not match such a checkpoint is reset to start
             at the checkpoint, with the same term and vote.
@@ -518,6 +518,7 @@ def recover(
         journal_path,
         known_durable_sequence=image.durable_sequence if image is not None else 0,
         file_size_max=journal_file_size_max,
+        size_max=journal_size_max,
         durability=durability,
         fills_ahead=durability is Durability.FSYNC,
     )

@@ -83,8 +83,6 @@ class ReplicaSettings:
     checkpoint_interval_s: float = 60.0
     # A checkpoint is due when the journal has grown by this size since the last one.
     checkpoint_journal_size: int = 64 << 20
-    # To stay below this size, the journal drops even entries that an absent voter still needs.
-    journal_size_max: int = 256 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -325,7 +323,6 @@ class Replica:
             index=image.raft_index if image is not None else 1,
             interval_s=settings.checkpoint_interval_s,
             journal_size=settings.checkpoint_journal_size,
-            journal_size_max=settings.journal_size_max,
             interfaces=CheckpointInterfaces(
                 disk=interfaces.disk,
                 path=path,

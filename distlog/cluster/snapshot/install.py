@@ -33,6 +33,7 @@ from distlog.state.checkpoint import (
 )
 from distlog.storage.incoming import Incoming
 from distlog.storage.journal.durability import Durability
+from distlog.storage.journal.journal import UNLIMITED_SIZE
 from distlog.storage.listing import SegmentListing, has_segment
 from distlog.storage.segment_files import SUFFIXES, list_segments, segment_path
 
@@ -160,6 +161,7 @@ def open_state(
     checkpoint_path: str,
     topics_path: str,
     journal_file_size_max: int,
+    journal_size_max: int = UNLIMITED_SIZE,
     disk: Disk,
     durability: Durability = Durability.FSYNC,
     report: Callable[[str], None] = lambda _words: None,
@@ -179,6 +181,7 @@ def open_state(
         checkpoint_path=checkpoint_path,
         topics_path=topics_path,
         journal_file_size_max=journal_file_size_max,
+        journal_size_max=journal_size_max,
         durability=durability,
         is_checkpoint_transferred=is_installing,
         report=report,

@@ -75,6 +75,8 @@ __all__ = ["Flush", "Journal", "JournalEntry", "SyncTicket", "read_operations"]
 
 FILE_SIZE_MAX = 64 << 20
 CACHE_SIZE_MAX = 32 << 20
+# The `size_max` of a journal whose owner never refuses writes, such as an offline command.
+UNLIMITED_SIZE = 1 << 63
 # Positions in a file are kept in 32 bits; the last operation may begin just before the limit.
 FILE_SIZE_LIMIT = 1 << 30
 # The default for `Journal.entries`: in effect no limit.
@@ -128,6 +130,7 @@ class Journal:
         cache_size_max: int,
         durability: Durability,
         fills_ahead: bool,
+        size_max: int,
     ) -> None:
         assert 0 < file_size_max <= FILE_SIZE_LIMIT
         self._disk = disk
@@ -158,8 +161,8 @@ class Journal:
         self._required_sequence = 0
         # The size of the retained files, including queued operations and zeros.
         self.size = 0
-        # The size at which the owner refuses writes, or None.  Zeros keep away from it.
-        self.size_max: int | None = None
+        # The size at which the owner refuses writes.  Zeros keep away from it.
+        self.size_max = size_max
         # Bytes that are written but not yet synced.
         self.unsynced_size = 0
         # Notes from recovery for the operator, as sentences.
@@ -204,6 +207,7 @@ class Journal:
         cache_size_max: int = CACHE_SIZE_MAX,
         durability: Durability = Durability.FSYNC,
         fills_ahead: bool = False,
+        size_max: int = UNLIMITED_SIZE,
     ) -> Self:
         """Read the journal in `directory`, and create the directory if it is missing.  Blocks.
 
@@ -215,7 +219,9 @@ class Journal:
         The node may have acknowledged that operation, so it must not continue as the same member.
         """
         disk.make_directory(directory)
-        journal = cls(disk, directory, file_size_max, cache_size_max, durability, fills_ahead)
+        journal = cls(
+            disk, directory, file_size_max, cache_size_max, durability, fills_ahead, size_max
+        )
         reader = OperationReader(disk, directory, known_durable_sequence)
         for operation in reader:
             try:
@@ -445,9 +451,8 @@ class Journal:
         self.queue = []
         writes = [self._writer.encode(batch, self.durable_sequence) for batch in batches]
         size = sum(write.size for write in writes)
-        if self.size_max is not None:
-            room_size = max(0, self.size_max - self.size)
-            self._writer.zeros_size_max = min(FILL_SIZE_MAX, room_size // 2)
+        room_size = max(0, self.size_max - self.size)
+        self._writer.zeros_size_max = min(FILL_SIZE_MAX, room_size // 2)
         is_small = len(writes) == 1 and writes[0].position > 0 and size <= LOOP_WRITE_MAX
         self._under_way = SyncTicket(
             run=partial(self._writer.write, deque(writes), syncs, self.unsynced_size > 0),
