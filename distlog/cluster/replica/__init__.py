@@ -13,6 +13,7 @@ An append is acknowledged when a majority has it on disk and the leader has appl
     delegation      forwards a few commands of Kafka clients from a follower to the leader
     leader_clock    the time that the leader stamps and trims by, guarded against wrong clocks
     staleness       notices that this follower is too far behind to decide by its users and rules
+    isolation       notices that this node has had no leader for longer than an election takes
     stalls          measures how long the event loop is blocked
     log_settings    the limits and intervals
 

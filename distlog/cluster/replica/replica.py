@@ -62,8 +62,8 @@ from distlog.storage.journal.sync import JournalSync
 
 logger = logging.getLogger("distlog.consensus.group")
 
-# The number of the only Raft group.
-# Every frame and directory carries the number, to allow for more groups later.
+# The group number in every frame and in the directory `groups/0`.  It is 0 on all shards, because a
+# node belongs to only one Raft group.
 GROUP = 0
 # Limits on the number and bytes of messages handled in one step.
 # A larger step would block the event loop for too long.

@@ -10,6 +10,7 @@
     placement.py   chooses the shards of new partitions
     usage.py       measures a shard's free space and writes, which its polls report
     owners.py      asks other shards about their partitions
+    cutovers.py    holds the requests for moving partitions during a cutover
     transactions.py, controller_facts.py   serve Kafka's transactions, and its tools
     trim_limits.py asks the controller which finished records the consumer groups still need
     recovery.py    replaces and removes shards, with registration.py, waiting_groups.py, merging.py

@@ -23,6 +23,7 @@
         access_calls    the calls for the policy and for users
         quota_calls     the calls that set and show quotas
         backup_call     Backup: streams the state of one instant
+        shard_calls     the calls that show and change shards; move_calls: the same for moves
         about           facts about the process, for Status
       group_service     the service log.v1.Groups
       queue_service     the service log.v1.Queues; queue_admin_calls: its administrative calls
