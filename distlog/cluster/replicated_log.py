@@ -39,11 +39,11 @@ from distlog.cluster.maintenance.retention import Trimmer
 from distlog.cluster.maintenance.write_pause import WritePause
 from distlog.cluster.moves.moves import Moves
 from distlog.cluster.peers import Peers
+from distlog.cluster.queues.across_shards import QueuesAcrossShards
 from distlog.cluster.queues.capacity import Capacity
 from distlog.cluster.queues.coordinator import QueueCoordinator
 from distlog.cluster.queues.queue_admin import QueueAdmin
 from distlog.cluster.queues.redrive import Redrive
-from distlog.cluster.queues.whole_queues import WholeQueues
 from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.reads.read_replicas import ReadReplicas
 from distlog.cluster.reads.remote_reads import RemoteReads
@@ -181,7 +181,7 @@ class ReplicatedLog:
             attachment, reads, writes, self.clock, read_worker, capacity, self.shards
         )
         self.queue_admin = QueueAdmin(attachment, writes, self.queues, self.clock, self.shards)
-        self.queues_across_shards = WholeQueues(
+        self.queues_across_shards = QueuesAcrossShards(
             attachment, reads, self.shards, self.queues, self.queue_admin
         )
         self.redrive = Redrive(attachment, writes, self.queues, self.clock, self.shards)

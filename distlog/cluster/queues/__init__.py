@@ -4,7 +4,7 @@ Python workers, Kafka's share groups and the HTTP API all use this engine.
 
     coordinator   the entry point: members join, take records and settle them; the timers
     queue_admin   creates, describes, resets and deletes queues
-    whole_queues  joins the parts of queues that several shards have; visits: the calls to them
+    across_shards joins the parts of queues that several shards have; visits: the calls to them
     starts        decides where a queue begins in a topic
     changes       orders the changes of topics and settings, so that permission checks stay valid
     redrive       sends dead letters back

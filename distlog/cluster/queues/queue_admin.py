@@ -251,7 +251,7 @@ class QueueAdmin:
         return sum(1 for each in self._coordinator.queue(name).members.values() if each.locks)
 
     def describe(self, name: str) -> QueueView:
-        """Describe this shard's part of a queue.  `WholeQueues` describes all of it."""
+        """Describe this shard's part of a queue.  `QueuesAcrossShards` describes all of it."""
         queue = self._coordinator.queue(name)
         state = self._attachment.state
         views = []

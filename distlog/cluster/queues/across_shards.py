@@ -33,7 +33,7 @@ FINISHED_END = Method("FinishedEnd", tuple[str, list[int]], int)
 UNFINISHED = -1
 
 
-class WholeQueues:
+class QueuesAcrossShards:
     """Both ends of the calls that collect the parts of queues."""
 
     def __init__(
