@@ -1,11 +1,6 @@
 """The chart as Helm renders it for several sets of values.
 
-The output is checked in, so the tests need no Helm.
-
-`make chart` renders it again with `python -m tests.system.deploy.charts`, which needs Helm 3.
-
-Each file begins with a stamp of the chart that it came from, so a test notices when the chart has
-changed.
+The output is checked in, so most tests need no Helm.  `make chart` renders it again, with Helm 3.
 """
 
 from __future__ import annotations
@@ -27,6 +22,8 @@ from tests.system.deploy.schemas import read_documents
 
 CHART = ROOT / "deploy" / "helm" / "distlog"
 RENDERED = Path(__file__).with_name("rendered")
+# The digest of the chart that was rendered.  It reveals outdated files on a machine without Helm.
+RENDERED_DIGEST = RENDERED / "chart.sha256"
 # Helm renders without a cluster, so it must be told the Kubernetes version.
 KUBERNETES_VERSION = "1.34.0"
 # The document that holds the notes.
@@ -187,13 +184,13 @@ def chart_files() -> list[Path]:
     return sorted(path for path in CHART.rglob("*") if path.is_file())
 
 
-def stamp() -> str:
-    """Return the line that identifies the inputs of a rendered file."""
+def chart_digest() -> str:
+    """Return the SHA-256 of the names and contents of the chart's files."""
     digest = hashlib.sha256()
     for path in chart_files():
         for part in (path.relative_to(CHART).as_posix().encode(), path.read_bytes()):
             digest.update(len(part).to_bytes(8, "big") + part)
-    return f"# By Helm from the chart with the digest {digest.hexdigest()}"
+    return digest.hexdigest()
 
 
 def rendered_path(case: Case) -> Path:
@@ -202,7 +199,7 @@ def rendered_path(case: Case) -> Path:
 
 def read_rendered(case: Case) -> str:
     """Return Helm's output for a case, or its error if the case is refused."""
-    return rendered_path(case).read_text("utf-8").partition("\n")[2]
+    return rendered_path(case).read_text("utf-8")
 
 
 def objects_of(case: Case) -> list[Any]:
@@ -248,8 +245,9 @@ def render(helm: str, case: Case, defaults: str = "") -> str:
     if not case.is_refused:
         # Helm 4 ends some documents with an empty line.
         return re.sub(r"\s*\n(?=---\n|\Z)", "\n", done.stdout)
-    # The location in the message depends on Helm's version.
-    return "".join(f"# {line}\n" for line in done.stderr.splitlines() if line.strip())
+    # Users rely on the message, and not on its line in a template or on Helm's hint.
+    message = re.sub(r"execution error at \(.*?\): |Use --debug flag.*", "", done.stderr)
+    return "".join(f"# {line}\n" for line in message.splitlines() if line.strip())
 
 
 def arguments_of(case: Case) -> Sequence[str]:
@@ -265,7 +263,8 @@ def main() -> int:
         return 1
     RENDERED.mkdir(exist_ok=True)
     for case in ALL_CASES:
-        rendered_path(case).write_text(f"{stamp()}\n{render(helm, case)}", "utf-8")
+        rendered_path(case).write_text(render(helm, case), "utf-8")
+    RENDERED_DIGEST.write_text(f"{chart_digest()}\n", "utf-8")
     return 0
 
 

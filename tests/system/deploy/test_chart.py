@@ -25,16 +25,16 @@ from tests.system.deploy.charts import (
     CHART,
     JOURNAL_CASES,
     PLACED_CASE,
+    RENDERED_DIGEST,
     SHARDS_CASE,
     STORE_CASES,
     UPGRADE_CASES,
     Case,
+    chart_digest,
     notes_of,
     objects_of,
     read_rendered,
     render,
-    rendered_path,
-    stamp,
 )
 from tests.system.deploy.containers import DEPLOY, pod_runs, read_image
 from tests.system.deploy.schemas import (
@@ -76,10 +76,9 @@ def schema() -> Any:
 # --- The rendered files are current ---------------------------------------------------------------
 
 
-@pytest.mark.parametrize("case", ALL_CASES, ids=lambda case: case.name)
-def test_rendered_files_match_current_chart(case: Case) -> None:
-    first, *_ = rendered_path(case).read_text("utf-8").splitlines()
-    assert first == stamp(), "the chart has changed: make chart renders it again, and needs Helm"
+def test_rendered_files_match_current_chart() -> None:
+    rendered = RENDERED_DIGEST.read_text("utf-8").strip()
+    assert rendered == chart_digest(), "the chart has changed: run `make chart`, which needs Helm"
 
 
 @pytest.mark.parametrize("case", ALL_CASES, ids=lambda case: case.name)

@@ -1,4 +1,3 @@
-# By Helm from the chart with the digest 9663eed963d7981e42dbd75c709bbe753e4667b1747272877e55c54307a9f3fc
 ---
 # Source: distlog/templates/disruption-budget.yaml
 apiVersion: policy/v1
