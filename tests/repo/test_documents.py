@@ -17,7 +17,7 @@ from tests.support.paths import ROOT
 
 DECISIONS = sorted((ROOT / "docs" / "decisions").glob("[0-9]*.md"))
 # Numbers of decisions that were removed.
-WITHDRAWN = {36}
+WITHDRAWN = {4, 36, 66}
 INDEX = ROOT / "docs" / "decisions" / "README.md"
 # A link to a page of ours, to a heading of one, or both.
 LINK = re.compile(r"\[[^\]]+\]\((?!https?:)([^)#]*)#?([^)]*)\)")
