@@ -67,7 +67,8 @@ ANSWERS_HEAD = """\
 # Errors
 
 Python programs get these errors as classes of `distlog.errors`, with the details as fields. Other
-gRPC clients find the reason and the fields in a `google.rpc.ErrorInfo` of the domain `distlog`.
+gRPC clients find the reason and the fields in a `google.rpc.ErrorInfo` of the domain `distlog`,
+and in [text trailers](../reference/grpc.md#errors).
 
 <!-- `make reference` writes this page from `distlog/errors/__init__.py` and
 `distlog/server/kafka/wire/error_codes.py`. -->
