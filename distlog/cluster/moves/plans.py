@@ -1,4 +1,8 @@
-"""On the controller's leader: turns an operator's request into the next move, or refuses it."""
+"""On the controller's leader: turns an operator's request into the next move, or refuses it.
+
+A *warning* says what programs will notice.  An *objection* names a flag that the request lacks.
+A *refusal* says why a topic cannot move, whatever the flags.
+"""
 
 from __future__ import annotations
 
@@ -90,14 +94,12 @@ class Planner:
         # The later moves count too, so that none is refused after the first one has run.
         if moving := [each for share in shares for each in share.partitions]:
             _require_room(target, shares, await self._ask(target, (), target))
-        losses = list(_losses(request, moving))
-        warnings = [warning for warning, _ in losses]
         plan = MovePlan(
             source=sources[0],
             target=target,
             topics=by_topic(first.partitions, first.sizes),
-            warnings=(*warnings, *map(_later_warning, later)),
-            objections=tuple(objection for _, objection in losses if objection),
+            warnings=(*_warnings(request, moving), *map(_later_warning, later)),
+            objections=tuple(_objections(request, moving)),
             unmovable=tuple(sorted(first.unmovable.items())),
             later_sources=tuple(sources[1:]),
         )
@@ -235,28 +237,39 @@ def _later_warning(share: Share) -> str:
     return f"The {size} on shard {share.partitions[0].shard} switch later, in a move of their own."
 
 
-def _losses(request: MoveRequest, moving: Sequence[AnyPartition]) -> Iterator[tuple[str, str]]:
-    """Yield each warning, with the consent that the request lacks for it, or ""."""
+def _warnings(request: MoveRequest, moving: Sequence[AnyPartition]) -> Iterator[str]:
     if not moving:
         return
+    if leaving := _topics_leaving_first_shard(moving):
+        yield LEAVES_FIRST_SHARD.format(topics=names_text(leaving))
+    if split := _split_topics(moving):
+        yield SPLITS.format(topics=names_text(split))
+    if request.reruns_jobs:
+        yield RERUNS_JOBS
+    yield SHARED_TRANSACTIONS
+    yield OLDER_PRODUCERS
+
+
+def _objections(request: MoveRequest, moving: Sequence[AnyPartition]) -> Iterator[str]:
+    leaving = _topics_leaving_first_shard(moving)
+    if leaving and not request.allows_leaving_first_shard:
+        effect = f"{names_text(leaving)} would leave shard 0"
+        yield f"{effect}: pass --allow-leaving-first-shard to accept that"
+    split = _split_topics(moving)
+    if split and not request.allows_split:
+        yield f"the move would split {names_text(split)}: pass --allow-split to accept that"
+
+
+def _topics_leaving_first_shard(moving: Sequence[AnyPartition]) -> list[str]:
+    return sorted({each.topic.name for each in moving if each.shard == CONTROLLER})
+
+
+def _split_topics(moving: Sequence[AnyPartition]) -> list[str]:
+    """Return the topics that are on one shard, and of which only some partitions move."""
     moving_ids = {each.partition_id for each in moving}
-    topics = sorted({each.topic for each in moving}, key=lambda topic: topic.name)
-    if leaving := sorted({each.topic.name for each in moving if each.shard == CONTROLLER}):
-        names = names_text(leaving)
-        objection = f"{names} would leave shard 0: pass --allow-leaving-first-shard to accept that"
-        is_allowed = request.allows_leaving_first_shard
-        yield LEAVES_FIRST_SHARD.format(topics=names), "" if is_allowed else objection
-    split = [
+    return sorted(
         topic.name
-        for topic in topics
+        for topic in {each.topic for each in moving}
         if len(topic.shards) == 1
         and not moving_ids.issuperset(each.partition_id for each in topic.partitions)
-    ]
-    if split:
-        names = names_text(split)
-        objection = f"the move would split {names}: pass --allow-split to accept that"
-        yield SPLITS.format(topics=names), "" if request.allows_split else objection
-    if request.reruns_jobs:
-        yield RERUNS_JOBS, ""
-    yield SHARED_TRANSACTIONS, ""
-    yield OLDER_PRODUCERS, ""
+    )

@@ -49,7 +49,8 @@ class MovedPartitions:
         self._next_step = next_step(state)
         self._own = own
         self._metadata = merged or own
-        self._copies = [own, *(each.copy for each in groups)]
+        # The cluster metadata as each Raft group knows it.
+        self._views = [own, *(each.copy for each in groups)]
         self._holdings = {CONTROLLER: holdings_of(state), **others}
         self._holdings |= {each.number: each.request.holdings for each in groups}
         # The shards whose partitions this plan checks.
@@ -58,7 +59,7 @@ class MovedPartitions:
         self._forked = {each.number for each in groups if each.has_other_history(state)}
         if merged is not None:
             self._checked.add(CONTROLLER)
-            if any(each.controller_epoch > own.controller_epoch for each in self._copies):
+            if any(each.controller_epoch > own.controller_epoch for each in self._views):
                 self._forked.add(CONTROLLER)
         self._has_forks = bool(self._forked) or _hides_replacement(state, groups)
         # The new rows of the ownership table.
@@ -122,32 +123,36 @@ class MovedPartitions:
         return advanced(move, MovePhase.CANCELLED, problem=problem, ownership=None)
 
     def _decide_partition(self, partition_id: int) -> None:
+        """Choose a partition's owner, and mark the copies that other shards serve as stale."""
         row = self._metadata.ownership.of(partition_id)
-        known = [each.ownership.of(partition_id) for each in self._copies]
+        known_rows = [each.ownership.of(partition_id) for each in self._views]
         # A group from an abandoned history would keep its row, because no epoch ever falls.
         is_disputed = any(
             each.epoch > row.epoch or (each.epoch == row.epoch and each.shard != row.shard)
-            for each in known
+            for each in known_rows
         )
         held = {
             shard: each.copies[partition_id]
             for shard, each in self._holdings.items()
             if partition_id in each.copies
         }
-        holder: int | None = row.shard
-        if row.shard in self._checked and (row.shard in held or row.epoch or is_disputed):
+        may_have_moved = row.epoch > 0 or is_disputed
+        needs_new_epoch = is_disputed
+        if row.shard in self._checked and (row.shard in held or may_have_moved):
             holder = _best_holder(row, held, is_cancelled=partition_id in self._cancelled_ids)
             if holder is None:
                 self._missing[row.shard].append(partition_id)
                 self.ends[row.shard][partition_id] = 0
+                needs_new_epoch = True
+            elif holder == row.shard:
+                self._keep(partition_id, row, holder, held[holder])
             else:
                 self._keep(partition_id, row, holder, held[holder])
-        needs_row = is_disputed or holder != row.shard
-        if holder is not None and holder != row.shard:
-            self.returned[holder].append(partition_id)
-            row = self._handed_to(holder, row)
-        if needs_row:
-            epoch = max(each.epoch for each in known) + REPAIR_EPOCH_STEP
+                self.returned[holder].append(partition_id)
+                row = self._handed_to(holder, row)
+                needs_new_epoch = True
+        if needs_new_epoch:
+            epoch = max(each.epoch for each in known_rows) + REPAIR_EPOCH_STEP
             self._rows[partition_id] = replace(row, epoch=epoch)
         for shard, copy in held.items():
             if shard != row.shard and copy.parking is None:
@@ -168,7 +173,7 @@ class MovedPartitions:
 
     def _handed_to(self, shard: int, row: Ownership) -> Ownership:
         """Return a row whose leader epochs are above all that the lost owner can have reached."""
-        epochs = [each.shards[row.shard].epoch for each in self._copies if row.shard in each.shards]
+        epochs = [each.shards[row.shard].epoch for each in self._views if row.shard in each.shards]
         lost_term = (max(epochs, default=0) + 1) * TERM_JUMP
         term = self._holdings[shard].term
         offset = max(0, row.leader_epoch_offset + lost_term - term)
@@ -191,14 +196,18 @@ def _best_holder(row: Ownership, held: Mapping[int, HeldCopy], *, is_cancelled: 
     own = held.get(row.shard)
     if own is not None and own.epoch == row.epoch and own.parking in (None, Parking.SEALED):
         return row.shard
-    # Of equal copies the owner's wins, but the partitions of a cancelled move return together.
-    ranks = {
-        shard: (_is_recent(row, each), each.next_offset, (shard == row.shard) != is_cancelled)
-        for shard, each in held.items()
-        if each.is_whole and (shard == row.shard or each.parking is not Parking.INCOMING)
-        # An old copy without records must not spare the operator the consent.
-        if each.next_offset or _is_recent(row, each)
-    }
+    ranks = {}
+    for shard, copy in held.items():
+        is_owner = shard == row.shard
+        is_recent = _is_recent(row, copy)
+        if not copy.is_whole or (copy.parking is Parking.INCOMING and not is_owner):
+            continue
+        if not is_recent and copy.next_offset == 0:
+            # With this copy, the partition would start empty without --allow-empty-partitions.
+            continue
+        # The owner wins a tie, except that all partitions of a cancelled move return to its source.
+        wins_tie = not is_owner if is_cancelled else is_owner
+        ranks[shard] = (is_recent, copy.next_offset, wins_tie)
     return max(ranks, key=ranks.__getitem__, default=None)
 
 
