@@ -273,7 +273,9 @@ class Writes:
             if kafka:
                 return OpenProducer(new_producer_id(replica.random), is_kafka=True)
             shards = replica.state_machine.shards
-            if epoch is not None and not shards.by_number:
+            # Producers keep their identities when the last data shard is removed.
+            has_had_shards = bool(shards.by_number or shards.identity.retired_ids)
+            if epoch is not None and not has_had_shards:
                 raise InvalidRequest("epoch", "needs a cluster with shards: leave it out")
             if shards.by_number and not producer_id:
                 return OpenProducer(new_id_at(shards.number, replica.random), epoch=0)
