@@ -130,8 +130,10 @@ class AtomicWrites:
             parts = " and ".join(f"{needs[shard]} on shard {shard}" for shard in sorted(needs))
             target = "0" if has_offsets else "N"
             problem = (
-                f"it can write to only one shard, but has {parts}: create its topics with "
-                f"`--shards {target}`, or use the transactions of a Kafka client"
+                f"it can write to only one shard, but has {parts}: if its topics have moved, move "
+                f"them back with `distlog topic move {' '.join(topics)} --to {target}`. "
+                f"Otherwise create its topics with `--shards {target}`, or use the transactions of "
+                "a Kafka client"
             )
             raise InvalidRequest("transaction", problem)
         return min(needs, default=0)

@@ -11,6 +11,7 @@ from distlog.cluster.moves.copier import Copier
 from distlog.cluster.moves.mover import Mover, log_step
 from distlog.cluster.moves.plans import Planner, topics_in
 from distlog.cluster.moves.reports import Reporter
+from distlog.cluster.moves.transacting_groups import TransactingGroups
 from distlog.cluster.moves.values import MovePlan, MoveRequest, MoveStatus
 from distlog.cluster.reads.read_worker import ReadWorker
 from distlog.cluster.replica.attachment import Attachment
@@ -44,7 +45,8 @@ class Moves:
         self._attachment = attachment
         self._writes = writes
         self._shards = shards
-        self._planner = Planner(attachment, shards)
+        self.transacting_groups = TransactingGroups(clock)
+        self._planner = Planner(attachment, shards, self.transacting_groups)
         self._mover = Mover(attachment, writes, shards, clock)
         self._source = ChunkSource(attachment, shards, ReadWorker(attachment, read_worker))
         self._copier = Copier(attachment, writes, shards, clock)
@@ -52,6 +54,7 @@ class Moves:
 
     def tick(self) -> None:
         """Call it while this node leads."""
+        self.transacting_groups.tick()
         if self._attachment.state.moves.running is None:
             self._source.stop()
             return
@@ -61,6 +64,7 @@ class Moves:
 
     def stop(self) -> None:
         """End the work of a leader."""
+        self.transacting_groups.stop()
         self._mover.stop()
         self._copier.stop()
         self._source.stop()

@@ -14,6 +14,7 @@ from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.moves.copier import no_room
 from distlog.cluster.moves.reports import SURVEY, Survey
 from distlog.cluster.moves.steps import RETRY_DELAY_S
+from distlog.cluster.moves.transacting_groups import TransactingGroups
 from distlog.cluster.moves.values import MovedTopic, MovePlan, MoveRequest
 from distlog.cluster.replica.attachment import Attachment, not_found
 from distlog.cluster.shards.shards import Shards
@@ -64,9 +65,10 @@ class Share(NamedTuple):
 class Planner:
     """Plans moves.  It changes nothing."""
 
-    def __init__(self, attachment: Attachment, shards: Shards) -> None:
+    def __init__(self, attachment: Attachment, shards: Shards, groups: TransactingGroups) -> None:
         self._attachment = attachment
         self._shards = shards
+        self._groups = groups
 
     async def plan(self, request: MoveRequest) -> tuple[MovePlan, tuple[int, ...]]:
         """Return the plan, and the ids of its partitions.
@@ -98,8 +100,8 @@ class Planner:
             source=sources[0],
             target=target,
             topics=by_topic(first.partitions, first.sizes),
-            warnings=(*_warnings(request, moving), *map(_later_warning, later)),
-            objections=tuple(_objections(request, moving)),
+            warnings=(*_warnings(request, moving, self._groups), *map(_later_warning, later)),
+            objections=tuple(_objections(request, moving, self._groups)),
             unmovable=tuple(sorted(first.unmovable.items())),
             later_sources=tuple(sources[1:]),
         )
@@ -237,11 +239,14 @@ def _later_warning(share: Share) -> str:
     return f"The {size} on shard {share.partitions[0].shard} switch later, in a move of their own."
 
 
-def _warnings(request: MoveRequest, moving: Sequence[AnyPartition]) -> Iterator[str]:
+def _warnings(
+    request: MoveRequest, moving: Sequence[AnyPartition], groups: TransactingGroups
+) -> Iterator[str]:
     if not moving:
         return
     if leaving := _topics_leaving_first_shard(moving):
         yield LEAVES_FIRST_SHARD.format(topics=names_text(leaving))
+        yield from groups.warnings(leaving)
     if split := _split_topics(moving):
         yield SPLITS.format(topics=names_text(split))
     if request.reruns_jobs:
@@ -250,10 +255,14 @@ def _warnings(request: MoveRequest, moving: Sequence[AnyPartition]) -> Iterator[
     yield OLDER_PRODUCERS
 
 
-def _objections(request: MoveRequest, moving: Sequence[AnyPartition]) -> Iterator[str]:
+def _objections(
+    request: MoveRequest, moving: Sequence[AnyPartition], groups: TransactingGroups
+) -> Iterator[str]:
     leaving = _topics_leaving_first_shard(moving)
     if leaving and not request.allows_leaving_first_shard:
         effect = f"{names_text(leaving)} would leave shard 0"
+        if stopped := list(groups.writing_to(leaving)):
+            effect += f", which stops the exactly-once workers of {names_text(stopped)}"
         yield f"{effect}: pass --allow-leaving-first-shard to accept that"
     split = _split_topics(moving)
     if split and not request.allows_split:

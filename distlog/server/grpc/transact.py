@@ -61,7 +61,11 @@ class TransactCall:
         if not wanted.offsets:
             return command
         if self._log.shards.is_data_shard:
-            raise InvalidRequest("commit", "only a transaction on shard 0 can commit offsets")
+            problem = (
+                "only a transaction on shard 0 can commit offsets: move the topics that it writes "
+                "there, with `distlog topic move NAME --to 0`"
+            )
+            raise InvalidRequest("commit", problem)
         try:
             refusals, commit = self._log.groups.offsets.check_offsets(
                 wanted.group,
@@ -77,6 +81,8 @@ class TransactCall:
         for refusal in filter(None, refusals):
             raise refusal
         assert commit is not None, "no offset was refused"
+        topics = (each.topic or DEFAULT_TOPIC for each in request.appends)
+        self._log.moves.transacting_groups.note(wanted.group, topics)
         commit = replace(commit, only_forward=wanted.only_forward)
         previous_offsets = tuple(
             each.previous_offset if each.HasField("previous_offset") else ANY_PREVIOUS_OFFSET
