@@ -185,7 +185,7 @@ async def examine_metadata(leader: RemoteNode | None) -> list[Finding]:
     from grpc.aio import AioRpcError
 
     from distlog.api.log.v1 import log_pb2
-    from distlog.server.common.findings import examine_move, examine_shards
+    from distlog.server.common.findings import examine_moves, examine_shards
 
     found = []
     if leader:
@@ -196,7 +196,7 @@ async def examine_metadata(leader: RemoteNode | None) -> list[Finding]:
             found += examine_shards(response.shards)
             if len(response.shards) > 1:
                 move = await cluster.DescribeMove(log_pb2.DescribeMoveRequest(), timeout=TIMEOUT_S)
-                found += examine_move(move)
+                found += examine_moves(response.shards, move)
     return found
 
 

@@ -230,23 +230,41 @@ def examine_shards(shards: Sequence[log_pb2.ShardSummary]) -> list[Finding]:
     return found
 
 
-def examine_move(response: log_pb2.DescribeMoveResponse) -> list[Finding]:
-    """Return a finding if a move runs.  A stuck cutover is an error: its partitions are offline."""
+def examine_moves(
+    shards: Sequence[log_pb2.ShardSummary], response: log_pb2.DescribeMoveResponse
+) -> list[Finding]:
+    """Return the findings about a stuck move, and about drains that no move continues."""
     move = running_move(response)
-    if move is None:
-        return []
+    found = [_stuck_move(move)] if move and move.is_stuck else []
+    for shard in shards:
+        is_source = move is not None and move.source == shard.number
+        if shard.is_draining and shard.partition_count and not is_source:
+            found.append(_unfinished_drain(shard))
+    return found
+
+
+def _unfinished_drain(shard: log_pb2.ShardSummary) -> Finding:
+    number = shard.number
+    partitions = count_text(shard.partition_count, "partition")
+    problem = f"Shard {number} is draining and still has {partitions}, but no move empties it."
+    remedy = (
+        f"Run `distlog shard drain {number}` again, or keep the shard with "
+        f"`distlog shard drain {number} --undo`."
+    )
+    return Finding("move", "warning", f"shard {number}", problem, remedy)
+
+
+def _stuck_move(move: log_pb2.MoveStatus) -> Finding:
+    """Describe a stuck move.  A stuck cutover is an error, because its partitions are offline."""
     names = names_text([each.name for each in move.topics])
     title = f"The move of {names} from shard {move.source} to shard {move.target}"
-    if not move.is_stuck:
-        remedy = "Keep the shards running until it is done: see `distlog shard moves`."
-        return [Finding("move", "warning", "", f"{title} is {move.phase}.", remedy)]
     problem = f"{title} is stuck: {move.problem or 'it does not advance'}."
     if move.phase in ("sealed", "committed"):
         remedy = "Its partitions may be unavailable. Bring back the source and the target."
-        return [Finding("move", "error", "", problem, remedy)]
+        return Finding("move", "error", "", problem, remedy)
     then = "run `distlog shard moves --resume`" if move.phase == "waiting" else "the move goes on"
     remedy = f"Remove the obstacle, and {then}. To give up: `distlog shard moves --cancel`."
-    return [Finding("move", "warning", "", problem, remedy)]
+    return Finding("move", "warning", "", problem, remedy)
 
 
 def running_move(response: log_pb2.DescribeMoveResponse) -> log_pb2.MoveStatus | None:

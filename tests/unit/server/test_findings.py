@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from distlog.api.log.v1 import log_pb2
-from distlog.server.common.findings import NodeAnswer, Survey, examine, examine_move
+from distlog.server.common.findings import NodeAnswer, Survey, examine, examine_moves
 
 NOW_MS = 1_700_000_000_000
 DAY_MS = 86_400_000
@@ -162,13 +162,32 @@ def test_stuck_groups_are_named_up_to_a_limit() -> None:
 @pytest.mark.parametrize(
     ("phase", "is_stuck", "severities"),
     [
-        ("copying", False, ["warning"]),
+        ("copying", False, []),
         ("waiting", True, ["warning"]),
-        ("committed", False, ["warning"]),
+        ("committed", False, []),
         ("committed", True, ["error"]),
         ("cancelled", False, []),
     ],
 )
 def test_only_a_stuck_cutover_is_an_error(phase: str, is_stuck: bool, severities: list) -> None:
     response = log_pb2.DescribeMoveResponse(move={"phase": phase, "is_stuck": is_stuck})
-    assert [each.severity for each in examine_move(response)] == severities
+    assert [each.severity for each in examine_moves([], response)] == severities
+
+
+@pytest.mark.parametrize(
+    ("partition_count", "move", "subjects"),
+    [
+        (1, None, ["shard 0"]),
+        (1, {"phase": "cancelled", "source": 0}, ["shard 0"]),
+        (1, {"phase": "copying", "source": 1}, ["shard 0"]),
+        (1, {"phase": "copying", "source": 0}, []),
+        (0, None, []),
+    ],
+)
+def test_drain_needs_its_own_move(partition_count: int, move: dict | None, subjects: list) -> None:
+    shards = [
+        log_pb2.ShardSummary(number=0, is_draining=True, partition_count=partition_count),
+        log_pb2.ShardSummary(number=1, partition_count=1),
+    ]
+    response = log_pb2.DescribeMoveResponse(move=move)
+    assert [each.subject for each in examine_moves(shards, response)] == subjects

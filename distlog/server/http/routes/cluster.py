@@ -27,7 +27,7 @@ from distlog.server.common.findings import (
     NodeAnswer,
     Survey,
     examine,
-    examine_move,
+    examine_moves,
     examine_shard,
     examine_shards,
     running_move,
@@ -158,13 +158,14 @@ class ClusterRoutes:
             )
             for each in found.shards
         ]
-        described = log_pb2.DescribeMoveResponse()
+        findings = examine_shards(found.shards)
+        move = None
         if len(shards) > 1:
             # An older leader lacks the call, and a fenced one refuses it.
             with contextlib.suppress(DistlogError):
                 described = await self._gateway.call(call.caller, log_pb2.DescribeMoveRequest())
-        move = running_move(described)
-        findings = examine_shards(found.shards) + examine_move(described)
+                move = running_move(described)
+                findings += examine_moves(found.shards, described)
         return schemas.Shards(shards, [_move(move)] if move else [], findings)
 
     async def list_findings(self, call: Call) -> schemas.Findings:
