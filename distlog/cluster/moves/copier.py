@@ -154,15 +154,12 @@ class Copier:
         """Stop before the copy fills the disks, which would stop this shard's other topics."""
         free_size = self._shards.meter.usage().free_size
         if free_size is not None and free_size < chunk.remaining_size:
-            problem = no_room(self._shards.number, free_size, chunk.remaining_size)
+            problem = (
+                f"shard {self._shards.number} has {size_text(free_size)} free, and the copy needs "
+                f"{size_text(chunk.remaining_size)}: free space there, or cancel the move, and "
+                "move fewer topics to it"
+            )
             raise InvalidRequest("move", problem)
-
-
-def no_room(shard: int, free_size: int, needed_size: int) -> str:
-    return (
-        f"shard {shard} has {size_text(free_size)} free, and the copy needs "
-        f"{size_text(needed_size)}: free space there, or move fewer topics to it"
-    )
 
 
 def _cursor_of(log: Log) -> Cursor:

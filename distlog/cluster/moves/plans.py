@@ -11,7 +11,6 @@ from typing import NamedTuple
 
 from distlog.base.display import names_text, size_text
 from distlog.base.shard_roles import CONTROLLER
-from distlog.cluster.moves.copier import no_room
 from distlog.cluster.moves.reports import SURVEY, Survey
 from distlog.cluster.moves.steps import RETRY_DELAY_S
 from distlog.cluster.moves.transacting_groups import TransactingGroups
@@ -180,10 +179,18 @@ class Planner:
 
 
 def _require_room(target: int, shares: Sequence[Share], of_target: Survey) -> None:
-    needed_size = sum(each.files_size for each in shares)
+    copy_size = sum(each.files_size for each in shares)
+    # The copy passes through the journal, and stays there until a checkpoint.  The journal counts
+    # even with --journal-dir, which may be on the same disk, or be missing on another voter.
+    journal_size = min(copy_size, of_target.journal_growth_max)
     free_size = 0 if of_target.usage.is_full else of_target.usage.free_size
-    if free_size is not None and free_size <= needed_size:
-        raise InvalidRequest("target", no_room(target, free_size, needed_size))
+    if free_size is not None and free_size <= copy_size + journal_size:
+        problem = (
+            f"shard {target} has {size_text(free_size)} free, and the copy needs "
+            f"{size_text(copy_size)}, plus {size_text(journal_size)} in the journal: free space "
+            "there, or move fewer topics to it"
+        )
+        raise InvalidRequest("target", problem)
     arriving_count = sum(each.delayed_count for each in shares)
     delayed_count = of_target.all_delayed_count + arriving_count
     if arriving_count and delayed_count > ALL_DELAYED_COUNT_MAX:

@@ -36,6 +36,8 @@ class Survey(msgspec.Struct, frozen=True):
     # The delayed jobs in these partitions, and those on the whole shard.
     delayed_count: Count
     all_delayed_count: Count
+    # The bytes by which the leader's journal may still grow.  A node of 0.6.0 does not send them.
+    journal_growth_max: Count = 0
 
 
 class Question(NamedTuple):
@@ -95,8 +97,15 @@ class Reporter:
             for queue in state.queues.by_name.values()
             for partition_id in queue.positions.keys() & sizes.keys()
         )
-        usage = self._shards.meter.usage()
-        return Survey(sizes, refusals, usage, delayed_count, state.queues.usage.delayed_count)
+        journal = self._attachment.replica.journal
+        return Survey(
+            sizes=sizes,
+            refusals=refusals,
+            usage=self._shards.meter.usage(),
+            delayed_count=delayed_count,
+            all_delayed_count=state.queues.usage.delayed_count,
+            journal_growth_max=max(0, journal.size_max - journal.size),
+        )
 
     async def _answer_report(self, _origin: Origin, question: Question) -> Report:
         move = await confirmed_move(self._attachment, self._shards, question.move_id, question.step)

@@ -41,6 +41,26 @@ async def test_copy_needs_room_before_and_while_it_runs(shards):
 
 
 @three_shards
+async def test_plan_counts_the_journal(shards):
+    await write(shards, "t", *VALUES)
+    shards[2].leader().fill_disk(4 << 20)
+    await asyncio.sleep(REPORT_S)
+    with pytest.raises(InvalidRequest, match=r"needs 2\.9 MiB, plus 2\.9 MiB in the journal"):
+        await start(shards, "t", to=2)
+    shards[2].leader().fill_disk(6 << 20)
+    await asyncio.sleep(REPORT_S)
+    await move(shards, "t", to=2)
+
+
+@run_by(sharded, 2, node_count=1, replicated_log=ReplicatedLogSettings(journal_size_max=1 << 20))
+async def test_journal_counts_only_up_to_its_limit(shards):
+    await write(shards, "t", *VALUES)
+    shards[0].leader().fill_disk(5 << 20)
+    await asyncio.sleep(REPORT_S)
+    await move(shards, "t", to=0)
+
+
+@three_shards
 async def test_terraform_reads_the_same_after_a_move(shards):
     kafka = Kafka(shards)
     resources = [{"resource_type": 2, "resource_name": "t", "configuration_keys": None}]
