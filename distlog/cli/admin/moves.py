@@ -9,6 +9,7 @@ import argparse
 import asyncio
 import json
 import sys
+import textwrap
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import asdict
 from functools import partial
@@ -41,6 +42,7 @@ LINE_INTERVAL_S = 10.0
 GOES_ON = "the move goes on: watch it with `distlog shard moves`, or stop it with its --cancel"
 WAITING_REMEDY = "Remove the obstacle and run `distlog shard moves --resume`, or give --cancel"
 BACK_UP = "Next: run `distlog backup`, because older backups have these partitions on another shard"
+PARAGRAPH_WIDTH = 80
 COLUMNS = ("TOPIC", "PARTITIONS", "FROM", "TO", "PHASE", "COPIED", "RATE LIMIT")
 
 
@@ -175,7 +177,7 @@ class MoveCommand:
         if self._namespace.dry_run:
             plan = await self._show_plan()
             for objection in plan.objections:
-                self._say(f"needs consent: {printable(objection)}")
+                self._say(_paragraph("needs consent", objection))
             self._say("this was a dry run: nothing has changed")
             failure = ""
         else:
@@ -237,7 +239,8 @@ class MoveCommand:
         if left_count := sum(each.partition_count for each in shards if each.number == number):
             return (
                 f"shard {number} still has {count_text(left_count, 'partition')}: follow the "
-                "remedies in the plan, and repeat the command"
+                "remedies in the plan, and repeat the command. To keep the shard instead: "
+                f"`distlog shard drain {number} --undo`"
             )
         text = f"shard {number} is empty, and gets no new partitions"
         if number != CONTROLLER:
@@ -320,12 +323,26 @@ def _plan_text(plan: MovePlan) -> str:
             f"plan: move {_partition_count_text(plan)} ({total}) {route}",
             table(("TOPIC", "PARTITIONS", "SIZE"), rows),
         ]
-    lines += [f"warning: {printable(each)}" for each in plan.warnings]
+    lines += [_paragraph("warning", each) for each in plan.warnings]
     lines += [
         f"{name} cannot move, because {printable(why)}" for name, why in plan.unmovable.items()
     ]
     lines += [f"then: the partitions on shard {each}" for each in plan.later_sources]
     return "\n".join(lines)
+
+
+def _paragraph(label: str, text: str) -> str:
+    """Return a labelled text: wrapped for a terminal, and as one line for a script."""
+    labelled = f"{label}: {printable(text)}"
+    if not is_terminal(sys.stdout):
+        return labelled
+    return textwrap.fill(
+        labelled,
+        PARAGRAPH_WIDTH,
+        subsequent_indent="  ",
+        break_long_words=False,
+        break_on_hyphens=False,
+    )
 
 
 def _partition_count_text(plan: MovePlan) -> str:

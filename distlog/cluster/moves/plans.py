@@ -21,7 +21,7 @@ from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable, Upg
 from distlog.records.partitions import TopicPartition
 from distlog.state.commands import DrainShard
 from distlog.state.kinds.moves import MOVING, check_drain
-from distlog.state.moves.refusals import refusal_text
+from distlog.state.moves.refusals import CANCEL_FIRST, refusal_text
 from distlog.state.moves.transitions import check_idle, check_target
 from distlog.state.queues.table import ALL_DELAYED_COUNT_MAX
 from distlog.state.shards.records import Move
@@ -40,6 +40,7 @@ LEAVES_FIRST_SHARD = (
     "Outside shard 0, Python clients before 0.5.0 cannot use {topics}, and Python's transactions "
     "that commit offsets cannot write there. Moving back cures both."
 )
+LEFT_OUT = f"The running move leaves out partitions of {{topics}}. {CANCEL_FIRST}."
 SPLITS = (
     "The move splits {topics} across shards. Python's transactions can then no longer write there, "
     "and an HTTP batch must keep to the partitions of one shard."
@@ -211,12 +212,14 @@ def _is_part_of(move: Move, request: MoveRequest, requested: Sequence[AnyPartiti
 
 
 def _plan_of_running(state: State, move: Move, requested: Sequence[AnyPartition]) -> MovePlan:
-    others = {each.shard for each in requested if each.partition_id not in state.moves.moving_ids}
+    others = [each for each in requested if each.partition_id not in state.moves.moving_ids]
+    left_out = sorted({each.topic.name for each in others if each.shard == move.source})
     return MovePlan(
         source=move.source,
         target=move.target,
         topics=topics_in(state, move),
-        later_sources=tuple(sorted(others - {move.target})),
+        warnings=(LEFT_OUT.format(topics=names_text(left_out)),) if left_out else (),
+        later_sources=tuple(sorted({each.shard for each in others} - {move.target})),
         move_id=move.move_id,
     )
 

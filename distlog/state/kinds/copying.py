@@ -171,7 +171,10 @@ def apply_finish(state: State, command: FinishCopy) -> Done | InvalidRequest:
     except (struct.error, ValueError) as error:
         return _refusal(f"a handover is malformed ({error})")
     if not handover.has_room(state, command.handovers):
-        return _refusal("the target has no room for so many producers: move fewer partitions")
+        return _refusal(
+            "the target has no room for so many producers: cancel the move, and move fewer "
+            "partitions, or choose another shard"
+        )
     for copy, sealed in copies:
         partition = copy.partition
         if clean := partition.hidden.pop(Role.CLEANING, None):

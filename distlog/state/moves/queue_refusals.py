@@ -8,6 +8,7 @@ The source applies these rules at the seal, so they are part of the replicated f
 
 from __future__ import annotations
 
+import shlex
 from collections import Counter
 from collections.abc import Iterable, Iterator, Set
 
@@ -60,7 +61,7 @@ def _separations(state: State, name: str, moving_ids: Set[int]) -> Iterator[Refu
     if moving and staying:
         reason = (
             f"the queue {name!r} has dead letters, which must stay with their jobs: also move "
-            f"{_names(staying)}, or first run `distlog queue redrive {name}`"
+            f"{_names(staying)}, or first run `distlog queue redrive {shlex.quote(name)}`"
         )
         yield moving, reason
 
@@ -101,7 +102,7 @@ def _surplus(state: State, moving_ids: Set[int]) -> dict[str, str]:
         else:
             reasons[name] = (
                 f"one move carries at most {CARRIED_ROW_COUNT_MAX:,} delayed or retried jobs: "
-                "move fewer partitions at a time"
+                "move fewer partitions at a time, or wait until some of these jobs have run"
             )
     return reasons
 

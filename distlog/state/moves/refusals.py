@@ -11,10 +11,12 @@ from distlog.state.tables import State
 from distlog.state.topics import CUTOVER_RETRY_DELAY_S, Topic
 
 TIERED = (
-    "it has tiering, or records in the object store: copy it to a new topic, or turn off "
-    "remote.storage.enable and wait until retention has deleted the archived records"
+    "it has tiering, or records in the object store: exchange the nodes of shard {shard} instead. "
+    "Start each new node with that shard's flags and --join, and then run "
+    "`distlog cluster remove OLD_NODE --shard {shard}`"
 )
 OFFLINE = "its shard has no log of a partition: see `distlog doctor`"
+CANCEL_FIRST = "To change what moves, first run `distlog shard moves --cancel`"
 
 
 def source_refusals(state: State, partition_ids: Collection[int], target: int) -> dict[str, str]:
@@ -26,7 +28,7 @@ def source_refusals(state: State, partition_ids: Collection[int], target: int) -
             foreign = state.topic_table.foreign.get(partition_id)
             refusals[foreign.topic.name if foreign else f"id {partition_id}"] = OFFLINE
         elif partition.archive is not None or partition.topic.settings.tiering is not None:
-            refusals[partition.topic.name] = TIERED
+            refusals[partition.topic.name] = TIERED.format(shard=state.shards.number)
     return refusals or queue_refusals(state, frozenset(partition_ids), target)
 
 
@@ -42,7 +44,7 @@ def seal_obstacle(state: State, move: Move) -> str:
             name = row.transactional_id if row else producer_id
             return f"the transaction {name!r} is open: see `distlog transaction list`"
     for topic, reason in source_refusals(state, move.partition_ids, move.target).items():
-        return refusal_text(topic, reason)
+        return f"{refusal_text(topic, reason)}. {CANCEL_FIRST}"
     return ""
 
 

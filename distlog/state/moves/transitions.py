@@ -84,7 +84,8 @@ def _check_begin(state: State, move: Move) -> DistlogError | None:
         if partition is None or partition.shard != move.source:
             return InvalidRequest("move", "its topics have changed: run the command again")
         if partition.topic.settings.tiering is not None:
-            return InvalidRequest("move", refusal_text(partition.topic.name, TIERED))
+            reason = TIERED.format(shard=move.source)
+            return InvalidRequest("move", refusal_text(partition.topic.name, reason))
     return check_target(state, move.target)
 
 
