@@ -12,5 +12,7 @@
 All progress is replicated, so a new leader of any of the three shards goes on from its state.
 Only the controller's metadata record changes a phase; the calls here change nothing.
 
+`transacting_groups.py` lets a plan name the exactly-once workers that the move would stop.
+
 There is no automatic balancer, and one move runs at a time.
 """

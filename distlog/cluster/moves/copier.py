@@ -140,8 +140,8 @@ class Copier:
         if size > CLEANED_ENTRY_SIZE_MAX:
             problem = (
                 f"the producers and queues of its partitions have {size_text(size)} of state, and "
-                f"the limit is {size_text(CLEANED_ENTRY_SIZE_MAX)}: cancel the move, and move fewer "
-                "partitions at a time"
+                f"the limit is {size_text(CLEANED_ENTRY_SIZE_MAX)}: cancel the move, and move "
+                "fewer partitions at a time"
             )
             raise InvalidRequest("move", problem)
         while len(data) < size:

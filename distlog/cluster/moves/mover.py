@@ -33,7 +33,10 @@ FAILURE_COUNT_MAX = 3
 STUCK_S = 60.0
 # The new leader epoch allows for this many elections on the source after its last report.
 LATE_ELECTION_COUNT = 1000
-OUTRUN = "clients write as fast as the target copies: raise the move's --rate, or write less"
+OUTRUN = (
+    "clients write as fast as the target copies: write less, or raise the move's --rate. "
+    "`distlog shard moves --resume --rate 0` lifts the limit"
+)
 
 
 @dataclass(slots=True)

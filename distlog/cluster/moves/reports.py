@@ -98,6 +98,7 @@ class Reporter:
             for partition_id in queue.positions.keys() & sizes.keys()
         )
         journal = self._attachment.replica.journal
+        assert journal.size_max is not None, "a node limits its journal"
         return Survey(
             sizes=sizes,
             refusals=refusals,

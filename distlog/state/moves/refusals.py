@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Collection
 
 from distlog.errors import InvalidRequest, ShardUnavailable
@@ -42,7 +43,10 @@ def seal_obstacle(state: State, move: Move) -> str:
         for producer_id in state.transactions.partitions.open_in(partition_id):
             row = state.transactions.by_producer(producer_id)
             name = row.transactional_id if row else producer_id
-            return f"the transaction {name!r} is open: see `distlog transaction list`"
+            return (
+                f"the transaction {name!r} is open: let it end, or run "
+                f"`distlog transaction abort {shlex.quote(str(name))}`"
+            )
     for topic, reason in source_refusals(state, move.partition_ids, move.target).items():
         return f"{refusal_text(topic, reason)}. {CANCEL_FIRST}"
     return ""
