@@ -54,7 +54,9 @@ class Connections(dict[str, RemoteNode]):
         cluster: SimulatedCluster,
         is_offline: Callable[[], bool],
         services: dict[str, MachineServices] | None = None,
+        node_at: Callable[..., RemoteNode] = RemoteNode,
     ) -> None:
+        self._node_at = node_at
         self._cluster = cluster
         self._services = {} if services is None else services
         self._is_offline = is_offline
@@ -70,7 +72,7 @@ class Connections(dict[str, RemoteNode]):
             if self.get(machine.address) is None:
                 new = MachineServices(machine, self._is_offline)
                 in_process: Any = self._services.setdefault(machine.address, new)
-                self[machine.address] = RemoteNode(machine.address, None, in_process=in_process)
+                self[machine.address] = self._node_at(machine.address, in_process=in_process)
 
 
 class MachineServices:

@@ -6,12 +6,12 @@ import json
 import pytest
 
 from distlog.api.log.v1 import log_pb2
-from distlog.cli.admin import doctor, moves, shard, topic
-from distlog.cli.common.arguments import CommandParser
+from distlog.cli.admin import doctor, moves, shard
 from distlog.client.admin import routing_of
 from distlog.errors import ConfigurationInvalid, DistlogError, InvalidRequest, TopicNotFound
 from distlog.state.shards.records import MovePhase
 from tests.simulation.consoles import Console
+from tests.simulation.moves.commands import parsed, typed
 from tests.simulation.moves.moving import held, reach
 from tests.simulation.shards.kafka_client import Kafka
 from tests.simulation.shards.kafka_producer import Producer
@@ -20,18 +20,6 @@ from tests.simulation.shards.python_clients import any_client, values_in
 from tests.support.running import run_by
 from tests.support.secured_server import RecordedAudit
 from tests.support.simulated_shards import sharded
-
-
-def parsed(command):
-    name, *arguments = command.split()
-    parser = CommandParser()
-    {"topic": topic, "shard": shard}[name].add_arguments(parser)
-    return parser.parse_args(arguments)
-
-
-async def typed(client, command):
-    """Run `topic move` or `shard drain`, and return the exit code."""
-    return await moves.MoveCommand(client, parsed(command)).run()
 
 
 async def listed(client, flags=""):
@@ -223,6 +211,14 @@ async def test_drain_lists_the_topics_that_stay(shards, *, capsys, monkeypatch):
         assert "pinned cannot move, because it is tied" in shown.out
         assert "shard 1 still has 1 partition" in shown.err
         assert await owners(client) == [0]
+
+
+def test_only_a_terminal_gets_wrapped_warnings(monkeypatch):
+    text = " ".join(["--allow-split"] * 8)
+    assert moves._paragraph("warning", text) == f"warning: {text}"
+    monkeypatch.setattr(moves, "is_terminal", lambda stream: True)
+    lines = moves._paragraph("warning", text).splitlines()
+    assert [each.count("--allow-split") for each in lines] == [5, 3]
 
 
 def test_partitions_are_shown_as_ranges():

@@ -5,7 +5,7 @@ from random import Random
 
 from distlog import Client
 from tests.support.released import RELEASES
-from tests.support.simulated_client import Connections, MachineServices
+from tests.support.simulated_client import Connections
 
 
 def client_at(machine, **options):
@@ -23,15 +23,21 @@ def any_client(shards, number=-1, **options):
 
 
 def released_client(machine, version="0.4.0", **options):
-    """Return the client of 0.4.0 or 0.5.0, which knows one address."""
+    """Return the client of 0.4.0, 0.5.0 or 0.6.0, which knows one address."""
     package = RELEASES[version].find("TopicDefaults").__module__.partition(".")[0]
     client = importlib.import_module(f"{package}.client").Client(machine.address, **options)
     client.needs_group_thread = False
     routing = importlib.import_module(type(client._routing).__module__)
     parameter = "carrier" if version == "0.4.0" else "in_process"
-    for each in machine.cluster.all_machines().values():
-        services = {parameter: MachineServices(each, lambda: False)}
-        client._routing._nodes[each.address] = routing.RemoteNode(each.address, **services)
+
+    def node_at(address, in_process):
+        return routing.RemoteNode(address, **{parameter: in_process})
+
+    nodes = Connections(machine.cluster, lambda: False, node_at=node_at)
+    if version == "0.6.0":
+        client._routing.pool.nodes = nodes
+    else:
+        client._routing._nodes = nodes
     return client
 
 
