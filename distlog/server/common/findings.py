@@ -461,7 +461,7 @@ def _object_store(status: log_pb2.StatusResponse) -> Iterator[Finding]:
     if cause := status.vitals.object_store_problem:
         problem = f"Tiered storage fails on {status.node_id}: {cause}."
         remedy = (
-            "Correct the cause. Until then, records stay on the nodes' disks, and readers of "
+            "Correct the cause. Until then, records may stay on the nodes' disks, and readers of "
             "archived records may wait."
         )
         yield Finding("store", "error", status.node_id, problem, remedy)
