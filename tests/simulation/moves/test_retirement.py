@@ -7,6 +7,7 @@ from itertools import count
 import pytest
 
 from distlog.errors import InvalidRequest
+from distlog.server.kafka.wire.error_codes import Code
 from tests.simulation.celery.programs import Program
 from tests.simulation.moves import moving
 from tests.simulation.shards.kafka_client import Kafka
@@ -124,6 +125,9 @@ async def test_kafka_producer_goes_on(shards, *, target, version):
     await retire(shards, target)
     del shards.by_number[1]
     assert await epoch_of(kafka) > former_epoch
+    if version == 1 and target:
+        # The new owner first joins the open transaction, and has the producer send again.
+        assert await producer.send(0, b"after", shard=target) == Code.NOT_LEADER_OR_FOLLOWER
     assert not await producer.send(0, b"after", shard=target)
     assert not await producer.end(commit=True)
     assert await producer.read(0, shard=target) == [b"before", b"after"]
