@@ -25,7 +25,7 @@ TIMER_MIN_S = 0.001
 
 
 class Pacing:
-    """The round trips of one stream, each from a request to its answer.  Times are in seconds."""
+    """The round trips to one node, each from a request to its answer.  Times are in seconds."""
 
     def __init__(self) -> None:
         self._answer_count = 0

@@ -134,8 +134,10 @@ class SingleRecords:
         self._on_stream_count = 0
         # Set when a further round may be due.
         self._changed = asyncio.Event()
-        # The round trips of the stream.
+        # The round trips to the node of the last stream.  They outlast an idle stream, because
+        # measuring them again would take many rounds without overlapping.
         self._pacing = Pacing()
+        self._paced_node: RemoteNode | None = None
         # The stream to the last known leader.
         self._stream: ProduceStream | None = None
         # The timer that closes the stream while it is unused.
@@ -364,6 +366,8 @@ class SingleRecords:
                 stream.cancel()
             stream = ProduceStream(node)
             self._stream = stream
+        if self._paced_node is not node:
+            self._paced_node = node
             self._pacing = Pacing()
         now = asyncio.get_running_loop().time
         sent_at = now()

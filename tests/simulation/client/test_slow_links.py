@@ -8,6 +8,7 @@ from functools import partial
 import pytest
 
 from distlog import Client, partition_of
+from distlog.client.producing.single_records import IDLE_S
 from tests.support.running import run_by
 from tests.support.simulated_calls import SimulatedNode
 from tests.support.simulated_client import client_of
@@ -64,6 +65,21 @@ async def test_record_waits_for_no_earlier_answer(cluster, *, has_producer, part
     assert is_in_order(offsets)
     # One round trip to the leader, one to a follower, and half of one for the entry in flight.
     assert statistics.median(delays_s[-100:]) < 3 * ROUND_TRIP_S
+
+
+@run_by(simulated)
+async def test_idle_client_remembers_its_link(cluster):
+    async with await far_client(cluster, 1) as client:
+        produce = partial(client.produce, "t")
+        await write_at_random(cluster, produce, 200)
+        await asyncio.sleep(IDLE_S + 1)
+        await produce(b"opens a new stream")
+        began_at = cluster.loop.time()
+        first = asyncio.create_task(produce(b"first"))
+        await asyncio.sleep(ROUND_TRIP_S / 2)
+        await asyncio.gather(first, produce(b"second"))
+        # One after the other, they would take four round trips.
+        assert cluster.loop.time() - began_at < 3.5 * ROUND_TRIP_S
 
 
 @pytest.mark.seeds(20, sample=2)
