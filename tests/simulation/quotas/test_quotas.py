@@ -485,6 +485,26 @@ async def test_group_reads_at_the_rate_and_keeps_its_member(node: Node, client: 
     assert 80 - BURST_S <= now() - began_s <= 120
 
 
+@pytest.mark.parametrize("method", ["ConsumeStream", "ConsumeRecords"])
+@run_by(run)
+async def test_plain_stream_reads_at_the_rate(node: Node, client: Client, *, method: str) -> None:
+    for _ in range(10):
+        await client.produce("", bytes(10 * RATE))
+    await client.set_quota(subject="*", consumer_byte_rate=RATE)
+    services = Services(node.log, random_bytes=Random(1).randbytes, now=now)
+    call = InProcessChannel(services.handlers).unary_stream(
+        f"/log.v1.Log/{method}", log_pb2.ConsumeRequest.SerializeToString
+    )
+    began_s = now()
+    stream = call(log_pb2.ConsumeRequest())
+    size = 0
+    while size < 100 * RATE:
+        size += len(await stream.read())
+    stream.cancel()
+    # The stream pays for its last record afterwards.
+    assert is_at_rate(90 * RATE, began_s)
+
+
 @run_by(run)
 async def test_worker_keeps_its_locks(node: Node, client: Client) -> None:
     for _ in range(4):
