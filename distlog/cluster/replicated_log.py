@@ -186,7 +186,12 @@ class ReplicatedLog:
         )
         self.redrive = Redrive(attachment, writes, self.queues, self.clock, self.shards)
         self.moves = Moves(
-            attachment, writes, self.shards, self.clock, read_worker, self.queues.running_jobs
+            attachment,
+            writes,
+            self.shards,
+            self.clock,
+            read_worker,
+            self.queues.cutover.running_jobs,
         )
         self.schemas = SchemaRegistry(
             attachment, make_jobs("schemas to judge"), self.shards.confirm_applied

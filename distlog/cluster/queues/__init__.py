@@ -2,7 +2,12 @@
 
 Python workers, Kafka's share groups and the HTTP API all use this engine.
 
-    coordinator   the entry point: members join, take records and settle them; the timers
+    coordinator   the entry point: members join, renew their locks, and leave
+    takes         waits for work, reads records, and locks them for a member
+    outcomes      ends locks, and decides between finishing, a retry and a dead letter
+    job_cutover   the part of queues in a move between shards
+    upkeep        the periodic work
+    running_queues the members and dispatchers of this term, which the files above share
     queue_admin   creates, describes, resets and deletes queues
     across_shards joins the parts of queues that several shards have; visits: the calls to them
     starts        decides where a queue begins in a topic

@@ -94,7 +94,7 @@ class EmbeddedNode:
             worker.close()
             raise
         node.failed.add_done_callback(_log_failure)
-        node.replicated_log.queues.is_embedded = True
+        node.replicated_log.queues.running.is_embedded = True
         services = Services(
             node.replicated_log,
             random_bytes=secrets.token_bytes,

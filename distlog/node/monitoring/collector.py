@@ -777,7 +777,7 @@ class QueueTotals:
 
     def put(self, samples: MetricSamples, log: ReplicatedLog) -> None:
         """Read some queues, and add the known values of all."""
-        samples.put("queue_events_total", log.queues.delivered_count, "delivered")
+        samples.put("queue_events_total", log.queues.takes.delivered_count, "delivered")
         for event in QUEUE_EVENTS:
             samples.put("queue_events_total", log.queues.settling.counts[event], event)
         samples.put("queues_failing_dead_letters", len(log.queues.settling.problems))

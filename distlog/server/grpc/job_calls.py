@@ -16,7 +16,7 @@ from typing import Any
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER, data_shards_in
 from distlog.cluster.queues.changes import CheckNewTopic
-from distlog.cluster.queues.coordinator import Action
+from distlog.cluster.queues.outcomes import Action
 from distlog.cluster.queues.visits import VISIT_TIMEOUT_S, visit, visit_all
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import InvalidRequest, JobLockUnknown, ShardUnavailable

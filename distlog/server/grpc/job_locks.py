@@ -18,8 +18,8 @@ from typing import Any, NamedTuple
 
 from distlog.api.log.v1 import log_pb2
 from distlog.cluster.queues.changes import CheckNewTopic, refuse_new_topic
-from distlog.cluster.queues.coordinator import Action, Outcome
 from distlog.cluster.queues.dispatch import Member
+from distlog.cluster.queues.outcomes import Action, Outcome
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.cluster.shards.links import Method, Origin
 from distlog.errors import GroupMemberUnknown, InvalidRequest, JobLockUnknown

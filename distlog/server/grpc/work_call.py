@@ -22,8 +22,9 @@ import grpc.aio
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER, data_shards_in
-from distlog.cluster.queues.coordinator import TOPIC_COUNT_MAX, Action, Outcome
+from distlog.cluster.queues.coordinator import TOPIC_COUNT_MAX
 from distlog.cluster.queues.dispatch import Delivery, Member
+from distlog.cluster.queues.outcomes import Action, Outcome
 from distlog.cluster.queues.record_cache import size_of
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import GroupMemberUnknown, InvalidRequest, NoLeader
@@ -243,7 +244,7 @@ class WorkCall:
     async def _follow_moves(self) -> None:
         """Keep the shards of the topics up to date, because an idle worker rarely renews."""
         while True:
-            await self._log.queues.moved.wait()
+            await self._log.queues.cutover.moved.wait()
             if not (self._shards or self._log.shards.is_sharded):
                 continue
             old_shards = self._shards

@@ -1,6 +1,6 @@
 """A queue with jobs on a simulated cluster, the calls of its members, and its faults."""
 
-from distlog.cluster.queues.coordinator import Action, Outcome
+from distlog.cluster.queues.outcomes import Action, Outcome
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.records.kafka import records_of
 from distlog.records.partitions import TopicPartition

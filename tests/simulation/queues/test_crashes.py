@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from distlog.cluster.queues.coordinator import Action
+from distlog.cluster.queues.outcomes import Action
 from distlog.errors import GroupNotEmpty, NoLeader
 from distlog.records.partitions import TopicPartition
 from tests.simulation.queues.jobs import JOBS, dead_letters, join, settle, take, with_jobs
@@ -187,7 +187,7 @@ async def test_last_retry_survives_a_crash_beside_a_later_take(cluster):
 @run_by(simulated)
 async def test_embedded_log_counts_a_crash_of_its_own(cluster):
     log = await with_attempts(cluster, 3, attempts=2)
-    log.queues.is_embedded = True
+    log.queues.running.is_embedded = True
     member = await join_reporting(log)
     await take(log, member)
     await begin(log, member, [0, 1])

@@ -9,8 +9,8 @@ import pytest
 
 from distlog.api.log.v1 import log_pb2
 from distlog.cluster.queues import capacity, read_ahead, record_cache
-from distlog.cluster.queues.coordinator import Action
 from distlog.cluster.queues.dispatch import Dispatcher
+from distlog.cluster.queues.outcomes import Action
 from distlog.cluster.queues.settling import Settling
 from distlog.cluster.reads.remote_reads import Downloading
 from distlog.errors import DistlogError, TooManyDelayedJobs

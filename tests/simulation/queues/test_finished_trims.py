@@ -13,7 +13,7 @@ import pytest
 
 from distlog.cluster.coordinators.group_offsets import NewOffset
 from distlog.cluster.maintenance.finished import SEALED_SIZE_MIN
-from distlog.cluster.queues.coordinator import Action, Outcome
+from distlog.cluster.queues.outcomes import Action, Outcome
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.errors import DistlogError, UpgradeNeeded
 from distlog.records.partitions import TopicPartition

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from distlog.cluster.coordinators.group_offsets import NewOffset
-from distlog.cluster.queues.coordinator import Action
+from distlog.cluster.queues.outcomes import Action
 from distlog.errors import DistlogError, GroupNotEmpty, GroupProtocolMismatch, InvalidRequest
 from distlog.records.block import Block
 from distlog.records.delays import DELIVER_AT

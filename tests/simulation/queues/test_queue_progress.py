@@ -11,7 +11,7 @@ from itertools import count
 
 import pytest
 
-from distlog.cluster.queues.coordinator import Action, Outcome
+from distlog.cluster.queues.outcomes import Action, Outcome
 from distlog.errors import DistlogError
 from distlog.records.delays import DELIVER_AT
 from distlog.records.partitions import TopicPartition

@@ -13,8 +13,8 @@ from functools import partial
 import pytest
 
 from distlog.cluster.queues import dispatch, folding
-from distlog.cluster.queues.coordinator import Action, Outcome, QueueCoordinator
 from distlog.cluster.queues.dispatch import Dispatcher
+from distlog.cluster.queues.outcomes import Action, Outcome, Outcomes
 from distlog.cluster.queues.redrive import Rights
 from distlog.cluster.reads.topic_reads import TopicReads
 from distlog.errors import DistlogError
@@ -434,7 +434,7 @@ FAULTS = {
         None,
     ),
     "early confirmation": (
-        lambda patch: patch.setattr(QueueCoordinator, "stored", nothing),
+        lambda patch: patch.setattr(Outcomes, "stored", nothing),
         "repeated",
         THREE,
         SteadyClockFaults,

@@ -5,8 +5,8 @@ from contextlib import suppress
 
 import pytest
 
-from distlog.cluster.queues import capacity, coordinator, redrive
-from distlog.cluster.queues.coordinator import Action, Outcome
+from distlog.cluster.queues import capacity, redrive
+from distlog.cluster.queues.outcomes import BEYOND_RETENTION, Action, Outcome
 from distlog.cluster.reads.remote_reads import Downloading
 from distlog.errors import DistlogError, StorageFull
 from distlog.records.delays import DELIVER_AT
@@ -96,7 +96,7 @@ async def test_retry_beyond_the_retention_makes_a_dead_letter(cluster):
     await take(log, member)
     await settle(log, member, [0], Action.RETRY, delay_ms=54_000)
     await settle(log, member, [1], Action.RETRY, delay_ms=56_000)
-    assert await dead_letters(log) == [(b"late", coordinator.BEYOND_RETENTION.encode())]
+    assert await dead_letters(log) == [(b"late", BEYOND_RETENTION.encode())]
 
 
 @run_by(simulated, ONE, replicated_log=EAGER)
@@ -270,7 +270,7 @@ async def test_jobs_with_one_due_time_cost_one_range(cluster):
     await put_delayed(log, [5000] * 50)
     member = await join(log)
     assert await take(log, member) == {}
-    (dispatcher,) = log.queues.running["q"].dispatchers.values()
+    (dispatcher,) = log.queues.queue("q").dispatchers.values()
     assert len(dispatcher.position.rows.array()) == 1
     taken = await take(log, member, 50, wait_s=5)
     await settle(log, member, taken, Action.RETRY, delay_ms=1000)

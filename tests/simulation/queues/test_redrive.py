@@ -6,7 +6,7 @@ import contextlib
 import pytest
 
 from distlog.cluster.queues import redrive
-from distlog.cluster.queues.coordinator import Action, Outcome
+from distlog.cluster.queues.outcomes import Action, Outcome
 from distlog.errors import DistlogError
 from distlog.records.block import Block
 from distlog.records.kafka.encoding import encode_batch, encode_fields, encode_placed

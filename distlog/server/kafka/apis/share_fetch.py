@@ -23,8 +23,9 @@ from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Any
 
-from distlog.cluster.queues.coordinator import ID_LENGTH_MAX, Action, Outcome
 from distlog.cluster.queues.dispatch import Delivery, Member
+from distlog.cluster.queues.outcomes import Action, Outcome
+from distlog.cluster.queues.running_queues import ID_LENGTH_MAX
 from distlog.errors import DistlogError, GroupMemberUnknown, NotAuthorized, WrongShard
 from distlog.records.kafka import KafkaRecord
 from distlog.records.kafka.encoding import encode_batch, encode_fields, encode_placed

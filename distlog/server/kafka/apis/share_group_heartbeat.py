@@ -10,8 +10,9 @@ from __future__ import annotations
 
 from functools import partial
 
-from distlog.cluster.queues.coordinator import ID_LENGTH_MAX, TOPIC_COUNT_MAX
+from distlog.cluster.queues.coordinator import TOPIC_COUNT_MAX
 from distlog.cluster.queues.dispatch import Member
+from distlog.cluster.queues.running_queues import ID_LENGTH_MAX
 from distlog.errors import (
     DistlogError,
     GroupMemberUnknown,

@@ -29,7 +29,7 @@ SHARE = "share"
 
 def members_of(context: KafkaContext, name: str) -> list[Member]:
     """Return the members of a queue, whichever protocol they use.  Only the leader has members."""
-    queue = context.log.queues.running.get(name)
+    queue = context.log.queues.running.by_name.get(name)
     return [each for each in queue.members.values() if each.epoch != LEAVING] if queue else []
 
 

@@ -1,0 +1,252 @@
+"""Ends locks, and decides what becomes of their records.  settling.py proposes the result."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from enum import Enum, auto
+from typing import Any, NamedTuple
+
+from distlog.cluster.queues.capacity import Capacity, kept_ms
+from distlog.cluster.queues.dispatch import Dispatcher, Lock, Member
+from distlog.cluster.queues.running_queues import RunningQueue, RunningQueues
+from distlog.cluster.queues.settling import Settling
+from distlog.cluster.queues.starts import appended_ms
+from distlog.cluster.replica.leader_clock import LeaderClock
+from distlog.errors import InvalidRequest, OutcomeUnknown
+from distlog.records.delays import DELAY_MS_MAX
+from distlog.state.queues.rows import Row, Status
+from distlog.state.topics import Partition
+
+# The reasons that the leader writes into dead letters.
+REJECTED = "The record was rejected."
+EXHAUSTED = "The record has reached its delivery limit."
+LOCK_LOST = "The record has reached its delivery limit. Its worker stopped, or its lock expired."
+BEYOND_RETENTION = "The topic would delete the record before its retry is due."
+
+
+class Action(Enum):
+    """The ways in which a member can settle a locked record."""
+
+    ACCEPT = auto()
+    # Deliver the record again, unless this was its last delivery.
+    RETRY = auto()
+    # Make the record a dead letter.
+    REJECT = auto()
+    # Restart the timeout of the record's lock.
+    RENEW = auto()
+    # The member has not begun the record, so the delivery does not count.
+    RETURN = auto()
+
+
+class Outcome(NamedTuple):
+    """A member's decision about one record."""
+
+    partition_id: int
+    offset: int
+    action: Action
+    # For RETRY: how long the next delivery must wait.
+    delay_ms: int = 0
+    # The reason to write into the record's dead letter, if the record gets one.
+    reason: str = ""
+
+
+class Outcomes:
+    """Turns the decisions and the crashes of members into rows and dead letters."""
+
+    def __init__(
+        self, running: RunningQueues, settling: Settling, capacity: Capacity, clock: LeaderClock
+    ) -> None:
+        self._running = running
+        self._settling = settling
+        self._capacity = capacity
+        self._clock = clock
+
+    def settle(
+        self, member: Member, outcomes: Sequence[Outcome], *, accepts_late: bool = False
+    ) -> tuple[list[bool], Sequence[asyncio.Future[Any]]]:
+        """Begin to store outcomes.  They are stored even if nobody waits for them.
+
+        Returns for each outcome whether it counts, and the futures to pass to `stored`.
+        An outcome counts only if the member has the record's lock.
+
+        Args:
+            accepts_late: An ACCEPT counts even without the lock.
+
+        Raises GroupMemberUnknown and InvalidRequest, and has then changed nothing.
+        """
+        queue = self._running.queue_of(member)
+        if any(not 0 <= each.delay_ms <= DELAY_MS_MAX for each in outcomes):
+            raise InvalidRequest("delay", "must be from 0 to 30 days")
+        counted = []
+        ended = []
+        returned = []
+        accepted: defaultdict[Dispatcher, list[int]] = defaultdict(list)
+        # A late accept may split a row, so it needs room below the limit of retries.
+        accepts_late = accepts_late and self._capacity.retry_fullness(queue.stored) < 1
+        partition_ids = dict.fromkeys([each.partition_id for each in outcomes])
+        dispatchers = {
+            each: self._running.dispatcher(member.queue, queue, each) for each in partition_ids
+        }
+        for outcome in outcomes:
+            partition_id, offset, action, _, _ = outcome
+            dispatcher = dispatchers[partition_id]
+            lock = None if dispatcher is None else dispatcher.locks.get(offset)
+            is_counted = lock is not None and lock.member is member
+            if action is Action.ACCEPT:
+                if not is_counted and accepts_late:
+                    own = self._running.own_dispatcher(member, queue, partition_id, offset)
+                    is_counted = own is not None
+                if is_counted and dispatcher is not None:
+                    accepted[dispatcher].append(offset)
+                    if lock is not None:
+                        dispatcher.unlock(lock)
+            elif lock is None or not is_counted:
+                # All other actions need the lock.
+                pass
+            elif action is Action.RENEW:
+                is_counted = queue.settings.may_renew
+                if is_counted:
+                    lock.expires_s = self._running.now_s + queue.settings.lock_ms / 1000
+            elif action is Action.RETURN:
+                lock.dispatcher.unlock(lock)
+                returned.append(lock)
+            else:
+                lock.dispatcher.unlock(lock)
+                ended.append((lock.dispatcher, lock.row, outcome))
+            counted.append(is_counted)
+        pending = self._store(queue, ended) + self._offer_again(returned)
+        for dispatcher, offsets in accepted.items():
+            pending += self._settling.accept(dispatcher, offsets)
+        if outcomes:
+            for dispatcher in filter(None, dispatchers.values()):
+                queue.wakeups.update(dispatcher)
+            queue.wakeups.offer(member)
+        return counted, pending
+
+    @staticmethod
+    async def stored(pending: Sequence[asyncio.Future[Any]]) -> None:
+        """Wait until the outcomes of `settle` are applied.
+
+        Raises the errors of a write; the records may then be delivered again.
+        """
+        if pending:
+            await asyncio.wait(pending)
+        for each in pending:
+            if each.cancelled():
+                raise OutcomeUnknown(cause="leadership was lost before the outcome was stored")
+            each.result()
+
+    def _store(
+        self, queue: RunningQueue, ended: Iterable[tuple[Dispatcher, Row, Outcome]]
+    ) -> list[asyncio.Future[Any]]:
+        """Propose the retries and the dead letters of records that were locked."""
+        rows: dict[Dispatcher, list[Row]] = {}
+        pending = []
+        counts = self._settling.counts
+        now_ms = self._clock.wall_ms()
+        for dispatcher, old, (_, offset, action, delay_ms, reason) in ended:
+            count = min(old.delivery_count + 1, 0xFFFF)
+            has_failed = action is Action.REJECT or count >= queue.settings.delivery_count_max
+            if delay_ms and not has_failed:
+                left_ms = _retention_left_ms(dispatcher.partition, offset, now_ms)
+                if left_ms <= delay_ms and queue.settings.dead_letter_topic:
+                    has_failed = True
+                    reason = f"{BEYOND_RETENTION} {reason}".rstrip()
+                elif left_ms <= delay_ms:
+                    # Wait half of the record's remaining life, and leave the rest for its attempts.
+                    delay_ms = max(0, left_ms // 2)
+                    self._settling.report_early_retry(dispatcher)
+            due_ms = now_ms + delay_ms if delay_ms else 0
+            row = Row(offset, offset + 1, due_ms, count, old.lost_count)
+            if has_failed and not queue.settings.dead_letter_topic:
+                rows.setdefault(dispatcher, []).append(self._settling.discard(row))
+            elif has_failed:
+                reason = reason or (REJECTED if action is Action.REJECT else EXHAUSTED)
+                pending.append(self._settling.fail(dispatcher, queue.settings, row, reason))
+            else:
+                counts["retried"] += 1
+                rows.setdefault(dispatcher, []).append(row)
+        for dispatcher, each in rows.items():
+            pending += self._settling.store(dispatcher, each)
+        return pending
+
+    def release(self, queue: RunningQueue, locks: Iterable[Lock]) -> None:
+        """End locks as if their member had asked for an immediate retry."""
+        ended = [
+            (each.dispatcher, each.row, Outcome(0, each.row.first, Action.RETRY)) for each in locks
+        ]
+        for dispatcher, row, _ in ended:
+            dispatcher.unlock(dispatcher.locks[row.first])
+        self._store(queue, ended)
+
+    def lose(self, queue: RunningQueue, locks: Iterable[Lock]) -> None:
+        """End locks of a member that may have crashed."""
+        rows: defaultdict[Dispatcher, list[Row]] = defaultdict(list)
+        # Compute all rows before the first unlock, because each row depends on the member's other
+        # locks.
+        crashed = [(lock, lock.row_after_crash(queue.settings)) for lock in locks]
+        for lock, row in crashed:
+            lock.dispatcher.unlock(lock)
+            self._settling.counts["lock_lost"] += 1
+            if row.status == Status.FAILED:
+                self._settling.fail(lock.dispatcher, queue.settings, row, LOCK_LOST)
+            else:
+                self._settling.counts["retried"] += 1
+                rows[lock.dispatcher].append(row)
+        for dispatcher, each in rows.items():
+            self._settling.store(dispatcher, each)
+
+    def store_crash_rows(
+        self, queue: RunningQueue, locks: Iterable[Lock]
+    ) -> list[asyncio.Future[Any]]:
+        """Store now the rows that locked records would have after a crash.
+
+        The outcomes of the records replace these rows later.
+        """
+        rows: defaultdict[Dispatcher, list[Row]] = defaultdict(list)
+        for lock in locks:
+            row = lock.row_after_crash(queue.settings)
+            if lock in lock.member.locks and row != lock.crash_row:
+                lock.crash_row = row
+                rows[lock.dispatcher].append(row)
+        return [
+            self._settling.propose_rows(
+                dispatcher.queue, dispatcher.partition, dispatcher.position.version, crash_rows
+            )
+            for dispatcher, crash_rows in rows.items()
+        ]
+
+    def give_back(self, locks: Sequence[Lock]) -> None:
+        """End locks without counting their deliveries."""
+        for lock in locks:
+            lock.dispatcher.unlock(lock)
+        self._offer_again(locks)
+
+    def _offer_again(self, locks: Sequence[Lock]) -> list[asyncio.Future[Any]]:
+        """Make the records of ended locks available, as if they had not been delivered."""
+        restored: defaultdict[Dispatcher, list[Row]] = defaultdict(list)
+        for lock in locks:
+            if lock.crash_row is None:
+                lock.dispatcher.schedule(0, lock.row.first, lock.row.end)
+            else:
+                restored[lock.dispatcher].append(lock.row)
+        for dispatcher in dict.fromkeys([each.dispatcher for each in locks]):
+            self._running.update(dispatcher)
+        pending = []
+        for dispatcher, rows in restored.items():
+            pending += self._settling.store(dispatcher, rows)
+        return pending
+
+
+def _retention_left_ms(partition: Partition, offset: int, now_ms: int) -> int:
+    """Return how much longer a record is safe from retention by age.
+
+    If the topic has no age limit, the result is longer than any delay.
+    """
+    age_ms = kept_ms(partition.topic)
+    if not age_ms:
+        return DELAY_MS_MAX + 1
+    written_ms = appended_ms(partition, offset) or now_ms
+    return written_ms + age_ms - now_ms

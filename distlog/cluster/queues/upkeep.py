@@ -1,0 +1,171 @@
+"""The leader's periodic work on queues: it sweeps, folds, reads ahead, and looks for changes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from itertools import islice
+
+from distlog.cluster.maintenance.job import Job, paced
+from distlog.cluster.queues.capacity import Capacity
+from distlog.cluster.queues.folding import Folding
+from distlog.cluster.queues.read_ahead import read_ahead
+from distlog.cluster.queues.record_cache import RecordCache
+from distlog.cluster.queues.running_queues import RunningQueue, RunningQueues, feed_stamp
+from distlog.cluster.queues.settling import Settling
+from distlog.cluster.queues.starts import Starts
+from distlog.cluster.queues.unread_delays import Unread, UnreadDelays
+from distlog.cluster.replica.attachment import Attachment
+from distlog.cluster.replica.leader_clock import LeaderClock
+from distlog.errors import DistlogError
+from distlog.state.queues.rows import Row, Status
+
+# How often the leader drops the rows of trimmed records.
+SWEEP_INTERVAL_S = 5.0
+# How many positions a sweep checks in one step of the event loop.
+SWEPT_PER_STEP = 256
+# One command drops at most this many rows of trimmed records.
+SWEPT_ROW_COUNT_MAX = 10_000
+# How often the leader looks for new topics and partitions, and for delayed jobs to fold or read.
+LOOK_INTERVAL_S = 1.0
+
+
+class QueueUpkeep:
+    """Runs the work that no member asks for."""
+
+    def __init__(
+        self,
+        attachment: Attachment,
+        running: RunningQueues,
+        starts: Starts,
+        records: RecordCache,
+        unread_delays: UnreadDelays,
+        folding: Folding,
+        settling: Settling,
+        capacity: Capacity,
+        clock: LeaderClock,
+    ) -> None:
+        self._attachment = attachment
+        self._running = running
+        self._starts = starts
+        self._records = records
+        self._unread_delays = unread_delays
+        self._folding = folding
+        self._settling = settling
+        self._capacity = capacity
+        self._clock = clock
+        self._sweeps = Job(clock, SWEEP_INTERVAL_S)
+        self._looks = Job(clock, LOOK_INTERVAL_S)
+        self._folds = Job(clock, LOOK_INTERVAL_S)
+        self._reads_ahead = Job(clock, LOOK_INTERVAL_S)
+        self._searches = Job(clock, LOOK_INTERVAL_S)
+
+    def tick(self) -> None:
+        """Begin the work that is due."""
+        if self._attachment.state.queues.by_name:
+            self._sweeps.tick(self._sweep)
+        if self._running.by_name:
+            self._looks.tick(self._look_for_changes)
+            self._folds.tick(self._fold)
+            self._reads_ahead.tick(self._read_ahead)
+            self._searches.tick(self._search_unread)
+
+    def stop(self) -> None:
+        for job in (self._sweeps, self._looks, self._folds, self._reads_ahead, self._searches):
+            job.stop()
+
+    def _look_for_changes(self) -> None:
+        """Wake takes for the changes of topics, settings and limits, which no event reports."""
+        state = self._attachment.state
+        for name in list(self._running.by_name):
+            if name not in state.queues.by_name:
+                self._running.forget(name)
+                continue
+            queue = self._running.queue(name)
+            for topic, feed in queue.wakeups.feeds.items():
+                if feed.sleepers and feed.stamp != feed_stamp(queue, state.topic_by_name(topic)):
+                    oldest_waiter = next(iter(feed.sleepers))
+                    oldest_waiter.wake()
+                queue.wakeups.pass_on(feed)
+
+    async def _fold(self) -> None:
+        """Fold the surplus of the queues that are beyond their limit of delayed jobs."""
+        for queue in list(self._running.by_name.values()):
+            has_surplus = self._capacity.room(queue.stored).has_surplus
+            for each in list(queue.dispatchers.values()):
+                if not has_surplus:
+                    each.surplus_from = None
+                elif each.surplus_from is not None:
+                    await self._folding.fold(each, committed=queue.settings.reads_committed)
+                    queue.wakeups.update(each)
+
+    async def _read_ahead(self) -> None:
+        readers = [
+            (dispatcher, queue.settings.reads_committed)
+            for queue in self._running.by_name.values()
+            if queue.members
+            for dispatcher in queue.dispatchers.values()
+            if dispatcher.position.rows.usage.delayed_count
+        ]
+        usage = self._attachment.state.queues.usage
+        all_count = usage.delayed_count + usage.retry_row_count
+        await read_ahead(self._records, readers, self._clock.wall_ms(), all_count)
+
+    async def _search_unread(self) -> None:
+        places = [
+            each for queue in self._running.by_name.values() for each in self.unread_of(queue)
+        ]
+        self._unread_delays.keep_only(places)
+        await self._unread_delays.search(places)
+
+    def unread_of(self, queue: RunningQueue) -> list[Unread]:
+        """Return the partitions in which a queue may have delayed jobs that it has not read."""
+        if not queue.settings.has_delays:
+            return []
+        places = []
+        for partition_id, position in queue.stored.positions.items():
+            partition = self._attachment.state.partition_by_id(partition_id)
+            if partition is not None and position.cursor < (
+                end := self._running.readable_end(queue, partition)
+            ):
+                places.append(Unread(partition, position, end, queue.settings.reads_committed))
+        return places
+
+    async def _sweep(self) -> None:
+        """Finish and report the unfinished records that were trimmed.
+
+        Also drop the locks of deleted topics, and store the cursors that the metadata has left
+        open.
+        """
+        self._settling.clear_problems()
+        self._capacity.sweep()
+        state = self._attachment.state
+        for name, running in self._running.by_name.items():
+            for partition_id in running.dispatchers.keys() - running.stored.positions.keys():
+                self._running.dispatcher(name, running, partition_id)
+            running.wakeups.drop_unused_feeds()
+        places = [
+            (name, each) for name, queue in state.queues.by_name.items() for each in queue.positions
+        ]
+        async for name, partition_id in paced(places, SWEPT_PER_STEP):
+            with contextlib.suppress(DistlogError):
+                while await self._finish_trimmed(name, partition_id):
+                    pass
+        ordered = [name for name, queue in state.queues.by_name.items() if queue.starts]
+        async for name in paced(ordered, SWEPT_PER_STEP):
+            with contextlib.suppress(DistlogError):
+                await self._starts.complete(name)
+
+    async def _finish_trimmed(self, name: str, partition_id: int) -> bool:
+        """Finish the first trimmed records of a position.  Tell whether there were any."""
+        position = self._attachment.state.queues.position(name, partition_id)
+        partition = self._attachment.state.partition_by_id(partition_id)
+        if position is None or partition is None:
+            return False
+        if position.first_unfinished >= partition.start_offset:
+            return False
+        rows = list(islice(position.unfinished(0, partition.start_offset), SWEPT_ROW_COUNT_MAX))
+        gone = Row(0, rows[-1].end, status=Status.FINISHED)
+        await asyncio.shield(self._settling.propose_rows(name, partition, position.version, [gone]))
+        self._settling.report_loss(name, partition, sum(each.job_count for each in rows))
+        return True
