@@ -21,6 +21,7 @@ from weakref import WeakSet
 
 from amqp.exceptions import ChannelError, RecoverableConnectionError, error_for_code
 
+from distlog.base.atomic_count import AtomicCount
 from distlog.celery import protocol
 from distlog.celery.launcher import end_bridges, hand_over, needs_process
 from distlog.celery.protocol import (
@@ -69,7 +70,7 @@ class Link:
         # Why the bridge has ended the connection.  It still takes the outcomes of running tasks.
         self.problem: str | None = None
         # The connection, and each closed channel that has running tasks.
-        self._users: list[None] = [None]
+        self._user_count = AtomicCount(1)
         self._requests, their_requests = socket.socketpair()
         self._deliveries, their_deliveries = socket.socketpair()
         LINKS.add(self)
@@ -211,12 +212,12 @@ class Link:
 
     def retain(self) -> None:
         """Keep the link open until one more `release`."""
-        self._users.append(None)
+        self._user_count.add(1)
 
     def release(self) -> None:
         """Close the link, unless it has another user."""
-        del self._users[-1:]
-        if not self._users:
+        self._user_count.subtract(1)
+        if not self._user_count.value:
             self.close()
 
     def close(self) -> None:

@@ -1179,7 +1179,7 @@ async def produce_once(
         deadline.expire()
 
 
-def session_to_steer(
+def manual_queue_session(
     client: Client,
     topics: Sequence[str],
     group: str,

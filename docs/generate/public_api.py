@@ -50,7 +50,7 @@ INTERNAL = {
         "confirmation",
         "id",
         "interrupt",
-        "is_late",
+        "is_sent_back",
         "is_taken",
         "is_trial",
         "seen",

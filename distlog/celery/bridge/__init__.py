@@ -18,6 +18,6 @@
     failures        errors as AMQP's reply codes
     log_relay       passes a process's log messages to the program
 
-The bridge never decodes a message.  It steers the client's queue sessions itself, because one
+The bridge never decodes a message.  It drives the client's queue sessions itself, because one
 worker may have hundreds of them.
 """

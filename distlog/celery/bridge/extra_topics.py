@@ -39,7 +39,7 @@ def suffix_for(request: Publish, settings: BrokerSettings) -> str:
 
 
 def priority_of(suffix: str, settings: BrokerSettings) -> int | None:
-    """Return the priority of a topic, of which the leader prefers higher ones.
+    """Return the priority of a topic.  The leader empties the topics with higher numbers first.
 
     Returns None if no sender makes such a suffix.
     """

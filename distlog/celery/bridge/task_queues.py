@@ -19,7 +19,7 @@ from distlog.celery.once import warn_once
 from distlog.celery.protocol import BrokerSettings, Counts, Publish
 from distlog.client import Client, NewRecord, QueueDescription, QueueOptions, QueueWorker
 from distlog.client.arguments import header_pairs
-from distlog.client.client import produce_once, session_to_steer
+from distlog.client.client import manual_queue_session, produce_once
 from distlog.client.consuming.queue_session import QueueSession
 from distlog.client.delays import delayed
 from distlog.client.producing.repeats import RepeatableWrite
@@ -220,7 +220,7 @@ class TaskQueue:
         await self._topics.restore_dead_letters()
         topics = await self._existing_topics()
         options = self._options({}, reads_ahead=reads_ahead)
-        session = session_to_steer(self._client, list(topics), self._group, options, on_change)
+        session = manual_queue_session(self._client, list(topics), self._group, options, on_change)
         session.is_one_of_many = is_one_of_many
         session.read_topics(topics)
         try:

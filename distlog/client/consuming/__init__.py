@@ -26,7 +26,7 @@ A job.  Both sides change it, so its state is the place that holds it:
     sent          stream.sent            the leader confirms the outcome, or reports a lost lock
 
 The session settles a job itself if the job waits too long, exceeds its time limit, or is
-interrupted at a prompt.  The job is then *late*, and only an accept of the program still counts.
+interrupted at a prompt.  The job is then *sent back*, and only an accept still counts.
 
 A worker's session (`WorkerState`).  A *stopped* session hands out no jobs, but is still OPEN:
 
@@ -53,7 +53,7 @@ them, and the other side may read them at any time:
     group     requests, `stop`            the current batch, portion     everything else
                                           and transaction, in turns
     queue     the waiting callers         the deques of jobs, and flags  everything else
-    Job       is_taken, serial,           the outcome of a pending job   is_late, seen
+    Job       is_taken, serial,           the outcome of a pending job   is_sent_back, seen
               confirmation, interrupt
 
 Invariants:

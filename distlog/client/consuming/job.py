@@ -260,7 +260,7 @@ class Job:
         "headers",
         "id",
         "interrupt",
-        "is_late",
+        "is_sent_back",
         "is_taken",
         "is_trial",
         "key",
@@ -310,7 +310,7 @@ class Job:
         self.serial = 0
         # Whether the session has sent the job back, at its time limit or because it waited too
         # long.
-        self.is_late = False
+        self.is_sent_back = False
         # None before the job's first tick.
         self.seen: SeenState | None = None
         # The confirmation of the program's outcome; None while there is no outcome.

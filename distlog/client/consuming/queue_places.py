@@ -335,7 +335,7 @@ def handler_ended(session: QueueSession, job: Job, error: BaseException | None) 
         job: The job.
         error: What the handler raised; None if it returned.
     """
-    if error is not None and not job.is_late:
+    if error is not None and not job.is_sent_back:
         logger.warning(
             "a job failed group=%r job=%r attempts=%d",
             session.settings.group,
@@ -346,7 +346,7 @@ def handler_ended(session: QueueSession, job: Job, error: BaseException | None) 
     if job.confirmation is None and session.is_open:
         if error is None:
             session.finish(job)
-        elif not job.is_late:
+        elif not job.is_sent_back:
             job.retry(reason=error)
     if isinstance(error, ProducerStopped):
         session.note_refusal(error)

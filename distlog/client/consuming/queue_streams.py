@@ -50,7 +50,7 @@ class QueueStream:
     # The number of jobs that the leader may send on the current call in total.
     asked_count: int = 0
     # `has_lost_job` and `has_trial_job` of the last request.
-    company: tuple[bool, bool] = (False, False)
+    lost_job_flags: tuple[bool, bool] = (False, False)
     # When the last renewal was sent, on the session's clock.
     renewed_s: float = 0.0
     # When the leader's current silence began, on that clock.

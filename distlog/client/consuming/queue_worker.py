@@ -216,7 +216,7 @@ class QueueWorker:
             handler_cancelled(session, job)
             return None
         task = asyncio.current_task()
-        if job.is_late and task is not None and task.cancelling():
+        if job.is_sent_back and task is not None and task.cancelling():
             error = error or TimeoutError()
         if result is not None:
             check_result(result)
@@ -289,7 +289,7 @@ class QueueWorker:
             self._loop = asyncio.get_running_loop()
             self._yield_at = self._loop.time() + YIELD_INTERVAL_S
         while (job := session.take()) is None and not session.is_stopped:
-            session.waiters.extend([None] * wanted_count)
+            session.demand.add(wanted_count)
             try:
                 session.wake()
                 async with self._first:
@@ -297,7 +297,7 @@ class QueueWorker:
                         self._changed.clear()
                         await self._changed.wait()
             finally:
-                del session.waiters[-wanted_count:]
+                session.demand.subtract(wanted_count)
         if job is None and session.failure is not None:
             raise session.failure
         return job

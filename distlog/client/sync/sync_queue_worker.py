@@ -238,12 +238,12 @@ class SyncQueueWorker:
         while (job := session.take()) is None and not session.is_stopped:
             if _now_s() >= deadline_s:
                 break
-            session.waiters.extend([None] * wanted_count)
+            session.demand.add(wanted_count)
             try:
                 session.wake()
                 self._wait_for_news(deadline_s)
             finally:
-                del session.waiters[-wanted_count:]
+                session.demand.subtract(wanted_count)
         if job is None and session.failure is not None:
             raise session.failure
         return job
