@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Hashable
 from dataclasses import dataclass, field
 
@@ -60,8 +59,8 @@ class RunningQueues:
         self._term = 0
         # The last entry that was applied when the coordinator began to serve that term.
         self._first_index = 0
-        # Until this time, queues with the setting `resumes` deliver nothing: see HOLD_BACK_S.
-        self._held_until_s = 0.0
+        # While true, queues with the setting `resumes` deliver nothing: see HOLD_BACK_S.
+        self._holds_back = False
         self._elected_s = 0.0
         self._stalls = Stalls()
         # The total time for which this node was stalled.
@@ -93,12 +92,18 @@ class RunningQueues:
             self._first_index = self._attachment.state.last_applied_index
             self._stalls = Stalls(self._clock.monotonic(), self._attachment.replica.tick_interval_s)
             self._elected_s = self.now_s
-            self._held_until_s = self._elected_s + HOLD_BACK_S
+            self._holds_back = True
 
     def tick(self) -> None:
         """Keep the time of the engine.  Raises as `lead` does."""
         self.lead()
         self._stalled_s += self._stalls.tick(self._clock.monotonic())
+        if self._holds_back and self.now_s >= self._elected_s + HOLD_BACK_S:
+            # All partitions become ready in one step.  Otherwise a take would get the records of
+            # the first one, whatever its priority.
+            self._holds_back = False
+            for queue in self.by_name.values():
+                queue.wakeups.update_all()
 
     def rejoin_left_s(self, name: str) -> float:
         """Return how much longer members of an earlier leader may need to rejoin a queue."""
@@ -213,21 +218,21 @@ class RunningQueues:
             return None
         if self._attachment.attached is None or not dispatcher.is_open(queue.settings):
             return None
-        if self.is_quiesced(partition):
+        if self.is_paused(queue, dispatcher):
             return None
-        if held_ms := self.held_back_ms(queue, dispatcher.position):
-            return now_ms + held_ms
         room = self._capacity.room(queue.stored)
         return dispatcher.next_work_ms(now_ms, self.readable_end(queue, partition), room)
 
-    def held_back_ms(self, queue: RunningQueue, position: Position) -> int:
-        """Return how much longer a new leader waits for members to name their locks."""
-        if not queue.settings.resumes or position.version > self._first_index:
-            return 0
-        return max(0, math.ceil(1000 * (self._held_until_s - self.now_s)))
+    def is_paused(self, queue: RunningQueue, dispatcher: Dispatcher) -> bool:
+        """Tell whether a partition hands out no records, because of a move or a new leader."""
+        partition_id = dispatcher.partition.partition_id
+        return partition_id in self._attachment.state.moves.quiesced_ids or self.is_held_back(
+            queue, dispatcher.position
+        )
 
-    def is_quiesced(self, partition: Partition) -> bool:
-        return partition.partition_id in self._attachment.state.moves.quiesced_ids
+    def is_held_back(self, queue: RunningQueue, position: Position) -> bool:
+        """Tell whether a new leader still waits for members to name their locks."""
+        return self._holds_back and queue.settings.resumes and position.version <= self._first_index
 
 
 def feed_stamp(queue: RunningQueue, topic: Topic | None) -> Hashable:

@@ -237,9 +237,7 @@ class Takes:
                 is not dispatcher
             ):
                 break
-            if self._running.is_quiesced(partition) or self._running.held_back_ms(
-                queue, dispatcher.position
-            ):
+            if self._running.is_paused(queue, dispatcher):
                 break
             take.settings = queue.settings
             take.now_ms = self._clock.wall_ms()

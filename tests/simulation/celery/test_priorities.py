@@ -11,7 +11,7 @@ from distlog.celery.protocol import Action, DeleteQueue, Purge, Revoke
 from tests.simulation.celery.programs import SETTINGS, Program
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
-from tests.support.stories import simulated
+from tests.support.stories import led, simulated
 
 ONE = ("n1",)
 QUEUE = "app.queue.q"
@@ -46,6 +46,25 @@ async def test_order_of_priorities(cluster, *, changes, expected):
         await send_each(sender, [0, 5, 200, 2, 6, 3, 9])
         worker = await program.worker("q", prefetch_count=1, settings=settings(**changes))
         assert list(map(int, await worker.work(7, task_s=1))) == expected
+
+
+@run_by(simulated, ONE)
+async def test_new_leader_begins_with_the_highest_priority(cluster):
+    priorities = {QUEUE: 0, "app.queue-p9.q": 9}
+    async with Program(cluster) as program:
+        await send_each(await program.connect("q"), [0, 9])
+    for step in range(5):
+        cluster.kill_all()
+        await cluster.restart_all()
+        queues = (await led(cluster)).queues
+        # On a real clock, too, the leader first looks at each partition at another moment.
+        for topics in [QUEUE], list(priorities):
+            member = await queues.join(QUEUE, "m", topics, subject="")
+            assert not await queues.has_work(member, wait_s=0)
+            await asyncio.sleep(0.0002 * step)
+        member.priorities = priorities
+        (first,) = await queues.take(member, count_max=1, size_max=1000, wait_s=5)
+        assert first.record.value == b"9"
 
 
 @pytest.mark.parametrize("shards", ["0", "1", "all"])
