@@ -91,6 +91,7 @@ class Channel(StdChannel):  # type: ignore[misc]
         # After `close`, the link for the outcomes of the tasks that still run.
         self._last_link: Link | None = None
         self._confirmed_until_s = 0.0
+        self._next_poll_s = 0.0
         self._prefetch_count = 0
         self._ids = connection.ids
         # The kind of the next queue's exchange, which kombu declares just before the queue.
@@ -320,8 +321,11 @@ class Channel(StdChannel):  # type: ignore[misc]
         try:
             if self.connection is None:
                 raise RecoverableConnectionError(f"{OUTAGE_PREFIX}the task is back in its queue")
-            self._link.check()
             held = self._unacknowledged.get(tag)
+            if held and held.acks_late and time.monotonic() > self._next_poll_s:
+                self._next_poll_s = time.monotonic() + CONFIRMED_S
+                self._link.poll()
+            self._link.check()
             if held and not held.acks_late and time.monotonic() > self._confirmed_until_s:
                 self.confirm_locks()
         except RecoverableConnectionError:

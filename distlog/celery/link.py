@@ -131,12 +131,26 @@ class Link:
             raise RecoverableConnectionError(OUTAGE_PREFIX + reply.text)
         raise error_for_code(reply.code, reply.text, None, ChannelError)
 
+    def poll(self) -> None:
+        """Look whether the bridge has reported a lost lock, without a request and without a wait."""
+        # A thread in `call` reads that report itself.
+        if self.is_open and self._calling.acquire(blocking=False):
+            try:
+                self._requests.settimeout(0)
+                self._read_replies()
+            finally:
+                with contextlib.suppress(OSError):
+                    self._requests.settimeout(STEP_S)
+                self._calling.release()
+
     def _read_replies(self) -> None:
         self._read(self._requests, self._reply_buffer)
         while (data := pop_frame(self._reply_buffer)) is not None:
             number, reply = protocol.REPLIES.decode(data)
             if isinstance(reply, LogLine):
                 _log(reply)
+            elif number == protocol.NO_REPLY and isinstance(reply, Failure):
+                self.problem = reply.text
             elif number in self._replies:
                 self._replies[number].append(reply)
 

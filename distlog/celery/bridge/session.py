@@ -31,7 +31,7 @@ logger = logging.getLogger("distlog.client.celery")
 DOUBT_MAX_S = 5.0
 DOUBT_PAUSE_S = 0.02
 IN_DOUBT = f"the cluster has not confirmed the locks of reserved tasks for {DOUBT_MAX_S:g} s"
-LOCK_LOST = "the worker was cut off for too long, and other workers may have got its tasks"
+LOCK_LOST = "the worker was cut off or its queue has moved, so other workers may have got its tasks"
 # The further consumers of a connection renew rarely while idle, so they notice a frozen node later.
 FEW_CONSUMER_COUNT = 10
 # The requests of a send.  They obey the app's timeouts.
@@ -66,6 +66,8 @@ class Session:
     def __init__(self, brokers: Brokers, deliveries: asyncio.StreamWriter) -> None:
         self._brokers = brokers
         self._deliveries = deliveries
+        # Set by `run`.
+        self._replies: asyncio.StreamWriter
         # Set by the first request.
         self._opening: protocol.Open
         self._broker: Broker | None = None
@@ -82,19 +84,20 @@ class Session:
 
     async def run(self, requests: asyncio.StreamReader, replies: asyncio.StreamWriter) -> None:
         """Serve until the other process closes the connection, or dies."""
+        self._replies = replies
         async with self._tasks:
             try:
                 with contextlib.suppress(asyncio.IncompleteReadError, ConnectionError):
                     while True:
                         (size,) = SIZE.unpack(await requests.readexactly(SIZE.size))
                         number, request = protocol.REQUESTS.decode(await requests.readexactly(size))
-                        await self._answer(number, request, replies)
+                        await self._answer(number, request)
             finally:
                 await self._close()
 
     # --- Requests ---
 
-    async def _answer(self, number: int, request: Request, replies: asyncio.StreamWriter) -> None:
+    async def _answer(self, number: int, request: Request) -> None:
         reply: Reply
         try:
             reply = await self._serve(request)
@@ -103,10 +106,10 @@ class Session:
         if number == protocol.NO_REPLY:
             if isinstance(reply, Failure):
                 self._end(reply.text)
-        elif not replies.is_closing():
+        elif not self._replies.is_closing():
             for line in self._brokers.logs.take():
-                replies.write(frame((protocol.NO_REPLY, line)))
-            replies.write(frame((number, reply)))
+                self._replies.write(frame((protocol.NO_REPLY, line)))
+            self._replies.write(frame((number, reply)))
 
     async def _failure_of(self, error: DistlogError | NotDeclared) -> Failure:
         if isinstance(error, DistlogError) and await self._is_replaced(error):
@@ -280,12 +283,18 @@ class Session:
         if subscription.failure is not None:
             self._fail(subscription.failure)
         elif subscription.has_lost_lock:
-            self._end(LOCK_LOST)
+            self._end_for_lost_lock()
         elif not subscription.has_doubt:
             self._doubted.discard(subscription)
         elif subscription not in self._doubted:
             self._doubted.add(subscription)
             self._push(protocol.Doubt())
+
+    def _end_for_lost_lock(self) -> None:
+        if self._ending is None and not self._replies.is_closing():
+            # On this socket the news overtakes the deliveries, which a solo pool would run first.
+            self._replies.write(frame((protocol.NO_REPLY, _final(LOCK_LOST))))
+        self._end(LOCK_LOST)
 
     async def _confirm_locks(self, request: protocol.ConfirmLocks) -> Failure | None:
         found = list(filter(None, map(self._subscriptions.get, request.consumer_ids)))

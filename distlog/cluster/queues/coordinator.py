@@ -266,6 +266,7 @@ class QueueCoordinator:
                     dispatcher.lock(member, row, expires_s, queue.settings)
             lock = None if dispatcher is None else dispatcher.locks.get(offset)
             held.append(lock is not None and lock.member is member)
+        member.has_revoked_lock = False
         return held
 
     def begin(

@@ -81,6 +81,8 @@ class Member:
     # Counts the member's takes, so that each take begins at another topic.
     take_count: int = 0
     has_left: bool = False
+    # A move or a reset has ended a lock, and the member has not named its records since.
+    has_revoked_lock: bool = False
     check_new_topic: CheckNewTopic = allow_new_topic
     # The last three fields are only for a member that speaks Kafka's protocol.
     epoch: int = 0

@@ -180,8 +180,11 @@ class RunningQueues:
         if found is not None and found.position is not position:
             # The queue was reset, the topic was deleted, or the partition has moved.
             del queue.dispatchers[partition_id]
+            delivers_again = self._attachment.state.topic_table.find(partition_id) is not None
             for lock in list(found.locks.values()):
                 found.unlock(lock)
+                if delivers_again:
+                    lock.member.has_revoked_lock = True
             queue.wakeups.remove(found)
             found = None
         if found is None and position is not None:

@@ -8,6 +8,9 @@ worker has received, and the node returns its other locked jobs to the queue.
 
 A worker joins at shard 0, whose confirmations name the shards of its topics.  The worker keeps
 another stream to each data shard among them.  After a move, shard 0 names the shards at once.
+
+A move that ends a worker's locks also ends its stream.  The worker then drops its prefetched jobs,
+and learns from its next stream which locks it has lost.
 """
 
 from __future__ import annotations
@@ -47,6 +50,7 @@ from distlog.server.grpc.throttling import MESSAGE_S, stream_meter
 from distlog.server.grpc.worker_configs import offer_configs, warn_of_conflicts
 from distlog.state.groups.stored import NAME_SIZE_MAX, check_group_name, is_group_name
 from distlog.state.metadata.queue_metadata import shards_of
+from distlog.state.moves.queue_cutover import moving
 from distlog.state.queues.settings import CONFIGS, DEAD_LETTER_TOPIC
 from distlog.state.topics import ForeignPartition
 
@@ -242,8 +246,8 @@ class WorkCall:
             await asyncio.gather(*self._tasks, return_exceptions=True)
 
     async def _follow_moves(self) -> None:
-        """Keep the shards of the topics up to date, because an idle worker rarely renews."""
-        while True:
+        """Tell the worker of new shards at once.  Raises ShardUnavailable if it has lost locks."""
+        while not self._member.has_revoked_lock:
             await self._log.queues.cutover.moved.wait()
             if not (self._shards or self._log.shards.is_sharded):
                 continue
@@ -252,6 +256,7 @@ class WorkCall:
             self._member.isolation.is_spread = len(self._shards) > 1
             if self._shards != old_shards and self._log.shards.is_controller:
                 await self._write(log_pb2.WorkResponse(shards=self._shards))
+        raise moving(self._log.shards.number, "a partition with jobs of this worker")
 
     def _resume(self, held: Sequence[tuple[int, int]], first: log_pb2.WorkRequest) -> None:
         """Lock the jobs of the worker's earlier streams, and note those that it has lost."""

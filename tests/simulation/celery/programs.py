@@ -99,7 +99,8 @@ class Connection:
 
     def _replied(self, data):
         number, reply = protocol.REPLIES.decode(data)
-        self._replies.pop(number).set_result(reply)
+        if number != protocol.NO_REPLY:
+            self._replies.pop(number).set_result(reply)
 
     async def call(self, request):
         number = next(self._numbers)
