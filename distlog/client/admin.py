@@ -1392,6 +1392,7 @@ class AdminMethods:
         allow_split: bool = False,
         allow_leaving_first_shard: bool = False,
         rerun_jobs: bool = False,
+        wait_s: Duration = 0,
         dry_run: bool = False,
     ) -> MovePlan:
         """Begin to move partitions to another shard, and return the plan.
@@ -1409,6 +1410,9 @@ class AdminMethods:
             allow_leaving_first_shard: Whether a topic may leave shard 0.  Clients before 0.5.0
                 then lose it, and so do Python's transactions that commit offsets.
             rerun_jobs: Whether to go ahead while jobs of queues run.  They then run again.
+            wait_s: Raises the waits of a cutover to this time, at most a day.  By default it waits
+                30 s for jobs, and 10 s for Kafka's transactions.  A transaction that it holds back
+                beyond its timeout aborts.
             dry_run: Whether to return the plan without starting the move.
 
         Returns:
@@ -1426,6 +1430,7 @@ class AdminMethods:
             allow_split=allow_split,
             allow_leaving_first_shard=allow_leaving_first_shard,
             rerun_jobs=rerun_jobs,
+            wait_s=wait_s,
         )
         moves = self._moves()
         return await (moves.plan(move) if flag("dry_run", dry_run) else moves.start(move))
@@ -1439,6 +1444,7 @@ class AdminMethods:
         allow_split: bool = False,
         allow_leaving_first_shard: bool = False,
         rerun_jobs: bool = False,
+        wait_s: Duration = 0,
         dry_run: bool = False,
     ) -> MovePlan:
         """Keep new partitions off a shard, begin to move its partitions, and return the plan.
@@ -1452,6 +1458,7 @@ class AdminMethods:
             allow_split: As for `move_topics`.
             allow_leaving_first_shard: As for `move_topics`.
             rerun_jobs: As for `move_topics`.
+            wait_s: As for `move_topics`.
             dry_run: Whether to return the plan without changing anything.
 
         Returns:
@@ -1468,6 +1475,7 @@ class AdminMethods:
             allow_split=allow_split,
             allow_leaving_first_shard=allow_leaving_first_shard,
             rerun_jobs=rerun_jobs,
+            wait_s=wait_s,
         )
         moves = self._moves()
         return await (moves.plan(move) if flag("dry_run", dry_run) else moves.start(move))
@@ -1512,7 +1520,12 @@ class AdminMethods:
         await self._moves().cancel(move_id)
 
     async def resume_move(
-        self, move_id: int, *, rate_max: int | None = None, rerun_jobs: bool | None = None
+        self,
+        move_id: int,
+        *,
+        rate_max: int | None = None,
+        rerun_jobs: bool | None = None,
+        wait_s: Duration | None = None,
     ) -> None:
         """Let a waiting move try again, or change the settings of a running one.
 
@@ -1520,11 +1533,12 @@ class AdminMethods:
             move_id: The id from the move's plan or status.
             rate_max: As for `move_topics`; None keeps the setting.
             rerun_jobs: As for `move_topics`; None keeps the setting.
+            wait_s: As for `move_topics`; None keeps the setting.
 
         Raises:
             InvalidRequest: The move does not run.
         """
-        await self._moves().resume(move_id, rate_max, rerun_jobs)
+        await self._moves().resume(move_id, rate_max, rerun_jobs, wait_s)
 
     def _moves(self) -> MoveAdmin:
         return MoveAdmin(self._routing, self._deadline)

@@ -9,12 +9,20 @@ from typing import Any
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER
-from distlog.client.arguments import check_type, flag, optional_number, topic_name, whole_number
+from distlog.client.arguments import (
+    Duration,
+    check_type,
+    duration_s,
+    flag,
+    optional_number,
+    topic_name,
+    whole_number,
+)
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.nodes import feature_attempt
 from distlog.client.transport.routing import Routing
-from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable
+from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable, UpgradeNeeded
 
 # The default limit of a copy, in bytes per second.
 MOVE_RATE_MAX = 50 << 20
@@ -79,7 +87,9 @@ class MoveStatus:
         rerun_jobs: Whether the move goes ahead while jobs run.
         failure_count: The number of failed cutovers.
         problem: Why the move does not advance, or was cancelled; otherwise "".
-        is_stuck: Whether the move is "waiting", or has not advanced for a minute.
+        is_stuck: Whether the move is "waiting", or has not advanced for a minute.  The wait of
+            a cutover for jobs or transactions does not count.
+        wait_s: The time to which the move raises that wait; 0 for the defaults.
     """
 
     move_id: int
@@ -94,6 +104,7 @@ class MoveStatus:
     failure_count: int
     problem: str
     is_stuck: bool
+    wait_s: float = 0.0
 
     @property
     def has_ended(self) -> bool:
@@ -110,12 +121,17 @@ class MoveAdmin:
 
     async def plan(self, move: log_pb2.WantedMove) -> MovePlan:
         response = await self._ask("PlanMove", log_pb2.PlanMoveRequest(move=move))
+        if move.wait_ms:
+            _require_waits(response.plan)
         return _plan_of(response.plan)
 
     async def start(self, move: log_pb2.WantedMove) -> MovePlan:
         """Start a move.  A drain marks its shard first, unless the move would be refused."""
-        if move.HasField("drained_shard") and not (await self.plan(move)).objections:
-            await self.set_draining(move.drained_shard, is_draining=True)
+        is_drain = move.HasField("drained_shard")
+        if is_drain or move.wait_ms:
+            plan = await self.plan(move)
+            if is_drain and not plan.objections:
+                await self.set_draining(move.drained_shard, is_draining=True)
         response = await self._call("StartMove", log_pb2.StartMoveRequest(move=move))
         return _plan_of(response.plan)
 
@@ -139,12 +155,19 @@ class MoveAdmin:
         request = log_pb2.CancelMoveRequest(move_id=whole_number("move_id", move_id))
         await self._call("CancelMove", request)
 
-    async def resume(self, move_id: int, rate_max: int | None, rerun_jobs: bool | None) -> None:
+    async def resume(
+        self, move_id: int, rate_max: int | None, rerun_jobs: bool | None, wait_s: Duration | None
+    ) -> None:
         request = log_pb2.ResumeMoveRequest(
             move_id=whole_number("move_id", move_id),
             rate_max=optional_number("rate_max", rate_max),
             rerun_jobs=None if rerun_jobs is None else flag("rerun_jobs", rerun_jobs),
+            wait_ms=None if wait_s is None else _wait_ms(wait_s),
         )
+        if request.wait_ms:
+            response = await self._ask("DescribeMove", log_pb2.DescribeMoveRequest())
+            if response.HasField("move"):
+                _require_waits(response.move)
         await self._call("ResumeMove", request)
 
     async def set_draining(self, shard: int, *, is_draining: bool) -> None:
@@ -191,9 +214,22 @@ def drain_move(shard: int, to: int | None, **settings: object) -> log_pb2.Wanted
     return move
 
 
-def _with_settings(rate_max: object, **flags: object) -> log_pb2.WantedMove:
+def _with_settings(rate_max: object, wait_s: object, **flags: object) -> log_pb2.WantedMove:
     fields: dict[str, Any] = {name: flag(name, value) for name, value in flags.items()}
-    return log_pb2.WantedMove(rate_max=whole_number("rate_max", rate_max), **fields)
+    return log_pb2.WantedMove(
+        rate_max=whole_number("rate_max", rate_max), wait_ms=_wait_ms(wait_s), **fields
+    )
+
+
+def _wait_ms(wait_s: object) -> int:
+    # The node refuses a wait that is too long.
+    return round(min(1000 * duration_s("wait_s", wait_s), 1 << 63))
+
+
+def _require_waits(answer: log_pb2.MovePlan | log_pb2.MoveStatus) -> None:
+    """Raise UpgradeNeeded if the node that has answered would ignore a wait."""
+    if not answer.HasField("wait_ms"):
+        raise UpgradeNeeded("Moves with --wait", "the leader of shard 0 (an older version)")
 
 
 def _uint32(name: str, value: object) -> int:
@@ -230,6 +266,7 @@ def _status_of(move: log_pb2.MoveStatus) -> MoveStatus:
         failure_count=move.failure_count,
         problem=move.problem,
         is_stuck=move.is_stuck,
+        wait_s=move.wait_ms / 1000,
     )
 
 

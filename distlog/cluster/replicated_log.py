@@ -191,7 +191,7 @@ class ReplicatedLog:
             self.shards,
             self.clock,
             read_worker,
-            self.queues.cutover.running_jobs,
+            self.queues.cutover,
         )
         self.schemas = SchemaRegistry(
             attachment, make_jobs("schemas to judge"), self.shards.confirm_applied

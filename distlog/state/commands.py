@@ -267,7 +267,7 @@ KINDS: tuple[Kind[Any], ...] = (
          always(terms.EPOCH_OFFSETS), accept, terms.apply_note, is_central=True, frees_space=True,
          carries_metadata=True),
     Kind(70, ChangeMove, 0, packed(ChangeMove),
-         always(moves.MOVING), moves.check_change, moves.apply_change, is_central=True,
+         moves.need_of_change, moves.check_change, moves.apply_change, is_central=True,
          frees_space=True, carries_metadata=True),
     Kind(71, DrainShard, 0, packed(DrainShard),
          always(moves.MOVING), moves.check_drain, moves.apply_drain, is_central=True,

@@ -11,12 +11,13 @@ import json
 import sys
 import textwrap
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import asdict
 from functools import partial
 from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
-from distlog.base.display import count_text, printable, size_text
+from distlog.base.display import count_text, duration_text, printable, size_text
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cli.common.arguments import add_action, partition, shard_number
 from distlog.cli.common.connecting import ActionResult, connected
@@ -30,7 +31,7 @@ from distlog.cli.common.terminal import (
     print_remark,
     table,
 )
-from distlog.cli.common.units import size
+from distlog.cli.common.units import kept_age_ms, size
 from distlog.errors import ConfigurationInvalid, DistlogError, InvalidRequest
 
 if TYPE_CHECKING:
@@ -106,7 +107,7 @@ def add_moves(actions: Any) -> None:
     choice.add_argument(
         "--resume",
         action="store_true",
-        help="let a waiting move try again; also applies --rate and --rerun-jobs to a running one",
+        help="let a waiting move try again; also applies the flags below to a running one",
     )
     _add_settings(parser, "unchanged")
 
@@ -137,6 +138,12 @@ def _add_settings(parser: argparse.ArgumentParser, default_rate: str) -> None:
         help=f"copy at most this much in a second; 0 for no limit (default: {default_rate})",
     )
     parser.add_argument(
+        "--wait",
+        type=wait_s,
+        metavar="DURATION",
+        help="let a cutover wait this long, instead of 30s for jobs and 10s for transactions",
+    )
+    parser.add_argument(
         "--rerun-jobs",
         action="store_true",
         help="do not wait for the running jobs of queues; they run again after the move",
@@ -147,6 +154,17 @@ def rate(text: str) -> int:
     """Parse bytes per second: 0, 50MiB, 50MiB/s."""
     amount = text.removesuffix("/s")
     return 0 if amount == "0" else size(amount)
+
+
+def wait_s(text: str) -> float:
+    """Parse the wait of a cutover: 90s, 5m, or 0 for the defaults."""
+    if text == "0":
+        return 0.0
+    with suppress(argparse.ArgumentTypeError):
+        if wait_ms := kept_age_ms(text):
+            return wait_ms / 1000
+    problem = f"must be a duration like 90s or 5m, or 0 for the defaults, not {text!r}"
+    raise argparse.ArgumentTypeError(problem)
 
 
 def partition_numbers(text: str) -> list[int]:
@@ -263,6 +281,7 @@ def _request_of(
         "allow_split": namespace.allow_split,
         "allow_leaving_first_shard": namespace.allow_leaving_first_shard,
         "rerun_jobs": namespace.rerun_jobs,
+        "wait_s": namespace.wait or 0,
     }
     if namespace.rate is not None:
         options["rate_max"] = namespace.rate
@@ -276,12 +295,15 @@ def _needs_resume(status: MoveStatus, namespace: argparse.Namespace) -> bool:
     if status.phase not in ("copying", "quiescing"):
         return status.phase == "waiting"
     has_new_rate = namespace.rate not in (None, status.rate_max)
-    return has_new_rate or (namespace.rerun_jobs and not status.rerun_jobs)
+    has_new_wait = namespace.wait not in (None, status.wait_s)
+    return has_new_rate or has_new_wait or (namespace.rerun_jobs and not status.rerun_jobs)
 
 
 async def _resume(client: Client, move_id: int, namespace: argparse.Namespace) -> None:
     rerun_jobs = namespace.rerun_jobs or None
-    await client.resume_move(move_id, rate_max=namespace.rate, rerun_jobs=rerun_jobs)
+    await client.resume_move(
+        move_id, rate_max=namespace.rate, rerun_jobs=rerun_jobs, wait_s=namespace.wait
+    )
 
 
 async def _watch(client: Client, move_id: int) -> MoveStatus:
@@ -375,8 +397,9 @@ async def undo_drain(client: Client, namespace: argparse.Namespace) -> ActionRes
 
 async def show_moves(client: Client, namespace: argparse.Namespace) -> ActionResult:
     """Run `shard moves`."""
-    if not namespace.resume and (namespace.rate is not None or namespace.rerun_jobs):
-        raise ConfigurationInvalid("--rate and --rerun-jobs", "need --resume")
+    has_settings = namespace.rate is not None or namespace.wait is not None or namespace.rerun_jobs
+    if has_settings and not namespace.resume:
+        raise ConfigurationInvalid("--rate, --wait and --rerun-jobs", "need --resume")
     status = await client.describe_move()
     if namespace.cancel or namespace.resume:
         if status is None or status.has_ended:
@@ -406,6 +429,9 @@ def _status_text(status: MoveStatus) -> str:
     first, *others = topics or [[UNKNOWN, UNKNOWN]]
     blanks = ["" for _ in whole]
     lines = [table(COLUMNS, [first + whole, *(each + blanks for each in others)])]
+    if status.wait_s and not status.has_ended:
+        wait = duration_text(1000 * status.wait_s)
+        lines += ["", f"--wait is {wait}: Kafka transactions with a shorter timeout can abort"]
     if status.problem or status.is_stuck:
         label = "stuck" if status.is_stuck else "reason" if status.has_ended else "delayed"
         lines += ["", f"{label}: {printable(status.problem) or 'it does not advance'}"]

@@ -10,7 +10,7 @@
     chunks.py              -- the next batches ------->   copier.py proposes them
 
 All progress is replicated, so a new leader of any of the three shards goes on from its state.
-Only the controller's metadata record changes a phase; the calls here change nothing.
+Only the controller's metadata record changes a phase; the calls here change nothing replicated.
 
 `transacting_groups.py` lets a plan name the exactly-once workers that the move would stop.
 

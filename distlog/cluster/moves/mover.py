@@ -1,4 +1,13 @@
-"""On the controller's leader: asks source and target, and proposes the next phase of the move."""
+"""On the controller's leader: asks source and target, and proposes the next phase of the move.
+
+A cutover first waits for jobs, and then for transactions.  These are the longest times by default:
+
+    replicated phase    COPYING, its last 20 s    QUIESCING, 10 s    SEALED, 10 s
+    new jobs            paused                    paused             paused
+    new transactions    admitted                  held back          held back
+
+The operator sees the first two columns as "quiescing", and can prolong both with --wait.
+"""
 
 from __future__ import annotations
 
@@ -19,14 +28,16 @@ from distlog.errors import DistlogError
 from distlog.records.kafka.header import leader_epoch
 from distlog.state.commands import ChangeMove
 from distlog.state.moves.transitions import advanced
-from distlog.state.shards.records import Move, MovePhase, Ownership
+from distlog.state.shards.records import Move, MovePhase, Ownership, wait_ms_of
 from distlog.state.tables import State
 
 logger = logging.getLogger("distlog.consensus.moves")
 
 REPORT_TIMEOUT_S = 3.0
 # A cutover fails if the source is not quiet after this time, or has been sealed for as long.
+# Only a wait for jobs or transactions can be longer.
 CUTOVER_PHASE_MAX_S = 10.0
+JOB_WAIT_S = 30.0
 # After a failed cutover, clients work undisturbed for this long.
 CUTOVER_RETRY_DELAY_S = 10.0
 FAILURE_COUNT_MAX = 3
@@ -41,16 +52,21 @@ OUTRUN = (
 
 @dataclass(slots=True)
 class Observation:
-    """What this leader has seen during one step of a move."""
+    """What this leader has seen during one phase of a move."""
 
     move: Move
     began_at: float
-    # When the step began, or the copy last came closer to the end than ever.
+    # When the phase began, the copy last came closer to the end than ever, or the source last
+    # reported work that the phase waits for.
     advanced_at: float
     progress: CopyProgress
     least_remaining_size: float = math.inf
     # Why the last attempt has not led to the next phase.
     obstacle: str = ""
+    # As in the last `Report`.
+    awaited: str = ""
+    # While COPYING: when the cutover began to wait for jobs; None before that.
+    jobs_paused_at: float | None = None
 
 
 class Mover:
@@ -80,6 +96,12 @@ class Mover:
         seen = self._seen
         return seen.progress if seen and seen.move.move_id == move.move_id else CopyProgress()
 
+    def phase_of(self, move: Move) -> MovePhase:
+        seen = self._seen
+        if seen is None or _stage_of(seen.move) != _stage_of(move) or seen.jobs_paused_at is None:
+            return move.phase
+        return MovePhase.QUIESCING
+
     def is_stuck(self, move: Move) -> bool:
         seen = self._seen
         if seen is None or seen.move != move or move.phase is MovePhase.WAITING:
@@ -91,16 +113,17 @@ class Mover:
         if seen is None or seen.move != move or move.phase is MovePhase.WAITING:
             return move.problem
         is_outrun = move.phase is MovePhase.COPYING and self.is_stuck(move)
-        return seen.obstacle or (OUTRUN if is_outrun else move.problem)
+        return seen.awaited or seen.obstacle or (OUTRUN if is_outrun else move.problem)
 
     # --- The phases ------------------------------------------------------------------------------
 
     async def _run(self) -> None:
         while move := self._attachment.state.moves.running:
-            if self._seen is None or self._seen.move != move:
+            if self._seen is None or _stage_of(self._seen.move) != _stage_of(move):
                 now = self._clock.monotonic()
                 self._seen = Observation(move, now, now, self.progress_of(move))
             seen = self._seen
+            seen.move = move
             try:
                 if following := await self._next_step(seen):
                     await self._writes.propose_as_leader(ChangeMove(following))
@@ -108,6 +131,7 @@ class Mover:
                     continue
             except DistlogError as error:
                 seen.obstacle = obstacle_of(error)
+                seen.awaited = ""
             await asyncio.sleep(RETRY_DELAY_S)
 
     async def _next_step(self, seen: Observation) -> Move | None:
@@ -115,12 +139,19 @@ class Mover:
         move = seen.move
         elapsed_s = self._clock.monotonic() - seen.began_at
         match move.phase:
+            case MovePhase.COPYING if seen.jobs_paused_at is not None:
+                return await self._await_jobs(seen, seen.jobs_paused_at)
             case MovePhase.COPYING:
                 is_caught_up = await self._ask(seen, move.target) is not None
                 seen.obstacle = seen.progress.problem
                 has_rested = not move.failure_count or elapsed_s >= CUTOVER_RETRY_DELAY_S
-                return advanced(move, MovePhase.QUIESCING) if is_caught_up and has_rested else None
-            case MovePhase.QUIESCING | MovePhase.SEALED if elapsed_s >= CUTOVER_PHASE_MAX_S:
+                if is_caught_up and has_rested:
+                    seen.jobs_paused_at = self._clock.monotonic()
+                    seen.advanced_at = seen.jobs_paused_at
+                    return await self._await_jobs(seen, seen.jobs_paused_at)
+            case MovePhase.QUIESCING if not self._may_wait(seen, _quiescing_end(seen)):
+                return _failed(move, seen.obstacle)
+            case MovePhase.SEALED if elapsed_s >= CUTOVER_PHASE_MAX_S:
                 return _failed(move, seen.obstacle)
             case MovePhase.QUIESCING:
                 is_ready = await self._ask(seen, move.source) and await self._ask(seen, move.target)
@@ -132,6 +163,21 @@ class Mover:
                 await self._shards.spread()
                 return advanced(move, MovePhase.DONE)
         return None
+
+    async def _await_jobs(self, seen: Observation, paused_at: float) -> Move | None:
+        """Let the source pause its jobs.  QUIESCING follows even if some still run."""
+        move = seen.move
+        wait_s = max(JOB_WAIT_S, wait_ms_of(move) / 1000)
+        # The jobs get the rest of their wait while QUIESCING.
+        if not move.reruns_jobs and self._may_wait(seen, paused_at + wait_s - CUTOVER_PHASE_MAX_S):
+            await self._ask(seen, move.source)
+            if seen.awaited:
+                return None
+        return advanced(move, MovePhase.QUIESCING)
+
+    def _may_wait(self, seen: Observation, end_at: float) -> bool:
+        """Tell whether a wait goes on.  Any obstacle but the awaited work ends a long one early."""
+        return self._clock.monotonic() < min(end_at, seen.advanced_at + CUTOVER_PHASE_MAX_S)
 
     async def _commit(self, seen: Observation) -> Move | None:
         move = seen.move
@@ -152,6 +198,9 @@ class Mover:
         question = Question(seen.move.move_id, seen.move.step, digest)
         report = await self._shards.links.call(shard, REPORT, question, REPORT_TIMEOUT_S)
         seen.obstacle = report.obstacle
+        seen.awaited = report.awaited
+        if report.awaited:
+            seen.advanced_at = self._clock.monotonic()
         if shard == seen.move.target:
             self._note(seen, report.progress)
         return None if report.obstacle else report
@@ -167,6 +216,15 @@ class Mover:
         if has_resumed or progress.remaining_size < seen.least_remaining_size:
             seen.least_remaining_size = progress.remaining_size
             seen.advanced_at = self._clock.monotonic()
+
+
+def _stage_of(move: Move) -> tuple[int, ...]:
+    """Return the fields whose change restarts the clocks.  A topic's deletion changes none."""
+    return move.move_id, move.phase, move.failure_count, move.rate_max
+
+
+def _quiescing_end(seen: Observation) -> float:
+    return seen.began_at + max(CUTOVER_PHASE_MAX_S, wait_ms_of(seen.move) / 1000)
 
 
 def _failed(move: Move, obstacle: str) -> Move:

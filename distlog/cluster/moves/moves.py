@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
 from dataclasses import replace
+
+from msgspec import structs
 
 from distlog.base.runtime import Clock, Worker
 from distlog.cluster.moves.chunks import ChunkSource
 from distlog.cluster.moves.copier import Copier
 from distlog.cluster.moves.mover import Mover, log_step
 from distlog.cluster.moves.plans import Planner, topics_in
-from distlog.cluster.moves.reports import Reporter
+from distlog.cluster.moves.reports import MovingJobs, Reporter
 from distlog.cluster.moves.transacting_groups import TransactingGroups
 from distlog.cluster.moves.values import MovePlan, MoveRequest, MoveStatus
 from distlog.cluster.reads.read_worker import ReadWorker
@@ -20,8 +21,8 @@ from distlog.cluster.writes import Writes
 from distlog.errors import InvalidRequest
 from distlog.state.commands import ChangeMove, DrainShard
 from distlog.state.kinds.moves import check_drain
-from distlog.state.moves.transitions import NEXT_PHASES, advanced, next_step
-from distlog.state.shards.records import Move, MovePhase
+from distlog.state.moves.transitions import advanced, next_step
+from distlog.state.shards.records import Move, MovePhase, with_wait
 
 # JavaScript's numbers hold an id of this size exactly.
 MOVE_ID_BITS = 52
@@ -40,7 +41,7 @@ class Moves:
         shards: Shards,
         clock: Clock,
         read_worker: Worker,
-        running_jobs: Callable[[Collection[int]], str],
+        jobs: MovingJobs,
     ) -> None:
         self._attachment = attachment
         self._writes = writes
@@ -50,7 +51,7 @@ class Moves:
         self._mover = Mover(attachment, writes, shards, clock)
         self._source = ChunkSource(attachment, shards, ReadWorker(attachment, read_worker))
         self._copier = Copier(attachment, writes, shards, clock)
-        self._reporter = Reporter(attachment, shards, self._copier, running_jobs)
+        self._reporter = Reporter(attachment, shards, self._copier, jobs)
 
     def tick(self) -> None:
         """Call it while this node leads."""
@@ -78,6 +79,7 @@ class Moves:
         progress = self._mover.progress_of(move)
         return MoveStatus(
             move=move,
+            phase=self._mover.phase_of(move),
             topics=topics_in(state, move),
             size=progress.size,
             remaining_size=0 if move.phase is MovePhase.DONE else progress.remaining_size,
@@ -108,7 +110,7 @@ class Moves:
             rate_max=request.rate_max,
             reruns_jobs=request.reruns_jobs,
         )
-        await self._change(move)
+        await self._change(with_wait(move, request.wait_ms))
         return replace(plan, move_id=move.move_id)
 
     async def cancel(self, move_id: int) -> None:
@@ -122,21 +124,25 @@ class Moves:
             await self._change(advanced(move, MovePhase.CANCELLED, problem=cause))
 
     async def resume(
-        self, move_id: int, rate_max: int | None = None, reruns_jobs: bool | None = None
+        self,
+        move_id: int,
+        rate_max: int | None = None,
+        reruns_jobs: bool | None = None,
+        wait_ms: int | None = None,
     ) -> None:
         """Let a waiting move try again.  Also change its settings, unless it is sealed."""
         move = self._find(move_id)
         if move.phase is MovePhase.CANCELLED:
             raise InvalidRequest("move", f"{move.problem}: start a new one")
-        rate_max = move.rate_max if rate_max is None else rate_max
-        reruns_jobs = move.reruns_jobs if reruns_jobs is None else reruns_jobs
-        settings = {"rate_max": rate_max, "reruns_jobs": reruns_jobs}
-        has_changed = (rate_max, reruns_jobs) != (move.rate_max, move.reruns_jobs)
+        wanted = structs.replace(
+            move if wait_ms is None else with_wait(move, wait_ms),
+            rate_max=move.rate_max if rate_max is None else rate_max,
+            reruns_jobs=move.reruns_jobs if reruns_jobs is None else reruns_jobs,
+        )
         if move.phase is MovePhase.WAITING:
-            fresh = advanced(move, MovePhase.COPYING, failure_count=0, problem="", **settings)
-            await self._change(fresh)
-        elif has_changed and move.phase in NEXT_PHASES[move.phase]:
-            await self._change(advanced(move, move.phase, **settings))
+            await self._change(advanced(wanted, MovePhase.COPYING, failure_count=0, problem=""))
+        elif wanted != move and move.phase in (MovePhase.COPYING, MovePhase.QUIESCING):
+            await self._change(advanced(wanted, move.phase))
 
     async def set_draining(self, shard: int, is_draining: bool) -> None:
         """Keep new partitions off a shard, or allow them again."""

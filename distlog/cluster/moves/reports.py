@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
-from typing import NamedTuple
+from collections.abc import Collection
+from typing import NamedTuple, Protocol
 
 import msgspec
 
@@ -13,7 +13,7 @@ from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.links import Method, Origin
 from distlog.cluster.shards.shards import Shards
 from distlog.cluster.shards.usage import Usage
-from distlog.state.moves.refusals import seal_obstacle, source_refusals
+from distlog.state.moves.refusals import open_transaction, seal_obstacle, source_refusals
 from distlog.state.shards.moves import Parking
 from distlog.state.shards.records import Count, Move, MovePhase
 
@@ -53,6 +53,19 @@ class Report(msgspec.Struct, frozen=True):
     term: Count
     digest: Count
     progress: CopyProgress
+    # Describes the obstacle without a remedy, if it is work that the phase is meant to wait for:
+    # jobs while COPYING, and a transaction while QUIESCING.  Nodes of 0.6.0 name none.
+    awaited: str = ""
+
+
+class MovingJobs(Protocol):
+    """The queues of the source: see cluster/queues/job_cutover.py."""
+
+    def pause(self, move: Move) -> None: ...
+
+    def running_jobs(self, partition_ids: Collection[int]) -> str: ...
+
+    def follow_moves(self) -> None: ...
 
 
 # Takes the ids of the partitions, and the target.
@@ -68,12 +81,12 @@ class Reporter:
         attachment: Attachment,
         shards: Shards,
         copier: Copier,
-        running_jobs: Callable[[Collection[int]], str],
+        jobs: MovingJobs,
     ) -> None:
         self._attachment = attachment
         self._shards = shards
         self._copier = copier
-        self._running_jobs = running_jobs
+        self._jobs = jobs
         shards.links.serve(SURVEY, self._answer_survey)
         shards.links.serve(REPORT, self._answer_report)
 
@@ -110,10 +123,16 @@ class Reporter:
 
     async def _answer_report(self, _origin: Origin, question: Question) -> Report:
         move = await confirmed_move(self._attachment, self._shards, question.move_id, question.step)
+        is_source = move.source == self._shards.number
+        if is_source and move.phase is MovePhase.COPYING and move.step == question.step:
+            self._jobs.pause(move)
+        elif is_source:
+            # The workers must hear of a seal before the controller does, and not at the next tick.
+            self._jobs.follow_moves()
 
         def obstacle() -> str:
             self._attachment.require_leadership()
-            if move.source == self._shards.number:
+            if is_source:
                 return self._obstacle_of_source(move)
             return self._obstacle_of_target(move, question.digest)
 
@@ -123,7 +142,18 @@ class Reporter:
             term=self._attachment.leading_term(),
             digest=self._attachment.state.moves.digest,
             progress=self._copier.progress_of(move),
+            awaited=self._awaited_by_source(move) if is_source else "",
         )
+
+    def _awaited_by_source(self, move: Move) -> str:
+        jobs = self._awaited_jobs(move)
+        if move.phase is MovePhase.COPYING:
+            return jobs
+        name = open_transaction(self._attachment.state, move)
+        return f"the transaction {name!r} is open" if name and not jobs else ""
+
+    def _awaited_jobs(self, move: Move) -> str:
+        return "" if move.reruns_jobs else self._jobs.running_jobs(move.partition_ids)
 
     def _obstacle_of_source(self, move: Move) -> str:
         state = self._attachment.state
@@ -131,9 +161,9 @@ class Reporter:
             return ""
         if move.phase is MovePhase.SEALED:
             return seal_obstacle(state, move) or f"shard {move.source} could not seal in time"
-        if not move.reruns_jobs and (jobs := self._running_jobs(state.moves.moving_ids)):
-            return f"{jobs}: let them finish, or pass --rerun-jobs"
-        return seal_obstacle(state, move)
+        if jobs := self._awaited_jobs(move):
+            return f"{jobs}: pass a longer --wait, or stop the workers, or pass --rerun-jobs"
+        return "" if move.phase is MovePhase.COPYING else seal_obstacle(state, move)
 
     def _obstacle_of_target(self, move: Move, digest: int) -> str:
         table = self._attachment.state.moves

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from distlog.state.shards.records import Move
+from distlog.state.shards.records import Move, MovePhase
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -23,6 +23,8 @@ class MoveRequest:
     allows_split: bool = False
     allows_leaving_first_shard: bool = False
     reruns_jobs: bool = False
+    # Raises a cutover's waits for jobs and for transactions to this time.
+    wait_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +61,8 @@ class MoveStatus:
     """A move, with the progress that the controller's leader has seen."""
 
     move: Move
+    # The phase that clients notice: QUIESCING from the moment at which jobs pause.
+    phase: MovePhase
     topics: tuple[MovedTopic, ...]
     # The bytes of the partitions, and those that the target still lacks; both 0 while unknown.
     size: int

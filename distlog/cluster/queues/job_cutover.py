@@ -1,16 +1,27 @@
-"""The part of queues in a move between shards."""
+"""The part of queues in a move between shards.
+
+A lock cannot move, so the source pauses the moving partitions until their jobs have ended.  The
+pause begins while the move is still COPYING, because QUIESCING also holds back transactions.  Like
+the locks, that early pause is only in the leader's memory.  Losing it costs only time, because
+QUIESCING counts the jobs again.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Hashable
 
+from distlog.base.display import count_text
 from distlog.cluster.queues.running_queues import RunningQueues
 from distlog.cluster.replica.attachment import Attachment
+from distlog.state.shards.records import Move, MovePhase
+
+# An early pause ends this long after the controller has last asked for it.
+PAUSE_LEASE_S = 5.0
 
 
 class JobCutover:
-    """Counts the jobs that a move waits for, and lets the dispatchers follow the move."""
+    """Pauses and counts the jobs that a move waits for.  Only a leader may call the methods."""
 
     def __init__(self, attachment: Attachment, running: RunningQueues) -> None:
         self._attachment = attachment
@@ -19,6 +30,15 @@ class JobCutover:
         self._move_stamp: Hashable = None
         # Set for an instant whenever that state changes.
         self.moved = asyncio.Event()
+        # The cutover of the last early pause, and the end of that pause in the time of the engine.
+        self._paused_cutover: tuple[int, int] | None = None
+        self._paused_until_s = 0.0
+
+    def pause(self, move: Move) -> None:
+        """Begin or prolong the early pause of a move's partitions."""
+        self._paused_cutover = move.move_id, move.failure_count
+        self._paused_until_s = self._running.now_s + PAUSE_LEASE_S
+        self.follow_moves()
 
     def running_jobs(self, partition_ids: Collection[int]) -> str:
         """Describe the jobs that would run twice if these partitions moved now; "" if none."""
@@ -35,16 +55,20 @@ class JobCutover:
                 if dispatcher is not None and dispatcher.position is position:
                     count += len(dispatcher.locks) + len(dispatcher.settling)
             if count:
-                return f"the queue {name!r} has {count} running {'job' if count == 1 else 'jobs'}"
+                return f"the queue {name!r} has {count_text(count, 'running or reserved job')}"
         return ""
 
     def follow_moves(self) -> None:
-        """Let all takes look again if partitions have come, gone, or may deliver again."""
+        """End the locks of sealed partitions, and wake all takes, if a move has changed."""
         state = self._attachment.state
-        stamp = state.topic_table.relocation_count, state.moves.last
+        is_paused_early = self._is_paused_early()
+        stamp = state.topic_table.relocation_count, state.moves.last, is_paused_early
         if stamp == self._move_stamp:
             return
         self._move_stamp = stamp
+        # Every pause ends here, for all partitions in one step, so that priorities hold.
+        moves = state.moves
+        self._running.paused_ids = moves.moving_ids if is_paused_early else moves.quiesced_ids
         for name in [each for each in self._running.by_name if each in state.queues.by_name]:
             queue = self._running.queue(name)
             for partition_id in list(queue.dispatchers):
@@ -52,3 +76,10 @@ class JobCutover:
             queue.wakeups.start_over()
         self.moved.set()
         self.moved.clear()
+
+    def _is_paused_early(self) -> bool:
+        move = self._attachment.state.moves.running
+        if move is None or move.phase is not MovePhase.COPYING:
+            return False
+        is_same_cutover = self._paused_cutover == (move.move_id, move.failure_count)
+        return is_same_cutover and self._running.now_s < self._paused_until_s

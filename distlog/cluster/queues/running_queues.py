@@ -66,6 +66,8 @@ class RunningQueues:
         # The total time for which this node was stalled.
         # `now_s` leaves that time out, so that a stall shortens neither locks nor sessions.
         self._stalled_s = 0.0
+        # The partitions whose jobs a move has paused (job_cutover.py).
+        self.paused_ids: frozenset[int] = frozenset()
         # True if the node runs in the process of its workers.
         # A job that kills the workers then also kills the node, and no worker outlives the node.
         self.is_embedded = False
@@ -229,8 +231,10 @@ class RunningQueues:
     def is_paused(self, queue: RunningQueue, dispatcher: Dispatcher) -> bool:
         """Tell whether a partition hands out no records, because of a move or a new leader."""
         partition_id = dispatcher.partition.partition_id
-        return partition_id in self._attachment.state.moves.quiesced_ids or self.is_held_back(
-            queue, dispatcher.position
+        return (
+            partition_id in self.paused_ids
+            or partition_id in self._attachment.state.moves.quiesced_ids
+            or self.is_held_back(queue, dispatcher.position)
         )
 
     def is_held_back(self, queue: RunningQueue, position: Position) -> bool:

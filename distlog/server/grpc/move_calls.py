@@ -12,9 +12,11 @@ from distlog.server.common.deadlines import confirm_leadership, read_deadline, w
 from distlog.server.common.gate import Access
 from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.requests import check_topic
+from distlog.state.shards.records import wait_ms_of
 
 # The most topics, and the most partition numbers, in a request.
 NAMED_COUNT_MAX = 10_000
+WAIT_MS_MAX = 86_400_000
 
 
 class MoveCalls:
@@ -32,7 +34,7 @@ class MoveCalls:
         await self._confirm()
         async with read_deadline(self._limits.read_timeout_s):
             plan = await self._log.moves.plan(wanted)
-        return log_pb2.PlanMoveResponse(plan=_plan_message(plan))
+        return log_pb2.PlanMoveResponse(plan=_plan_message(plan, wanted))
 
     async def start(
         self, request: log_pb2.StartMoveRequest, access: Access | None
@@ -45,7 +47,7 @@ class MoveCalls:
         if access is not None and plan.topics:
             # The audit log then names the topics, also those of a drain.
             access.audited_resource = ",".join(each.name for each in plan.topics)
-        return log_pb2.StartMoveResponse(plan=_plan_message(plan))
+        return log_pb2.StartMoveResponse(plan=_plan_message(plan, wanted))
 
     async def describe(
         self, request: log_pb2.DescribeMoveRequest, context: Any
@@ -70,9 +72,10 @@ class MoveCalls:
         """Let a waiting move try again, and change the settings of a move."""
         rate_max = request.rate_max if request.HasField("rate_max") else None
         reruns_jobs = request.rerun_jobs if request.HasField("rerun_jobs") else None
+        wait_ms = _checked_wait(request.wait_ms) if request.HasField("wait_ms") else None
         await self._confirm()
         async with write_deadline(self._limits.write_timeout_s):
-            await self._log.moves.resume(request.move_id, rate_max, reruns_jobs)
+            await self._log.moves.resume(request.move_id, rate_max, reruns_jobs, wait_ms)
         return log_pb2.ResumeMoveResponse()
 
     async def set_draining(
@@ -111,10 +114,17 @@ def _request_of(move: log_pb2.WantedMove) -> MoveRequest:
         allows_split=move.allow_split,
         allows_leaving_first_shard=move.allow_leaving_first_shard,
         reruns_jobs=move.rerun_jobs,
+        wait_ms=_checked_wait(move.wait_ms),
     )
 
 
-def _plan_message(plan: MovePlan) -> log_pb2.MovePlan:
+def _checked_wait(wait_ms: int) -> int:
+    if wait_ms > WAIT_MS_MAX:
+        raise InvalidRequest("wait", "must be at most a day")
+    return wait_ms
+
+
+def _plan_message(plan: MovePlan, request: MoveRequest) -> log_pb2.MovePlan:
     return log_pb2.MovePlan(
         move_id=plan.move_id,
         source=plan.source,
@@ -124,6 +134,7 @@ def _plan_message(plan: MovePlan) -> log_pb2.MovePlan:
         objections=plan.objections,
         unmovable=dict(plan.unmovable),
         later_sources=plan.later_sources,
+        wait_ms=request.wait_ms,
     )
 
 
@@ -134,7 +145,7 @@ def _status_message(status: MoveStatus) -> log_pb2.MoveStatus:
         source=move.source,
         target=move.target,
         topics=map(_topic_message, status.topics),
-        phase=move.phase.name.lower(),
+        phase=status.phase.name.lower(),
         size=status.size,
         remaining_size=status.remaining_size,
         rate_max=move.rate_max,
@@ -142,6 +153,7 @@ def _status_message(status: MoveStatus) -> log_pb2.MoveStatus:
         failure_count=move.failure_count,
         problem=status.problem,
         is_stuck=status.is_stuck,
+        wait_ms=wait_ms_of(move),
     )
 
 

@@ -7,16 +7,21 @@ from distlog.state.entry import Command
 from distlog.state.levels import FENCING_LEVEL, Need
 from distlog.state.moves.transitions import check_transition, publish
 from distlog.state.results import Done
-from distlog.state.shards.records import Move, ShardNumber, Stored
+from distlog.state.shards.records import MoveWithWait, ShardNumber, Stored, StoredMove
 from distlog.state.tables import State
 
 MOVING = Need(FENCING_LEVEL, "Moves of partitions")
+LONG_WAITS = Need(8, "Moves with --wait")
 
 
 class ChangeMove(Stored, Command, frozen=True):
     """Begin a move, or take its next step.  The number of the step refuses a late command."""
 
-    move: Move
+    move: StoredMove
+
+
+def need_of_change(command: ChangeMove) -> Need:
+    return LONG_WAITS if isinstance(command.move, MoveWithWait) else MOVING
 
 
 def check_change(state: State, command: ChangeMove) -> DistlogError | None:

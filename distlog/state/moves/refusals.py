@@ -39,16 +39,22 @@ def refusal_text(topic: str, reason: str) -> str:
 
 def seal_obstacle(state: State, move: Move) -> str:
     """On the source: return why the partitions cannot be sealed now, or ""."""
+    if name := open_transaction(state, move):
+        return (
+            f"the transaction {name!r} is open: pass a longer --wait, or run "
+            f"`distlog transaction abort {shlex.quote(name)}`"
+        )
+    for topic, reason in source_refusals(state, move.partition_ids, move.target).items():
+        return f"{refusal_text(topic, reason)}. {CANCEL_FIRST}"
+    return ""
+
+
+def open_transaction(state: State, move: Move) -> str:
+    """On the source: name a transaction that the seal must wait for; "" if there is none."""
     for partition_id in move.partition_ids:
         for producer_id in state.transactions.partitions.open_in(partition_id):
             row = state.transactions.by_producer(producer_id)
-            name = row.transactional_id if row else producer_id
-            return (
-                f"the transaction {name!r} is open: let it end, or run "
-                f"`distlog transaction abort {shlex.quote(str(name))}`"
-            )
-    for topic, reason in source_refusals(state, move.partition_ids, move.target).items():
-        return f"{refusal_text(topic, reason)}. {CANCEL_FIRST}"
+            return row.transactional_id if row and row.transactional_id else str(producer_id)
     return ""
 
 

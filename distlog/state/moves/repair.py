@@ -11,12 +11,12 @@ from distlog.state.moves.transitions import publish
 from distlog.state.shards.moves import Parking
 from distlog.state.shards.records import (
     Count,
-    Move,
     Ownership,
     PutOwnership,
     Revive,
     ShardNumber,
     Stored,
+    StoredMove,
 )
 from distlog.state.shards.table import MOVES, replaced_key
 from distlog.state.tables import State
@@ -31,7 +31,7 @@ class Repair(Stored, frozen=True):
     # The new rows of the ownership table, by partition id.
     rows: dict[Count, Ownership]
     # The step that cancels the running move.
-    cancelled: Move | None
+    cancelled: StoredMove | None
     revivals: dict[ShardNumber, Revive]
     # By shard, as in `Registrant`.
     ends: dict[ShardNumber, dict[Count, Count]]

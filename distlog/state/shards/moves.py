@@ -7,7 +7,7 @@ from enum import IntEnum
 
 import msgspec
 
-from distlog.state.shards.records import Count, Move, MovePhase, ShardNumber, Stored
+from distlog.state.shards.records import Count, Move, MovePhase, ShardNumber, Stored, StoredMove
 from distlog.state.shards.table import decode_stored
 from distlog.state.tombstones import Tombstones
 
@@ -96,7 +96,7 @@ class MoveTable:
 
 
 class _Row(Stored, frozen=True):
-    last: Move | None
+    last: StoredMove | None
     digest: Count
     is_activated: bool
     draining: list[ShardNumber]

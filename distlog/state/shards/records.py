@@ -240,7 +240,28 @@ class Move(Stored, frozen=True, tag=70):
         return self.phase not in (MovePhase.DONE, MovePhase.CANCELLED)
 
 
-TopicChange = PutTopic | DropTopic | PutOwnership | Move
+class MoveWithWait(Move, frozen=True, tag=76):
+    """A move whose operator has set the wait of its cutovers.  It needs level 8."""
+
+    wait_ms: Count = 0
+
+
+# The type of each stored field that holds a move.  msgspec decodes no subclass by itself.
+StoredMove = Move | MoveWithWait
+
+
+def wait_ms_of(move: Move) -> int:
+    """Return the wait that the operator has set; 0 for the defaults."""
+    return move.wait_ms if isinstance(move, MoveWithWait) else 0
+
+
+def with_wait(move: Move, wait_ms: int) -> Move:
+    """Return a move with this wait.  With 0, the move has the format of level 7."""
+    fields = {name: getattr(move, name) for name in Move.__struct_fields__}
+    return MoveWithWait(**fields, wait_ms=wait_ms) if wait_ms else Move(**fields)
+
+
+TopicChange = PutTopic | DropTopic | PutOwnership | StoredMove
 ShardChange = PutShard | DropShard | ClusterIdentity
 QueueChange = PutQueue | PutQueueTopic | PutCursors | DropQueue
 # The metadata records that change the cluster metadata.
