@@ -132,7 +132,7 @@ class Link:
         raise error_for_code(reply.code, reply.text, None, ChannelError)
 
     def poll(self) -> None:
-        """Look whether the bridge has reported a lost lock, without a request and without a wait."""
+        """Look whether the bridge has reported a lost lock, without a request or a wait."""
         # A thread in `call` reads that report itself.
         if self.is_open and self._calling.acquire(blocking=False):
             try:

@@ -7,10 +7,12 @@ A *refusal* says why a topic cannot move, whatever the flags.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import NamedTuple
 
 from distlog.base.display import names_text, size_text
 from distlog.base.shard_roles import CONTROLLER
+from distlog.cluster.moves.mover import CUTOVER_PHASE_MAX_S
 from distlog.cluster.moves.reports import SURVEY, Survey
 from distlog.cluster.moves.steps import RETRY_DELAY_S
 from distlog.cluster.moves.transacting_groups import TransactingGroups
@@ -20,7 +22,8 @@ from distlog.cluster.shards.shards import Shards
 from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable, UpgradeNeeded
 from distlog.records.partitions import TopicPartition
 from distlog.state.commands import DrainShard
-from distlog.state.kinds.moves import MOVING, check_drain
+from distlog.state.kinds.moves import LONG_WAITS, MOVING, check_drain
+from distlog.state.levels import Need
 from distlog.state.moves.refusals import CANCEL_FIRST, refusal_text
 from distlog.state.moves.transitions import check_idle, check_target
 from distlog.state.queues.table import ALL_DELAYED_COUNT_MAX
@@ -46,6 +49,10 @@ SPLITS = (
     "and an HTTP batch must keep to the partitions of one shard."
 )
 RERUNS_JOBS = "Jobs that run during the switch will run again."
+HOLDS_TRANSACTIONS = (
+    "With --wait, a cutover can hold back Kafka's transactions for {wait_s:g} s. Those with a "
+    "shorter timeout then abort."
+)
 
 AnyPartition = Partition | ForeignPartition
 
@@ -75,8 +82,16 @@ class Planner:
 
         Raises InvalidRequest, TopicNotFound, UpgradeNeeded and NoLeader.
         """
+        self._require_moves(LONG_WAITS if request.wait_ms else MOVING)
+        plan, partition_ids = await self._next_move(request)
+        wait_s = request.wait_ms / 1000
+        if plan.topics and wait_s > CUTOVER_PHASE_MAX_S:
+            warning = HOLDS_TRANSACTIONS.format(wait_s=wait_s)
+            plan = replace(plan, warnings=(*plan.warnings, warning))
+        return plan, partition_ids
+
+    async def _next_move(self, request: MoveRequest) -> tuple[MovePlan, tuple[int, ...]]:
         state = self._attachment.state
-        self._require_moves()
         requested = self._requested(request)
         running = state.moves.running
         if running is not None and _is_part_of(running, request, requested):
@@ -107,14 +122,14 @@ class Planner:
         )
         return plan, tuple(each.partition_id for each in first.partitions)
 
-    def _require_moves(self) -> None:
+    def _require_moves(self, need: Need) -> None:
         if not self._shards.is_sharded:
             problem = "the cluster has one shard: start further nodes with --shard 1"
             raise InvalidRequest("target", problem)
         self._shards.require_current()
         level = self._attachment.replica.level
-        if level.reached < MOVING.level and (nodes := level.lacking(MOVING.level)):
-            raise UpgradeNeeded(MOVING.feature, nodes)
+        if level.reached < need.level and (nodes := level.lacking(need.level)):
+            raise UpgradeNeeded(need.feature, nodes)
 
     def _requested(self, request: MoveRequest) -> list[AnyPartition]:
         """Return the partitions that a request names, on any shard."""

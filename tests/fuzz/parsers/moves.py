@@ -4,6 +4,7 @@ import msgspec
 
 from distlog.cluster.moves.chunks import Chunk
 from distlog.state.shards.moves import MoveTable
+from distlog.state.shards.records import with_wait
 from distlog.state.shards.table import decode_stored
 from tests.fuzz.parsers.parser import Parser, changed_bytes
 from tests.support.controller_states import controller_at, create
@@ -47,13 +48,15 @@ def move_parsers():
     target.apply(*commands)
     chunk = msgspec.msgpack.encode(Chunk(commands))
     parked_rows = target.machine.topic_table.parked_rows()
+    with_a_wait = MoveTable()
+    with_a_wait.put(with_wait(target.machine.moves.last, 60_000))
     errors = (ValueError,)
     return [
         Parser("chunk of a move", [chunk], apply_chunk, (Malformed,), changed_bytes, 15),
         Parser("checkpoint section 29", parked_rows, restore_parked, errors, changed_bytes, 15),
         Parser(
             "checkpoint section 30",
-            target.machine.moves.capture(),
+            target.machine.moves.capture() + with_a_wait.capture(),
             lambda row: MoveTable().restore([row]),
             errors,
             changed_bytes,

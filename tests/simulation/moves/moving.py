@@ -59,6 +59,17 @@ async def reach(shards, phase, timeout_s=120):
     raise AssertionError(f"the move has not reached {phase.name}: {status(shards)}")
 
 
+async def pause_jobs(shards):
+    """Wait until the source hands out no more jobs of the move."""
+
+    def is_paused():
+        move = last_move(shards[0])
+        leader = move and shards[move.source].leader()
+        return bool(leader and leader.log.queues.running.paused_ids)
+
+    assert await shards.wait_until(is_paused, "the source pauses its jobs")
+
+
 async def finish(shards):
     await reach(shards, MovePhase.DONE)
 

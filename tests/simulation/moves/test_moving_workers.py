@@ -119,7 +119,7 @@ async def test_http_take_follows_while_it_waits(shards):
     jobs = await http.take()
     for target in (1, 0):
         await moving.start(shards, "jobs", "dead", to=target)
-        await moving.reach(shards, MovePhase.QUIESCING)
+        await moving.pause_jobs(shards)
         waiting = asyncio.create_task(http.take(wait_ms=10_000))
         await asyncio.sleep(3)
         assert await http.settle(jobs, "retry") == 204
@@ -140,7 +140,7 @@ async def test_share_consumer_sees_a_new_leader(shards):
     assert await sessions[0].fetch() == {0: 1}
     for offset, (source, target) in enumerate([(0, 1), (1, 0)]):
         await moving.start(shards, "t", to=target)
-        await moving.reach(shards, MovePhase.QUIESCING)
+        await moving.pause_jobs(shards)
         await put(shards[source], b"b", topic="t")
         assert await sessions[source].fetch((offset, offset, ACCEPT)) == {}
         assert sessions[source].codes("acknowledge_error_code") == [0]

@@ -76,6 +76,9 @@ async def test_bad_requests_change_nothing(shards):
             ({"partitions": [2**32 - 1]}, DistlogError, "4294967295"),
             ({"partitions": [0]}, InvalidRequest, "allow.split"),
             ({"rate_max": -1}, InvalidRequest, "rate_max"),
+            ({"wait_s": -1}, InvalidRequest, "wait_s"),
+            ({"wait_s": "5m"}, TypeError, "wait_s"),
+            ({"wait_s": float("inf")}, InvalidRequest, "at most a day"),
             ({"dry_run": "no"}, TypeError, "dry_run"),
         ):
             with pytest.raises(error, match=words):
@@ -174,6 +177,27 @@ async def test_stuck_move_shows_everywhere_until_resumed(shards, *, capsys):
         _, shown = await console.call("GET", "/v1/shards", {}, None)
         assert shown["moves"] == shown["findings"] == []
         assert node.value("distlog_move_running") == node.value("distlog_move_stuck") == 0
+
+
+@pytest.mark.parametrize("repeats_command", [False, True])
+@run_by(sharded, 2, node_count=1)
+async def test_advised_wait_moves_a_slow_job(shards, *, repeats_command, capsys):
+    async with any_client(shards) as client:
+        await create(client)
+        async with client.queue("t", group="q", dead_letters=None) as jobs:
+            job = await anext(jobs)
+            assert await typed(client, "topic move t --to 0") == 1
+            assert "job: pass a longer --wait" in capsys.readouterr().err.splitlines()[-1]
+            shards.loop.call_later(45, job.accept)
+            if repeats_command:
+                assert await typed(client, "topic move t --to 0 --wait 1m") == 0
+                assert "for 60 s. Those with a shorter timeout" in capsys.readouterr().out
+            else:
+                assert "shorter timeout can abort" in await listed(client, "--resume --wait 1m")
+                await reach(shards, MovePhase.DONE)
+            status = await client.describe_move()
+            assert (status.wait_s, status.failure_count) == (60, 0)
+            assert await jobs.take(1, timeout_s=2) == []
 
 
 @run_by(sharded, 2, node_count=1)

@@ -74,13 +74,14 @@ async def test_running_job_stops_the_move(shards):
     async with client_of(shards[0]) as client, client.queue("jobs", group="q") as jobs:
         long = await anext(jobs)
         await moving.start(shards, *BOTH, to=1)
-        await moving.reach(shards, MovePhase.QUIESCING)
+        await moving.pause_jobs(shards)
         await put(shards[0], b"short")
-        assert await jobs.take(1, timeout_s=8) == []
+        assert await jobs.take(1, timeout_s=29) == []
         (short,) = await jobs.take(1, timeout_s=2.5)
         await short.accept()
         await moving.reach(shards, MovePhase.WAITING)
-        assert "the queue 'q' has 1 running job" in moving.status(shards).problem
+        problem = moving.status(shards).problem
+        assert "the queue 'q' has 1 running or reserved job: pass a longer --wait" in problem
         await moving.resume(shards, rate_max=None, reruns_jobs=True)
         await moving.finish(shards)
         with pytest.raises(JobLockLost):

@@ -41,7 +41,7 @@ async def begin(shards, source):
 
 
 async def enter(shards, phase, target, *topics):
-    await moving.start(shards, "t", *topics, to=target)
+    await moving.start(shards, "t", *topics, to=target, wait_ms=10_000 if target else 0)
     await moving.reach(shards, phase)
     await asyncio.sleep(1)
 

@@ -25,6 +25,12 @@ def note(value):
     return value
 
 
+@app.task(name="work")
+def work(value, duration_s):
+    note(value)
+    threading.Event().wait(duration_s)
+
+
 @app.task(name="note_pid")
 def note_pid():
     note(os.getpid())

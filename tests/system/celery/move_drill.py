@@ -12,6 +12,8 @@ from confluent_kafka import ShareConsumer
 
 from distlog import SyncClient
 from distlog.testing import cluster
+from tests.support.paths import ROOT
+from tests.support.released import RELEASES, variables
 from tests.system.celery.project import Project, leader_of, url_of, wait
 from tests.system.queues.share_groups import CONFIGS, confirmed_jobs
 
@@ -19,6 +21,9 @@ SENDER_COUNT = 3
 # The tasks that run before each move, and after the last one.
 ROUND_COUNT = 300
 COUNTDOWN_S = 8
+SLOW_TASK_COUNT = 24
+SLOW_TASK_S = 4
+RESERVED = ["a", "b", "c"]
 MOVE_TIMEOUT_S = 90
 # For each move: whose leader dies.
 VICTIMS = {"calm": (None, None), "kills": ("source", "source", "target", "target")}
@@ -41,11 +46,11 @@ class Load:
             self._project.send("note", number, countdown=delay_s, priority=0 if number % 7 else 9)
 
 
-def move(log, nodes, topics, victim=None):
+def move(log, nodes, topics, victim=None, **options):
     """Move topics to the other shard.  Return the phase before the kill, and the last status."""
     (source,) = log.describe_topic(topics[0]).shards
     leader = asyncio.run(leader_of(nodes, source if victim == "source" else 1 - source))
-    plan = log.move_topics(topics, to=1 - source, allow_leaving_first_shard=True)
+    plan = log.move_topics(topics, to=1 - source, allow_leaving_first_shard=True, **options)
     phase = None
     if victim:
         deadline_s = time.monotonic() + MOVE_TIMEOUT_S
@@ -102,6 +107,73 @@ def test_celery_queue_moves_there_and_back(faults, tmp_path, figure):
     assert [number for number, ran_at in runs if ran_at < load.due_at[number]] == []
     pause_s = max(later - earlier for earlier, later in pairwise([began_at, *times]))
     figure(f"{len(runs)} tasks ran once; longest pause {pause_s:.2f} s; moves: {', '.join(moves)}")
+
+
+@pytest.mark.parametrize("victim", [None, "source"])
+def test_slow_tasks_move_with_default_settings(victim, tmp_path, figure):
+    defaults = {"task_acks_late": False, "task_reject_on_worker_lost": None, "worker_lost_wait": 10}
+    moves = []
+    with (
+        cluster(3, shards=2) as nodes,
+        SyncClient(nodes.address) as log,
+        Project(tmp_path, url_of(nodes, "app"), **defaults) as project,
+    ):
+        for number in range(SLOW_TASK_COUNT):
+            project.send("work", number, SLOW_TASK_S)
+        worker = project.worker()
+        for _ in range(2):
+            project.await_notes(len(project.runs()) + 2)
+            wait(lambda: log.describe_queue(project.queue).locked_count == 8, "a full worker")
+            began_s = time.monotonic()
+            _, status = move(log, nodes, [project.queue, "app.dead.celery"], victim)
+            moves.append(f"{time.monotonic() - began_s:.1f} s ({status.failure_count} failed)")
+        project.await_notes(SLOW_TASK_COUNT)
+        wait(lambda: not log.describe_queue(project.queue).locked_count, "the last task")
+        assert (worker.poll(), log.describe_queue(project.queue).waiting_count) == (None, 0)
+    assert sorted(number for number, _ in project.runs()) == list(range(SLOW_TASK_COUNT))
+    figure(f"{SLOW_TASK_COUNT} tasks of {SLOW_TASK_S} s ran once; moves: {', '.join(moves)}")
+
+
+@pytest.mark.parametrize(
+    ("source", "pool", "acks_late", "version"),
+    [
+        (0, "prefork", False, "0.6.0"),
+        (1, "prefork", True, None),
+        (1, "threads", False, None),
+        (0, "solo", True, None),
+    ],
+)
+def test_rerun_spares_reserved_tasks(source, pool, acks_late, version, tmp_path):
+    older = {}
+    if version:
+        older = variables(RELEASES[version].source)
+        older["PYTHONPATH"] += f":{ROOT}"
+    settings = {
+        "broker_transport_options": {"topic_configs": {"distlog.shards": str(source)}},
+        "task_acks_late": acks_late,
+    }
+
+    def counts():
+        queue = log.describe_queue(project.queue)
+        return queue.waiting_count, queue.locked_count
+
+    with (
+        cluster(1, shards=2) as nodes,
+        SyncClient(nodes.address) as log,
+        Project(tmp_path, url_of(nodes, "app"), **settings) as project,
+    ):
+        project.send("poll", "running")
+        for value in RESERVED:
+            project.send("note", value)
+        project.worker(f"--pool={pool}", "--concurrency=1", "--without-mingle", variables=older)
+        project.await_notes(1)
+        locked = ["running", *RESERVED] if acks_late else RESERVED
+        wait(lambda: counts() == (0, len(locked)), "the reserved tasks")
+        move(log, nodes, [project.queue, "app.dead.celery"], rerun_jobs=True)
+        (tmp_path / "go").touch()
+        project.await_notes(1 + len(locked))
+        wait(lambda: counts() == (0, 0), "the end of all tasks")
+    assert sorted(value for value, _ in project.runs()) == sorted(["running", *locked])
 
 
 def test_share_consumer_follows():
