@@ -29,6 +29,7 @@ from distlog.state.commands import (
     ArchiveSegment,
     Atomic,
     BeginCleaning,
+    ChangeMove,
     ChangePolicy,
     ChangeQuota,
     Command,
@@ -86,7 +87,7 @@ from distlog.state.queues.rows import Row
 from distlog.state.quotas import QuotaEntity
 from distlog.state.schemas import Reference
 from distlog.state.settings import NO_SETTINGS, SettingsChange
-from distlog.state.shards.records import Image, Revive, TopicStart, encode_metadata
+from distlog.state.shards.records import Image, Revive, TopicStart, encode_metadata, with_wait
 from distlog.state.tables import SECTIONS
 from distlog.state.transaction_commands import (
     BeginTransaction,
@@ -229,6 +230,7 @@ SAMPLES: list[tuple[int, int, Command]] = [
     (68, 7, Fence("group")),
     (69, 7, NoteTerms(((1, 2),))),
     *((70, 7, each) for each in steps_of(5)),
+    (70, 8, ChangeMove(with_wait(steps_of(5)[0].move, 60_000))),
     (71, 7, DrainShard(1, is_draining=True)),
     *((number, 7, each) for number, each in enumerate(copy_commands(5), 72)),
     (53, 6, TruncateMetadata(1, 2, 3)),
