@@ -1744,6 +1744,7 @@ class SyncClient(SyncBase):
         allow_split: bool = False,
         allow_leaving_first_shard: bool = False,
         rerun_jobs: bool = False,
+        wait_s: Duration = 0,
         dry_run: bool = False,
     ) -> MovePlan:
         """Begin to move partitions to another shard, and return the plan.
@@ -1761,6 +1762,9 @@ class SyncClient(SyncBase):
             allow_leaving_first_shard: Whether a topic may leave shard 0.  Clients before 0.5.0
                 then lose it, and so do Python's transactions that commit offsets.
             rerun_jobs: Whether to go ahead while jobs of queues run.  They then run again.
+            wait_s: Raises the waits of a cutover to this time, at most a day.  By default it waits
+                30 s for jobs, and 10 s for Kafka's transactions.  A transaction that it holds back
+                beyond its timeout aborts.
             dry_run: Whether to return the plan without starting the move.
 
         Returns:
@@ -1779,6 +1783,7 @@ class SyncClient(SyncBase):
                 allow_split=allow_split,
                 allow_leaving_first_shard=allow_leaving_first_shard,
                 rerun_jobs=rerun_jobs,
+                wait_s=wait_s,
                 dry_run=dry_run,
             )
         )
@@ -1792,6 +1797,7 @@ class SyncClient(SyncBase):
         allow_split: bool = False,
         allow_leaving_first_shard: bool = False,
         rerun_jobs: bool = False,
+        wait_s: Duration = 0,
         dry_run: bool = False,
     ) -> MovePlan:
         """Keep new partitions off a shard, begin to move its partitions, and return the plan.
@@ -1805,6 +1811,7 @@ class SyncClient(SyncBase):
             allow_split: As for `move_topics`.
             allow_leaving_first_shard: As for `move_topics`.
             rerun_jobs: As for `move_topics`.
+            wait_s: As for `move_topics`.
             dry_run: Whether to return the plan without changing anything.
 
         Returns:
@@ -1822,6 +1829,7 @@ class SyncClient(SyncBase):
                 allow_split=allow_split,
                 allow_leaving_first_shard=allow_leaving_first_shard,
                 rerun_jobs=rerun_jobs,
+                wait_s=wait_s,
                 dry_run=dry_run,
             )
         )
@@ -1865,7 +1873,12 @@ class SyncClient(SyncBase):
         return self._thread.run(self._client.cancel_move(move_id))
 
     def resume_move(
-        self, move_id: int, *, rate_max: int | None = None, rerun_jobs: bool | None = None
+        self,
+        move_id: int,
+        *,
+        rate_max: int | None = None,
+        rerun_jobs: bool | None = None,
+        wait_s: Duration | None = None,
     ) -> None:
         """Let a waiting move try again, or change the settings of a running one.
 
@@ -1873,10 +1886,13 @@ class SyncClient(SyncBase):
             move_id: The id from the move's plan or status.
             rate_max: As for `move_topics`; None keeps the setting.
             rerun_jobs: As for `move_topics`; None keeps the setting.
+            wait_s: As for `move_topics`; None keeps the setting.
 
         Raises:
             InvalidRequest: The move does not run.
         """
         return self._thread.run(
-            self._client.resume_move(move_id, rate_max=rate_max, rerun_jobs=rerun_jobs)
+            self._client.resume_move(
+                move_id, rate_max=rate_max, rerun_jobs=rerun_jobs, wait_s=wait_s
+            )
         )

@@ -163,7 +163,7 @@ async def test_worker_drops_only_the_moved_jobs(shards, *, source, target):
         running = await anext(jobs)
         await put(shards[source], b"prefetched", topic="t")
         await moving.start(shards, "t", to=target, reruns_jobs=True)
-        await moving.reach(shards, MovePhase.COMMITTED)
+        await moving.finish(shards)
         (job,) = await jobs.take(5, timeout_s=1)
         assert (job.value, job.shard, job.attempt) == (b"prefetched", target, 1)
         await job.accept()

@@ -1407,7 +1407,7 @@ class ReplaceShardResponse(_message.Message):
     def __init__(self, cluster_id: _Optional[str] = ..., is_done: _Optional[bool] = ..., plan_id: _Optional[str] = ..., effects: _Optional[_Iterable[str]] = ..., old_cluster_ids: _Optional[_Iterable[str]] = ..., announced_addresses: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class WantedMove(_message.Message):
-    __slots__ = ("topics", "partitions", "drained_shard", "target", "rate_max", "allow_split", "allow_leaving_first_shard", "rerun_jobs")
+    __slots__ = ("topics", "partitions", "drained_shard", "target", "rate_max", "allow_split", "allow_leaving_first_shard", "rerun_jobs", "wait_ms")
     TOPICS_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     DRAINED_SHARD_FIELD_NUMBER: _ClassVar[int]
@@ -1416,6 +1416,7 @@ class WantedMove(_message.Message):
     ALLOW_SPLIT_FIELD_NUMBER: _ClassVar[int]
     ALLOW_LEAVING_FIRST_SHARD_FIELD_NUMBER: _ClassVar[int]
     RERUN_JOBS_FIELD_NUMBER: _ClassVar[int]
+    WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     topics: _containers.RepeatedScalarFieldContainer[str]
     partitions: _containers.RepeatedScalarFieldContainer[int]
     drained_shard: int
@@ -1424,7 +1425,8 @@ class WantedMove(_message.Message):
     allow_split: bool
     allow_leaving_first_shard: bool
     rerun_jobs: bool
-    def __init__(self, topics: _Optional[_Iterable[str]] = ..., partitions: _Optional[_Iterable[int]] = ..., drained_shard: _Optional[int] = ..., target: _Optional[int] = ..., rate_max: _Optional[int] = ..., allow_split: _Optional[bool] = ..., allow_leaving_first_shard: _Optional[bool] = ..., rerun_jobs: _Optional[bool] = ...) -> None: ...
+    wait_ms: int
+    def __init__(self, topics: _Optional[_Iterable[str]] = ..., partitions: _Optional[_Iterable[int]] = ..., drained_shard: _Optional[int] = ..., target: _Optional[int] = ..., rate_max: _Optional[int] = ..., allow_split: _Optional[bool] = ..., allow_leaving_first_shard: _Optional[bool] = ..., rerun_jobs: _Optional[bool] = ..., wait_ms: _Optional[int] = ...) -> None: ...
 
 class MovedTopic(_message.Message):
     __slots__ = ("name", "partitions", "size")
@@ -1437,7 +1439,7 @@ class MovedTopic(_message.Message):
     def __init__(self, name: _Optional[str] = ..., partitions: _Optional[_Iterable[int]] = ..., size: _Optional[int] = ...) -> None: ...
 
 class MovePlan(_message.Message):
-    __slots__ = ("move_id", "source", "target", "topics", "warnings", "objections", "unmovable", "later_sources")
+    __slots__ = ("move_id", "source", "target", "topics", "warnings", "objections", "unmovable", "later_sources", "wait_ms")
     class UnmovableEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -1453,6 +1455,7 @@ class MovePlan(_message.Message):
     OBJECTIONS_FIELD_NUMBER: _ClassVar[int]
     UNMOVABLE_FIELD_NUMBER: _ClassVar[int]
     LATER_SOURCES_FIELD_NUMBER: _ClassVar[int]
+    WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     move_id: int
     source: int
     target: int
@@ -1461,10 +1464,11 @@ class MovePlan(_message.Message):
     objections: _containers.RepeatedScalarFieldContainer[str]
     unmovable: _containers.ScalarMap[str, str]
     later_sources: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, move_id: _Optional[int] = ..., source: _Optional[int] = ..., target: _Optional[int] = ..., topics: _Optional[_Iterable[_Union[MovedTopic, _Mapping]]] = ..., warnings: _Optional[_Iterable[str]] = ..., objections: _Optional[_Iterable[str]] = ..., unmovable: _Optional[_Mapping[str, str]] = ..., later_sources: _Optional[_Iterable[int]] = ...) -> None: ...
+    wait_ms: int
+    def __init__(self, move_id: _Optional[int] = ..., source: _Optional[int] = ..., target: _Optional[int] = ..., topics: _Optional[_Iterable[_Union[MovedTopic, _Mapping]]] = ..., warnings: _Optional[_Iterable[str]] = ..., objections: _Optional[_Iterable[str]] = ..., unmovable: _Optional[_Mapping[str, str]] = ..., later_sources: _Optional[_Iterable[int]] = ..., wait_ms: _Optional[int] = ...) -> None: ...
 
 class MoveStatus(_message.Message):
-    __slots__ = ("move_id", "source", "target", "topics", "phase", "size", "remaining_size", "rate_max", "rerun_jobs", "failure_count", "problem", "is_stuck")
+    __slots__ = ("move_id", "source", "target", "topics", "phase", "size", "remaining_size", "rate_max", "rerun_jobs", "failure_count", "problem", "is_stuck", "wait_ms")
     MOVE_ID_FIELD_NUMBER: _ClassVar[int]
     SOURCE_FIELD_NUMBER: _ClassVar[int]
     TARGET_FIELD_NUMBER: _ClassVar[int]
@@ -1477,6 +1481,7 @@ class MoveStatus(_message.Message):
     FAILURE_COUNT_FIELD_NUMBER: _ClassVar[int]
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
     IS_STUCK_FIELD_NUMBER: _ClassVar[int]
+    WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     move_id: int
     source: int
     target: int
@@ -1489,7 +1494,8 @@ class MoveStatus(_message.Message):
     failure_count: int
     problem: str
     is_stuck: bool
-    def __init__(self, move_id: _Optional[int] = ..., source: _Optional[int] = ..., target: _Optional[int] = ..., topics: _Optional[_Iterable[_Union[MovedTopic, _Mapping]]] = ..., phase: _Optional[str] = ..., size: _Optional[int] = ..., remaining_size: _Optional[int] = ..., rate_max: _Optional[int] = ..., rerun_jobs: _Optional[bool] = ..., failure_count: _Optional[int] = ..., problem: _Optional[str] = ..., is_stuck: _Optional[bool] = ...) -> None: ...
+    wait_ms: int
+    def __init__(self, move_id: _Optional[int] = ..., source: _Optional[int] = ..., target: _Optional[int] = ..., topics: _Optional[_Iterable[_Union[MovedTopic, _Mapping]]] = ..., phase: _Optional[str] = ..., size: _Optional[int] = ..., remaining_size: _Optional[int] = ..., rate_max: _Optional[int] = ..., rerun_jobs: _Optional[bool] = ..., failure_count: _Optional[int] = ..., problem: _Optional[str] = ..., is_stuck: _Optional[bool] = ..., wait_ms: _Optional[int] = ...) -> None: ...
 
 class PlanMoveRequest(_message.Message):
     __slots__ = ("move",)
@@ -1536,14 +1542,16 @@ class CancelMoveResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class ResumeMoveRequest(_message.Message):
-    __slots__ = ("move_id", "rate_max", "rerun_jobs")
+    __slots__ = ("move_id", "rate_max", "rerun_jobs", "wait_ms")
     MOVE_ID_FIELD_NUMBER: _ClassVar[int]
     RATE_MAX_FIELD_NUMBER: _ClassVar[int]
     RERUN_JOBS_FIELD_NUMBER: _ClassVar[int]
+    WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     move_id: int
     rate_max: int
     rerun_jobs: bool
-    def __init__(self, move_id: _Optional[int] = ..., rate_max: _Optional[int] = ..., rerun_jobs: _Optional[bool] = ...) -> None: ...
+    wait_ms: int
+    def __init__(self, move_id: _Optional[int] = ..., rate_max: _Optional[int] = ..., rerun_jobs: _Optional[bool] = ..., wait_ms: _Optional[int] = ...) -> None: ...
 
 class ResumeMoveResponse(_message.Message):
     __slots__ = ()

@@ -2933,7 +2933,9 @@ class QueuesServicer:
 
         If the stream breaks, the worker keeps its locks for 3 s. To continue, open a new stream with
         the same member id, list your jobs in `held`, and repeat the unconfirmed outcomes. The node
-        ends a stream that sends no request for `lock_ms` plus 10 s.
+        ends a stream that sends no request for `lock_ms` plus 10 s. It also ends the stream, with
+        UNAVAILABLE, when a move to another shard ends locks of the worker. So begin no job until the
+        new stream has confirmed its lock.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
