@@ -122,6 +122,7 @@ from distlog.errors import (
     TopicExists,
     TopicNotFound,
     UserNotFound,
+    causes,
 )
 
 logger = logging.getLogger("distlog.client.admin")
@@ -384,6 +385,7 @@ class AdminMethods:
             lambda node, timeout_s: node.cluster.AddPartitions(request, timeout=timeout_s),
             self._deadline(),
             done=InvalidRequest,
+            only_if=lambda refusal: refusal.cause == causes.PARTITION_COUNT_REACHED,
         )
         return partition_count if response is None else response.partition_count
 

@@ -13,6 +13,7 @@ from distlog.api.status import error_from_message
 from distlog.client.arguments import header_pairs, key_of, value_of
 from distlog.client.values import NULL, GivenHeaders, NewRecord, Record
 from distlog.errors import DistlogError, InvalidRequest, UpgradeNeeded
+from distlog.errors.older_nodes import lacks_block_form
 from distlog.records.block import ATTRIBUTE_STRUCTURED, Block
 from distlog.records.kafka.packing import NO_TIME, PACKERS, kafka_block, loose_record, packed
 
@@ -26,14 +27,6 @@ STRUCTURED = ATTRIBUTE_STRUCTURED
 NULLABLE = 2
 # A record of a Kafka batch, with a time of its own.
 TIMED = 3
-
-# The texts with which older versions refuse what they cannot store: a Kafka batch (0.1), a Kafka
-# batch with times (0.2), and a request without a block.
-OLDER_REFUSALS = (
-    "unknown attributes 0x2",
-    "a Kafka batch has neither times",
-    "shorter than its header",
-)
 
 
 def form_of(record: NewRecord, timestamp_ms: int = NO_TIME) -> int:
@@ -112,8 +105,7 @@ def refusal_of(message: log_pb2.Error) -> DistlogError:
     An older leader's refusal of the block's form becomes UpgradeNeeded.
     """
     error = error_from_message(message)
-    is_about_block = isinstance(error, InvalidRequest) and error.field == "block"
-    if is_about_block and any(words in str(error) for words in OLDER_REFUSALS):
+    if isinstance(error, InvalidRequest) and lacks_block_form(error.field, error.problem):
         feature = "Null values and records with their own time"
         return UpgradeNeeded(feature, "the leader (an older version)")
     return error

@@ -19,6 +19,8 @@ from distlog.errors import SchemaNotFound
 
 # A text, parsed JSON, or a generated Protobuf class.
 GivenSchema = str | Mapping[str, Any] | list[Any] | type
+# The codes of SchemaNotFound for the permanent deletion of a subject or a version that is live.
+NOT_SOFT_DELETED = (40405, 40407)
 
 _attempt = partial(feature_attempt, "Schemas", "schemas")
 
@@ -121,7 +123,13 @@ class SchemaAdmin:
 
     async def delete(self, request: log_pb2.DeleteSchemasRequest, deadline: Deadline) -> list[int]:
         attempt = _attempt("DeleteSchemas", request)
-        response = await retries.change(self._routing, attempt, deadline, done=SchemaNotFound)
+        response = await retries.change(
+            self._routing,
+            attempt,
+            deadline,
+            done=SchemaNotFound,
+            only_if=lambda refusal: refusal.code not in NOT_SOFT_DELETED,
+        )
         return [] if response is None else list(response.versions)
 
     async def configure(self, request: log_pb2.ConfigureSchemasRequest, deadline: Deadline) -> None:

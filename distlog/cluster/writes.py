@@ -26,6 +26,7 @@ from distlog.errors import (
     Overloaded,
     ProducerUnknown,
     UpgradeNeeded,
+    causes,
 )
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
@@ -389,5 +390,5 @@ class Writes:
 def may_mean_done(error: DistlogError) -> bool:
     """Tell whether a client that retries may take a refusal, such as "exists", for success."""
     if isinstance(error, InvalidRequest):
-        return error.field == "partition_count"
+        return error.cause in (causes.PARTITION_COUNT_REACHED, causes.PARTITION_COUNT_EXCEEDED)
     return isinstance(error, STALE_IF_DEPOSED)

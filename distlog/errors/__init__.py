@@ -5,12 +5,15 @@ says what is wrong and what to do next.  A node sends the error as a gRPC status
 and the client raises the same class again.  Bugs of distlog itself are assertions, not these
 errors.
 
+Code tells errors apart by their class or their `cause` (`causes`), never by their texts.
+
 The docstring of each class says what the error means, then what to do.
 `make reference` copies that to docs/use/errors.md.
 """
 
 from __future__ import annotations
 
+import dataclasses
 from dataclasses import dataclass
 
 from distlog.errors.base import DistlogError as DistlogError
@@ -26,12 +29,14 @@ class InvalidRequest(DistlogError):
     Attributes:
         field: The name of the field or argument.
         problem: What is wrong, in words.
+        cause: A constant of `distlog.errors.causes`, or None.  Unlike the texts, it never changes.
     """
 
     reason = "INVALID_REQUEST"
     text = "{field}: {problem}"
     field: str
     problem: str
+    cause: str | None = dataclasses.field(default=None, kw_only=True, repr=False)
 
 
 @dataclass(eq=False)
@@ -431,6 +436,7 @@ class UpgradeNeeded(DistlogError):
     Attributes:
         feature: The feature, in words.
         nodes: Node ids, each with what is wrong in parentheses.
+        cause: A constant of `distlog.errors.causes`, or None.  Unlike the texts, it never changes.
     """
 
     reason = "UPGRADE_NEEDED"
@@ -440,6 +446,7 @@ class UpgradeNeeded(DistlogError):
     )
     feature: str
     nodes: str
+    cause: str | None = dataclasses.field(default=None, kw_only=True, repr=False)
 
 
 # --- The record may have been written -------------------------------------------------------------

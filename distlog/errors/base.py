@@ -7,6 +7,8 @@ import typing
 from dataclasses import dataclass
 from typing import Any, ClassVar, Self
 
+from distlog.errors.older_nodes import with_cause
+
 
 @dataclass(eq=False)
 class DistlogError(Exception):
@@ -23,7 +25,9 @@ class DistlogError(Exception):
 
     def __post_init__(self) -> None:
         # Pickle and Celery rebuild an error from `args`, which would lack the keyword arguments.
-        self.args = tuple(self.fields().values())
+        # A keyword-only field stays out, so that versions without it can rebuild the error too.
+        positional = (field for field in dataclasses.fields(self) if not field.kw_only)
+        self.args = tuple(getattr(self, field.name) for field in positional)
 
     def __str__(self) -> str:
         return self.text.format_map(self.fields())
@@ -45,10 +49,11 @@ class DistlogError(Exception):
         Args:
             metadata: A result of `metadata`.
         """
+        texts = with_cause(cls.reason, metadata)
         types = typing.get_type_hints(cls)
         values: dict[str, Any] = {}
         for field in dataclasses.fields(cls):
-            text = metadata.get(field.name)
+            text = texts.get(field.name)
             wanted = types[field.name]
             if wanted in (int, float, str):
                 values[field.name] = wanted() if text is None else wanted(text)

@@ -70,6 +70,9 @@ Python programs get these errors as classes of `distlog.errors`, with the detail
 gRPC clients find the reason and the fields in a `google.rpc.ErrorInfo` of the domain `distlog`,
 and in [text trailers](../reference/grpc.md#errors).
 
+Texts may change. To tell errors of one class apart, use the field `cause`, which some errors of
+`InvalidRequest` and `UpgradeNeeded` have. The module `distlog.errors.causes` lists its values.
+
 <!-- `make reference` writes this page from `distlog/errors/__init__.py` and
 `distlog/server/kafka/wire/error_codes.py`. -->
 

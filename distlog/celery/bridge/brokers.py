@@ -15,7 +15,7 @@ from distlog.celery.bridge.sends import Sends
 from distlog.client import Client
 from distlog.client.admin import routing_of
 from distlog.client.forks import FORKS
-from distlog.errors import DistlogError, InvalidRequest
+from distlog.errors import DistlogError, causes
 
 logger = logging.getLogger("distlog.client.celery")
 
@@ -75,7 +75,7 @@ class Brokers:
         if client is None or self.is_ending:
             return False
         # A client also refuses to go on after the replacement of one shard.
-        is_refused = isinstance(error, InvalidRequest) and error.field == "client"
+        is_refused = causes.has_cause(error, causes.SHARD_REPLACED)
         if not (is_refused or await routing_of(client).is_replaced()):
             return False
         if client is self._client:

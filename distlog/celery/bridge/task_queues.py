@@ -30,6 +30,7 @@ from distlog.errors import (
     InvalidRequest,
     NotAuthorized,
     TopicNotFound,
+    causes,
 )
 
 logger = logging.getLogger("distlog.client.celery")
@@ -237,7 +238,7 @@ class TaskQueue:
         try:
             return await joining
         except InvalidRequest as error:
-            if error.field == "dead letters":
+            if error.cause == causes.DEAD_LETTER_TOPIC_UNSUITABLE:
                 # The nodes name only one wrong setting.  This error has the whole command.
                 await self._topics.correct(self._topics.dead_letters)
             raise

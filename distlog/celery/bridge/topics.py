@@ -9,7 +9,7 @@ from datetime import timedelta
 from distlog.celery.once import warn_once
 from distlog.client import Client, TopicRange
 from distlog.client.admin import shards_of_topic
-from distlog.errors import InvalidRequest, NotAuthorized, TopicNotFound
+from distlog.errors import InvalidRequest, NotAuthorized, TopicNotFound, causes
 
 logger = logging.getLogger("distlog.client.celery")
 
@@ -82,7 +82,7 @@ async def try_correction(correction: Awaitable[None]) -> bool:
     try:
         await correction
     except InvalidRequest as error:
-        if error.field != "topic":
+        if error.cause != causes.CORRECTION_NOT_AUTHORIZED:
             raise
         logger.warning("cannot correct a topic's settings problem=%r", str(error))
         return False
@@ -123,5 +123,5 @@ async def adopt_topic(
             f"{topic} lacks Celery's settings, and could lose records: have an administrator run "
             f"`distlog topic configure {topic} {flags}`"
         )
-        raise InvalidRequest("topic", problem) from None
+        raise InvalidRequest("topic", problem, cause=causes.CORRECTION_NOT_AUTHORIZED) from None
     logger.warning("replaced settings that could lose records topic=%s new=%s", topic, wanted)

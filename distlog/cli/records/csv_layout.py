@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from distlog.cli.records.csv_headings import Verdict, judge
 from distlog.cli.records.csv_rows import NO_SEPARATOR, RowSplitter
-from distlog.errors import InvalidRequest
+from distlog.cli.records.input_errors import InvalidInput
 
 SEPARATORS = ",;\t|"
 # The words of --separator for characters that are hard to type.
@@ -95,7 +95,7 @@ class Table(NamedTuple):
 def find_layout(
     sample: Sequence[str], first_line: int, separator: str | None, header_line: int | None
 ) -> Layout:
-    """Return the layout of a file.  Raises InvalidRequest if the sample does not decide it.
+    """Return the layout of a file.  Raises InvalidInput if the sample does not decide it.
 
     Args:
         sample: The first lines of the file.
@@ -157,7 +157,7 @@ def _cells(lines: Lines, separator: str) -> list[Cells]:
         try:
             values = splitter.values(row)
             is_malformed = False
-        except InvalidRequest:
+        except InvalidInput:
             values = [row.text]
             is_malformed = True
         others = [each for each in QUOTED.sub("_", row.text).split(separator)[1:] if each]
@@ -180,14 +180,14 @@ def _are_titles(rows: list[Cells], table: Table) -> bool:
 
 
 def _best(tables: list[Table]) -> Table | None:
-    """Return the most probable table.  Raises InvalidRequest if two are equally good."""
+    """Return the most probable table.  Raises InvalidInput if two are equally good."""
     tables = [each for each in tables if not any(_is_above(each, other) for other in tables)]
     # Prefer the earliest headings, then the most complete rows, then headings that are no sentence.
     ranks = [(-each.headings.line, each.share, not each.is_prose) for each in tables]
     best = [table for table, rank in zip(tables, ranks, strict=True) if rank == max(ranks)]
     if len(best) > 1 and best[0].rows:
         names = " or ".join(_flag(each.separator) for each in best)
-        raise InvalidRequest("the input", f"has several possible separators: give {names}")
+        raise InvalidInput("the input", f"has several possible separators: give {names}")
     return best[0] if best else None
 
 
@@ -236,7 +236,7 @@ def _has_row_names(table: Table, lines: Lines, *, is_line_given: bool) -> bool:
 
 
 def _check_separator(table: Table) -> None:
-    """Raise InvalidRequest if the file could just as well have a single column."""
+    """Raise InvalidInput if the file could just as well have a single column."""
     headings = table.headings
     rows = table.rows
     is_clear = any(len(row.values) > 1 or row.is_malformed for row in rows)
@@ -253,11 +253,11 @@ def _check_separator(table: Table) -> None:
             f"may have one column or several: give {_flag(NO_SEPARATOR)} for one, or "
             f"{_flag(table.separator)} if line {headings.line} has the headings of several"
         )
-        raise InvalidRequest("the input", problem)
+        raise InvalidInput("the input", problem)
 
 
 def _check_headings(table: Table, *, has_row_names: bool) -> None:
-    """Raise InvalidRequest if another line could just as well hold the headings."""
+    """Raise InvalidInput if another line could just as well hold the headings."""
     headings = table.headings
     rows = table.rows
     if headings.is_numbers:
@@ -269,7 +269,7 @@ def _check_headings(table: Table, *, has_row_names: bool) -> None:
             f"has {longer.width} values, but there are {headings.width} headings in line "
             f"{headings.line}: correct it, or name the line of the headings with --header-line"
         )
-        raise InvalidRequest(f"line {longer.line}", problem)
+        raise InvalidInput(f"line {longer.line}", problem)
     below = next((row for row in rows[:-1] if row.width > 1), None)
     if below is not None and not below.has_numbers:
         # Only spreadsheets add empty values, and they would have quoted a title with a separator.
@@ -283,7 +283,7 @@ def _check_headings(table: Table, *, has_row_names: bool) -> None:
 def _doubt_headings(headings: Cells, rows: list[Cells], *, has_row_names: bool = False) -> bool:
     """Tell whether the headings might be data.
 
-    Raises InvalidRequest if they probably are data, or if a later row looks more like headings.
+    Raises InvalidInput if they probably are data, or if a later row looks more like headings.
     """
     values = [row.values for row in rows]
     names = ["", *headings.values] if has_row_names else headings.values
@@ -299,19 +299,19 @@ def _doubt_headings(headings: Cells, rows: list[Cells], *, has_row_names: bool =
     return True
 
 
-def _unclear_headings(first: int, second: int) -> InvalidRequest:
+def _unclear_headings(first: int, second: int) -> InvalidInput:
     problem = (
         f"may be a title or the headings: give --header-line {second} or --header-line {first}"
     )
-    return InvalidRequest(f"line {first}", problem)
+    return InvalidInput(f"line {first}", problem)
 
 
-def _no_headings(line: int, cause: str) -> InvalidRequest:
+def _no_headings(line: int, cause: str) -> InvalidInput:
     problem = (
         f"{cause}: give --header-line 0 if the file has no headings, or --header-line {line} if "
         "these are its headings"
     )
-    return InvalidRequest(f"line {line}", problem)
+    return InvalidInput(f"line {line}", problem)
 
 
 def _flag(separator: str) -> str:

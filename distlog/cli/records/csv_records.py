@@ -11,8 +11,8 @@ from distlog.base.texts import REMEDY
 from distlog.cli.records.csv_headings import is_repeat, is_row_count, is_ruler
 from distlog.cli.records.csv_layout import Layout, find_layout
 from distlog.cli.records.csv_rows import Row, RowSplitter
+from distlog.cli.records.input_errors import InvalidInput
 from distlog.cli.records.input_records import Headers, InputRecord
-from distlog.errors import InvalidRequest
 
 # The layout is found from this many lines, or from fewer lines that have this many bytes.
 SAMPLE_COUNT = 100
@@ -87,7 +87,7 @@ class CsvReader:
             return []
         try:
             layout = self._find_layout()
-        except InvalidRequest:
+        except InvalidInput:
             # The lines are ambiguous so far, but later lines may decide.
             return []
         return self._begin(layout)
@@ -98,23 +98,23 @@ class CsvReader:
         self._splitter.end(self._line_count)
         if self._header_line and not self._names:
             problem = f"has no line {self._header_line} with headings: correct --header-line"
-            raise InvalidRequest("the input", problem)
+            raise InvalidInput("the input", problem)
         return found
 
     def _decoded(self, line: bytes) -> str:
         try:
             return line.decode()
         except UnicodeDecodeError:
-            raise InvalidRequest(f"line {self._line_count}", f"is not UTF-8: {REMEDY}") from None
+            raise InvalidInput(f"line {self._line_count}", f"is not UTF-8: {REMEDY}") from None
 
     def _hold(self, line: bytes) -> bool:
         """Add a line to the sample; return whether the sample is complete."""
         is_first = self._line_count == 1
         if is_first and line.startswith(WORKBOOK):
-            raise InvalidRequest("the input", "is a spreadsheet, not a CSV file: save it as CSV")
+            raise InvalidInput("the input", "is a spreadsheet, not a CSV file: save it as CSV")
         if is_first and b"\0" in line:
             problem = f"has zero bytes, like UTF-16 without a byte-order mark: {REMEDY}"
-            raise InvalidRequest("the input", problem)
+            raise InvalidInput("the input", problem)
         text_size = len(line.rstrip(b"\r"))
         names_separator = line.lower().startswith(b"sep=") and text_size == len("sep=;")
         is_above_headings = self._line_count < (self._header_line or 0)
@@ -178,7 +178,7 @@ class CsvReader:
             self._warn_once(EMPTY_ROWS, self._blank_line)
         if any(map(str.strip, values[len(self._names) :])):
             problem = f"has {len(values)} values, but there are {len(self._names)} headings"
-            raise InvalidRequest(f"line {row.line}", problem)
+            raise InvalidInput(f"line {row.line}", problem)
         # Spreadsheets leave out empty values at the end.
         values += [""] * (len(self._names) - len(values))
         fields = dict(zip(self._names, values, strict=False))
@@ -226,7 +226,7 @@ class CsvReader:
                     f"has the heading {name!r} {count} times: give each column its own name, "
                     "or give --header-line 0 if the file has no headings"
                 )
-                raise InvalidRequest(f"line {row.line}", problem)
+                raise InvalidInput(f"line {row.line}", problem)
         if self._layout.is_in_doubt:
             shown = repr(shorten(", ".join(names), SHOWN_LENGTH_MAX, placeholder=" ..."))
             self._warn(

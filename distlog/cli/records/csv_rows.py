@@ -6,8 +6,9 @@ import csv
 import re
 from typing import NamedTuple
 
+from distlog.cli.records.input_errors import InvalidInput
 from distlog.cli.records.input_records import LONE_RETURN
-from distlog.errors import InvalidRequest, RecordTooLarge
+from distlog.errors import RecordTooLarge
 
 # The separator of a file with one column: a character that no text contains.
 NO_SEPARATOR = "\0"
@@ -59,13 +60,13 @@ class RowSplitter:
         return row
 
     def end(self, line_count: int) -> None:
-        """Raise InvalidRequest if the last row is incomplete."""
+        """Raise InvalidInput if the last row is incomplete."""
         if self._open:
             problem = "has a value that begins with a quote and does not end"
-            raise InvalidRequest(f"line {line_count - len(self._open) + 1}", problem)
+            raise InvalidInput(f"line {line_count - len(self._open) + 1}", problem)
 
     def values(self, row: Row) -> list[str]:
-        """Return the values of a row.  Raises InvalidRequest."""
+        """Return the values of a row.  Raises InvalidInput."""
         # The whole row is one element of the list, so its newlines stay in the values.
         rows = csv.reader(
             [row.text], delimiter=self._separator, skipinitialspace=self._is_spaced, strict=True
@@ -75,7 +76,7 @@ class RowSplitter:
         except csv.Error as error:
             is_return = "new-line character" in str(error) or '"\r"' in row.text
             problem = LONE_RETURN if is_return else f"is not a row of a table: {error}"
-            raise InvalidRequest(f"line {row.line}", problem) from None
+            raise InvalidInput(f"line {row.line}", problem) from None
 
     def _ends_in_quotes(self, line: str) -> bool:
         """Tell whether the last value of a line continues on the next line.

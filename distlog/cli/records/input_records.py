@@ -3,7 +3,7 @@
 `csv_records` reads CSV files.
 
 A reader takes whole lines in order, and returns the records that are complete.  For an invalid line
-it raises InvalidRequest.  The error's field names the line, and its problem continues the sentence.
+it raises InvalidInput.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import json
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, NamedTuple, Protocol
 
-from distlog.errors import InvalidRequest
+from distlog.cli.records.input_errors import InvalidInput
 from distlog.schemas.json_values import json_text, load_json
 
 LONE_RETURN = (
@@ -94,7 +94,7 @@ class LineReader:
             key, found, value = line.partition(self._separator)
             if not found:
                 text = self._separator.decode(errors="replace")
-                raise InvalidRequest(f"line {self._count}", f"has no {text!r} after its key")
+                raise InvalidInput(f"line {self._count}", f"has no {text!r} after its key")
         return InputRecord(None if value == self._null else value, key, self._headers)
 
 
@@ -145,20 +145,20 @@ class JsonReader:
         except (json.JSONDecodeError, UnicodeError, RecursionError):
             fields = None
         except ValueError as error:
-            raise InvalidRequest(place, f"cannot be read: {error}") from None
+            raise InvalidInput(place, f"cannot be read: {error}") from None
         if not isinstance(fields, dict):
             problem = "is not a JSON object: --format json reads one per line"
-            raise InvalidRequest(place, LONE_RETURN if b"\r" in line.strip() else problem)
+            raise InvalidInput(place, LONE_RETURN if b"\r" in line.strip() else problem)
         value = self._part(fields, "value", place)
         if value is None and "value" not in fields:
             problem = (
                 "has no value: --format json reads the output of `distlog consume --json`; "
                 "without it, each line is a value"
             )
-            raise InvalidRequest(place, problem)
+            raise InvalidInput(place, problem)
         headers = fields.get("headers") or []
         if not isinstance(headers, list) or not all(isinstance(each, dict) for each in headers):
-            raise InvalidRequest(place, "has headers that are not a list of objects")
+            raise InvalidInput(place, "has headers that are not a list of objects")
         record = InputRecord(
             value,
             self._part(fields, "key", place),
@@ -188,20 +188,20 @@ class JsonReader:
                 try:
                     return json_text(given).encode(errors="backslashreplace")
                 except RecursionError:
-                    raise InvalidRequest(place, f"has a {name} that is nested too deeply") from None
+                    raise InvalidInput(place, f"has a {name} that is nested too deeply") from None
         elif is_decoded:
             flag = "--key-schema" if name == "key" else "--schema"
             problem = (
                 f"has a decoded {name}: give {flag}, or copy its bytes with `distlog consume` "
                 "without --decode"
             )
-            raise InvalidRequest(place, problem)
+            raise InvalidInput(place, problem)
         return _bytes_in(fields, name, place)
 
     def _header(self, fields: dict[str, Any], place: str) -> tuple[str, bytes | None]:
         name = fields.get("name")
         if not isinstance(name, str | int):
-            raise InvalidRequest(
+            raise InvalidInput(
                 place, 'has a header without a name: write {"name": ..., "value": ...}'
             )
         self._warn_unknown(fields.keys() - HEADER_FIELDS, "headers.", place)
@@ -226,7 +226,7 @@ class JsonReader:
         number = fields.get(KEPT_FIELDS[word])
         if type(number) is not int:
             problem = f"has no whole number in {KEPT_FIELDS[word]}, which --keep {word} needs"
-            raise InvalidRequest(place, problem)
+            raise InvalidInput(place, problem)
         return number
 
     def _warn_unknown(self, names: set[str], prefix: str, place: str) -> None:
@@ -247,14 +247,14 @@ def _bytes_in(fields: dict[str, Any], name: str, place: str) -> bytes | None:
         try:
             return base64.b64decode(encoded, validate=True)
         except ValueError as error:
-            raise InvalidRequest(place, f"has no valid base64 in {name}_base64 ({error})") from None
+            raise InvalidInput(place, f"has no valid base64 in {name}_base64 ({error})") from None
     if encoded is not None:
-        raise InvalidRequest(place, f"has no text in {name}_base64: quote it")
+        raise InvalidInput(place, f"has no text in {name}_base64: quote it")
     if text is not None and not isinstance(text, str):
-        raise InvalidRequest(place, f"has a {name} that is not a text: quote it")
+        raise InvalidInput(place, f"has a {name} that is not a text: quote it")
     try:
         return None if text is None else text.encode()
     except UnicodeEncodeError:
-        raise InvalidRequest(
+        raise InvalidInput(
             place, f"has half of a character (a lone surrogate) in its {name}"
         ) from None

@@ -13,8 +13,9 @@ import os
 from collections.abc import AsyncGenerator, Callable
 
 from distlog.base.texts import ENCODINGS_BY_MARK
+from distlog.cli.records.input_errors import InvalidInput
 from distlog.cli.records.unpacking import unpacked
-from distlog.errors import InvalidRequest, RecordTooLarge
+from distlog.errors import RecordTooLarge
 
 CHUNK_SIZE = 256 << 10
 # No cluster accepts a larger record, and memory must hold a whole line.
@@ -142,7 +143,7 @@ class TextConversion:
     def text(self, chunk: bytes, *, is_last: bool = False) -> bytes:
         """Return the text in these bytes.
 
-        Raises InvalidRequest if the mark says UTF-16 but the bytes are not.
+        Raises InvalidInput if the mark says UTF-16 but the bytes are not.
         """
         if self._beginning is not None:
             chunk = self._beginning + chunk
@@ -158,7 +159,7 @@ class TextConversion:
             return self._decoder.decode(chunk, is_last).encode()
         except UnicodeError as error:
             problem = f"has the byte-order mark of UTF-16, but is not UTF-16 ({error}); {KEEP_ALL}"
-            raise InvalidRequest("the input", problem) from None
+            raise InvalidInput("the input", problem) from None
 
     def lines(self, lines: list[bytes]) -> list[bytes]:
         """Return whole lines, given without their newlines, as records."""

@@ -12,8 +12,9 @@ from urllib.parse import unquote
 
 from distlog.cli.common.terminal import print_remark
 from distlog.cli.records.file_kinds import BEGINNING_SIZE, binary_problem
+from distlog.cli.records.input_errors import InvalidInput
 from distlog.cli.records.input_records import InputRecord
-from distlog.errors import InvalidRequest
+from distlog.errors import InvalidRequest, causes
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -45,7 +46,7 @@ def is_parquet(path: str) -> bool:
 def parquet_records(file: int, namespace: argparse.Namespace) -> Iterator[InputRecord]:
     """Yield the records of an open file, or of the files below an open directory.
 
-    Raises InvalidRequest.
+    Raises InvalidInput.
     """
     from distlog.client.frames import require_arrow
 
@@ -84,13 +85,9 @@ def parquet_records(file: int, namespace: argparse.Namespace) -> Iterator[InputR
                         yield InputRecord(value, key, all_headers, timestamp_ms, partition)
         except InvalidRequest as error:
             remedy = "" if namespace.schema else _remedy(error, names)
-            raise InvalidRequest(
-                "the input", f"{place}cannot be written: {error}{remedy}"
-            ) from None
+            raise InvalidInput("the input", f"{place}cannot be written: {error}{remedy}") from None
         except (pa.ArrowException, OSError, ValueError) as error:
-            raise InvalidRequest(
-                "the input", f"{place}cannot be read as Parquet: {error}"
-            ) from None
+            raise InvalidInput("the input", f"{place}cannot be read as Parquet: {error}") from None
 
 
 def _directory_columns(constants: Constants, names: list[str]) -> Constants:
@@ -122,9 +119,10 @@ def _remedy(error: InvalidRequest, names: list[str]) -> str:
     """Return advice for a field whose values JSON cannot carry; "" for any other error."""
     from distlog.cli.records.parquet_reading import rewriting
 
+    if error.cause != causes.COLUMN_NOT_WRITABLE:
+        return ""
     for name in names:
-        is_field = not name.startswith("_") and names.count(name) == 1
-        if is_field and error.field == f"column {name!r}":
+        if not name.startswith("_") and error.field == f"column {name!r}":
             return f". To write it as text, {rewriting(name)}"
     return ""
 
@@ -146,12 +144,10 @@ def _sources(file: int, path: str) -> list[tuple[str, int | Path, Constants]]:
         beginning = os.pread(file, BEGINNING_SIZE, 0)
         problem = binary_problem(beginning)
         if problem and not beginning.startswith((MAGIC, ENCRYPTED_MAGIC)):
-            raise InvalidRequest("the input", f"cannot be read as Parquet. It is {problem}")
+            raise InvalidInput("the input", f"cannot be read as Parquet. It is {problem}")
         return [("", file, {})]
     if not stat.S_ISDIR(mode):
-        raise InvalidRequest(
-            "the input", "is a pipe, but Parquet is read from its end: name a file"
-        )
+        raise InvalidInput("the input", "is a pipe, but Parquet is read from its end: name a file")
     found: list[tuple[str, int | Path, Constants]] = []
     for each in sorted(Path(path).rglob("*.parquet")):
         parts = each.relative_to(path).parts
@@ -160,5 +156,5 @@ def _sources(file: int, path: str) -> list[tuple[str, int | Path, Constants]]:
             constants = {name: None if text == HIVE_NULL else text for name, text in pairs}
             found.append((f"{each} ", each, constants))
     if not found:
-        raise InvalidRequest("the input", "is a directory without files named *.parquet")
+        raise InvalidInput("the input", "is a directory without files named *.parquet")
     return found

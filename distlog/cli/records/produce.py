@@ -36,7 +36,6 @@ import contextlib
 import errno
 import json
 import os
-import re
 import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing, asynccontextmanager
@@ -55,6 +54,7 @@ from distlog.cli.common.terminal import print_error, print_note, print_remark, p
 from distlog.cli.records.csv_layout import SEPARATOR_WORDS
 from distlog.cli.records.csv_records import CsvReader
 from distlog.cli.records.file_kinds import DocumentCheck
+from distlog.cli.records.input_errors import InvalidInput
 from distlog.cli.records.input_records import (
     KEPT_FIELDS,
     InputRecord,
@@ -98,8 +98,6 @@ LOOKUP_TIMEOUT_S = 2.0
 STANDARD_INPUT = 0
 # The unit that becomes a record in each format.  Only in the format "lines" is it every line.
 UNITS = {"lines": "line", "json": "object", "csv": "data row", "parquet": "row"}
-# The fields of the errors that name a place in the input.
-INPUT_PLACE = re.compile(r"line \d+|the input")
 # The flags that only some formats accept, with these formats.
 FORMAT_FLAGS = {
     "--key-separator": "lines",
@@ -431,7 +429,7 @@ async def produce_in_place(
     except DistlogError as error:
         problem = error
     except OSError as error:
-        problem = InvalidRequest("the input", f"cannot be read: {error.strerror or error}")
+        problem = InvalidInput("the input", f"cannot be read: {error.strerror or error}")
     finally:
         count = summary.records
         summary.duration_s = round(loop.time() - started, 3)
@@ -516,7 +514,7 @@ async def feed(
     except DistlogError as error:
         problem = error
     except OSError as error:
-        problem = InvalidRequest("the input", f"cannot be read: {error.strerror or error}")
+        problem = InvalidInput("the input", f"cannot be read: {error.strerror or error}")
     try:
         await producer.flush()
     except DistlogError as error:
@@ -566,7 +564,7 @@ def advice(
     """
     unit = UNITS[input_format]
     following = f"{unit} {count + 1}"
-    if isinstance(problem, InvalidRequest) and INPUT_PLACE.fullmatch(problem.field):
+    if isinstance(problem, InvalidInput):
         parts = [f"{problem.field} {problem.problem}"]
     elif isinstance(problem, Interrupted):
         parts = [str(problem)]

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any
 from distlog.base.display import printable
 from distlog.cli.common.arguments import count
 from distlog.cli.common.terminal import print_remark
+from distlog.cli.records.input_errors import InvalidInput
 from distlog.cli.records.input_records import LONE_RETURN, InputRecord, RecordReader
 from distlog.errors import (
     ConfigurationInvalid,
-    InvalidRequest,
     NotAuthorized,
     SchemaMismatch,
     SchemaNotFound,
@@ -128,7 +128,7 @@ class SchemaReader:
             self._count += 1
             try:
                 records = self._reader.records([line])
-            except InvalidRequest:
+            except InvalidInput:
                 if line.strip():
                     raise
             else:
@@ -162,9 +162,9 @@ class SchemaReader:
                 else getattr(error, "msg", error)
             )
             problem = f"has a {name} that is not JSON ({cause}): write one per line"
-            raise InvalidRequest(place, LONE_RETURN if b"\r" in text.strip() else problem) from None
+            raise InvalidInput(place, LONE_RETURN if b"\r" in text.strip() else problem) from None
         try:
             return encoder(value)
         except SchemaMismatch as error:
             problem = f"does not fit version {version.version} of {version.subject}: {error}"
-            raise InvalidRequest(place, printable(problem)) from None
+            raise InvalidInput(place, printable(problem)) from None

@@ -13,7 +13,7 @@ import zlib
 from collections.abc import AsyncGenerator
 
 from distlog.cli.records.file_kinds import BEGINNING_SIZE, GZIP, binary_problem
-from distlog.errors import InvalidRequest
+from distlog.cli.records.input_errors import InvalidInput
 
 # The most bytes that one step reads or unpacks.
 STEP_SIZE = 256 << 10
@@ -26,7 +26,7 @@ Chunks = AsyncGenerator[bytes | None, None]
 async def unpacked(file: int, chunks: Chunks) -> Chunks:
     """Yield the text in the chunks of an open file.
 
-    Raises InvalidRequest for a binary file, and for damaged gzip.
+    Raises InvalidInput for a binary file, and for damaged gzip.
     """
     is_regular = stat.S_ISREG(os.fstat(file).st_mode)
     position = os.lseek(file, 0, os.SEEK_CUR) if is_regular else 0
@@ -37,8 +37,8 @@ async def unpacked(file: int, chunks: Chunks) -> Chunks:
         beginning = await _beginning_of(chunks)
     if problem := binary_problem(beginning):
         if is_gzip:
-            raise InvalidRequest("the input", f"is gzip, and its content is {problem}")
-        raise InvalidRequest("the input", f"is {problem}; --exact cuts it into lines all the same")
+            raise InvalidInput("the input", f"is gzip, and its content is {problem}")
+        raise InvalidInput("the input", f"is {problem}; --exact cuts it into lines all the same")
     if is_gzip and is_regular:
         async for _ in gunzipped(_read_again(file, position)):
             pass
@@ -70,7 +70,7 @@ async def _read_again(file: int, position: int) -> Chunks:
 
 
 async def gunzipped(chunks: Chunks) -> Chunks:
-    """Yield the content of all members of a gzip stream, in steps.  Raises InvalidRequest."""
+    """Yield the content of all members of a gzip stream, in steps.  Raises InvalidInput."""
     member = zlib.decompressobj(GZIP_BITS)
     async for data in chunks:
         if data is None:
@@ -90,11 +90,11 @@ async def gunzipped(chunks: Chunks) -> Chunks:
             except zlib.error as error:
                 cause = str(error).rpartition(": ")[2]
                 problem = f"is damaged gzip ({cause}), so its lines may be wrong: get another copy"
-                raise InvalidRequest("the input", problem) from None
+                raise InvalidInput("the input", problem) from None
             data = member.unused_data if member.eof else member.unconsumed_tail
             has_more = len(content) == STEP_SIZE
             yield content
             # One chunk can expand a thousandfold.  Signals and acknowledgements must not wait.
             await asyncio.sleep(0)
     if not member.eof:
-        raise InvalidRequest("the input", "is gzip that is cut off: get a complete copy")
+        raise InvalidInput("the input", "is gzip that is cut off: get a complete copy")

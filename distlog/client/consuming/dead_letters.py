@@ -19,6 +19,7 @@ from distlog.errors import (
     TopicExists,
     TopicNotFound,
     Unreachable,
+    causes,
 )
 
 # The setting by which a dead-letter topic gains a partition on each shard that needs one.
@@ -63,7 +64,7 @@ async def _create_topic(routing: Routing, topic: str, shards: set[int], deadline
         try:
             await create()
         except InvalidRequest as error:
-            if error.field != GROWS:
+            if error.cause != causes.SETTING_UNKNOWN:
                 raise
             # A leader before 0.6.0 lacks the setting, and lets every topic grow.
             del request.configs[GROWS]

@@ -24,7 +24,7 @@ from distlog.client.consuming.groups import Groups, messages_of
 from distlog.client.consuming.partition_reader import WARN_AFTER_S, WARN_INTERVAL_S
 from distlog.client.group_values import GroupSettings, TopicPartition
 from distlog.client.transport import retries
-from distlog.client.transport.attempts import Deadline, is_retried
+from distlog.client.transport.attempts import Deadline, failure_text, is_retried
 from distlog.client.transport.nodes import RemoteNode
 from distlog.client.transport.routing import Routing
 from distlog.errors import (
@@ -294,7 +294,7 @@ class GroupMembership:
             "leader responds group=%r for_s=%.0f problem=%s",
             self._group,
             silent_s,
-            getattr(error, "cause", error),
+            failure_text(error),
         )
 
     # --- Offsets ---

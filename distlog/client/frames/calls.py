@@ -139,7 +139,9 @@ async def write_frame(producer: Producer, frame: Any, roles: Roles, encoding: En
         if doubtful:
             text += f", and {doubtful:,} later ones may be"
         if isinstance(failure, InvalidRequest):
-            raise InvalidRequest(failure.field, f"{failure.problem} ({text})") from None
+            raise InvalidRequest(
+                failure.field, f"{failure.problem} ({text})", cause=failure.cause
+            ) from None
         failure.add_note(text)
         raise failure from None
     return producer.acknowledged_count

@@ -38,7 +38,7 @@ from distlog.client.frames.column_types import (
 )
 from distlog.client.frames.columns import HEADERS, TABLE_SIZE
 from distlog.client.frames.typed_values import key_text
-from distlog.errors import InvalidRequest
+from distlog.errors import InvalidRequest, causes
 from distlog.records.kafka.packing import TIME_MAX_MS
 from distlog.schemas.wire import VALUE_HEADER
 
@@ -203,7 +203,9 @@ def naming(name: str) -> Iterator[None]:
     try:
         yield
     except (pa.ArrowException, ValueError, OverflowError) as error:
-        raise InvalidRequest(f"column {name!r}", f"cannot be written: {error}") from None
+        raise InvalidRequest(
+            f"column {name!r}", f"cannot be written: {error}", cause=causes.COLUMN_NOT_WRITABLE
+        ) from None
 
 
 def _bytes(array: pa.Array) -> list[Any]:

@@ -23,7 +23,7 @@ from distlog.base.shard_roles import CONTROLLER
 from distlog.base.tracing.spans import Span
 from distlog.client.traced import attempt
 from distlog.client.transport import retries
-from distlog.client.transport.attempts import AMBIGUOUS, Deadline
+from distlog.client.transport.attempts import AMBIGUOUS, Deadline, failure_text
 from distlog.client.transport.nodes import RemoteNode
 from distlog.client.transport.placement import check_owner, forget_placement, placement_of
 from distlog.client.transport.routing import Routing
@@ -137,7 +137,7 @@ class IdentityPool:
                     return await self._deliver(delivery.identity, delivery)
                 except DistlogError as error:
                     # The error is about this attempt.  An earlier one may have written the record.
-                    raise OutcomeUnknown(str(getattr(error, "cause", error))) from None
+                    raise OutcomeUnknown(failure_text(error)) from None
             if self._idle:
                 # After the two errors below, the log does not hold the request.  All earlier
                 # requests of a pooled identity have known outcomes, and an unanswered attempt of
@@ -252,7 +252,7 @@ class IdentityPool:
             except DistlogError as error:
                 pause_s = pauses.next_pause_s(error)
                 if not isinstance(error, WrongShard) or not delivery.deadline.allows(pause_s):
-                    raise OutcomeUnknown(str(getattr(error, "cause", error))) from None
+                    raise OutcomeUnknown(failure_text(error)) from None
             await asyncio.sleep(pause_s)
 
     async def _owner_of(self, delivery: Delivery[Response]) -> Routing:

@@ -56,6 +56,7 @@ from distlog.errors import (
     TopicNotFound,
     Unreachable,
     WrongShard,
+    causes,
 )
 from distlog.records.producer_ids import home_of
 
@@ -484,7 +485,7 @@ class Pipeline:
     ) -> None:
         """Fail the blocks of one shard.  `is_own` tells whether the error came from that shard."""
         # An earlier leader with another clock may have accepted a time that this leader refuses.
-        is_about_time = isinstance(error, InvalidRequest) and error.field == "timestamp_ms"
+        is_about_time = causes.has_cause(error, causes.RECORD_TIME_REFUSED)
         is_never_written = is_own and isinstance(error, NEVER_WRITTEN) and not is_about_time
         for index, block in enumerate(blocks):
             is_refused = is_never_written and block.partition == blocks[0].partition

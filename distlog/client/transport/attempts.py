@@ -40,6 +40,7 @@ from distlog.errors import (
     UnrecognizedError,
     UpgradeNeeded,
     WrongShard,
+    causes,
 )
 
 # A retry may succeed, perhaps at another node.
@@ -159,7 +160,7 @@ def is_retried(error: DistlogError) -> bool:
     That includes UpgradeNeeded for members that are only disconnected: they may have the feature.
     """
     if isinstance(error, UpgradeNeeded):
-        return all(each.endswith("(not connected)") for each in error.nodes.split(", "))
+        return error.cause == causes.MEMBERS_NOT_CONNECTED
     return isinstance(error, RETRIED)
 
 
@@ -191,6 +192,11 @@ def problem_of(error: grpc.aio.AioRpcError) -> str:
     """Return why a read has failed, in words that do not name the node."""
     found = read_error(error, "")
     return str(getattr(found, "problem", found))
+
+
+def failure_text(error: DistlogError) -> str:
+    """Return an error as a part of another message, without the advice of OutcomeUnknown."""
+    return error.cause if isinstance(error, OutcomeUnknown) else str(error)
 
 
 def is_not_relayed(error: grpc.aio.AioRpcError) -> bool:

@@ -48,7 +48,7 @@ from distlog.client.transport.channel import (
 from distlog.client.transport.lines import PING_AFTER_S, PING_TIMEOUT_S, UNSEEN_MAX_S, Line, Lines
 from distlog.client.transport.login import NO_LOGIN, Login
 from distlog.client.transport.timeouts import LineTimeout
-from distlog.errors import InvalidRequest
+from distlog.errors import causes
 
 # How long the client waits for a connection.
 CONNECT_TIMEOUT_S = 2.0
@@ -532,7 +532,7 @@ class Connections:
 def _is_refused_as_older(failure: grpc.aio.AioRpcError) -> bool:
     """Return whether a node took the caller for a client that knows no shards."""
     refusal = read_error(failure, "")
-    return isinstance(refusal, InvalidRequest) and refusal.field == "client"
+    return causes.has_cause(refusal, causes.CLIENT_KNOWS_NO_SHARDS)
 
 
 def _is_large(path: str, settings: dict[str, Any]) -> bool:

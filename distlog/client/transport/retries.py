@@ -14,6 +14,7 @@ from distlog.client.transport.attempts import (
     READ_ELSEWHERE,
     Deadline,
     RetryPauses,
+    failure_text,
     is_retried,
     read_error,
     write_error,
@@ -27,6 +28,7 @@ from distlog.errors import (
 )
 
 Response = TypeVar("Response")
+Refusal = TypeVar("Refusal", bound=DistlogError)
 # Gets the shard and the error of a failed attempt.  Raises WrongShard if the call must leave.
 OwnerCheck = Callable[[Routing, DistlogError], Awaitable[None]]
 
@@ -120,20 +122,30 @@ async def change(
     call: Callable[[RemoteNode, float], Awaitable[Response]],
     deadline: Deadline,
     *,
-    done: type[DistlogError],
+    done: type[Refusal],
+    only_if: Callable[[Refusal], bool] = lambda _: True,
 ) -> Response | None:
     """Like `write`, for a change that a node refuses with `done` if it is already made.
 
     Returns None if an earlier attempt with an unknown outcome has made the change.
+
+    Args:
+        only_if: Tells whether a `done` means "already made", if that class has other meanings too.
     """
     failures: list[DistlogError] = []
     try:
         return await write(routing, call, deadline, failed=failures.append)
     except DistlogError:
         was_unknown = any(isinstance(each, AMBIGUOUS) for each in failures[:-1])
-        if was_unknown and isinstance(failures[-1], done):
+        if not was_unknown:
+            raise
+        refusal = failures[-1]
+        if not isinstance(refusal, done):
+            raise
+        if only_if(refusal):
             return None
-        raise
+        # The refusal may be newer than the earlier attempt, so it does not prove that one failed.
+        raise OutcomeUnknown(f"a response was lost, and the retry was refused: {refusal}") from None
 
 
 async def read(
@@ -201,4 +213,4 @@ def _unknown_outcome(error: DistlogError, earlier: DistlogError | None) -> Outco
     for each in (error, earlier):
         if isinstance(each, OutcomeUnknown) and each.advice:
             return each
-    return OutcomeUnknown(cause=str(getattr(error, "cause", error)))
+    return OutcomeUnknown(cause=failure_text(error))

@@ -56,6 +56,7 @@ from distlog.errors import (
     RecordTooLarge,
     ShardUnavailable,
     Unreachable,
+    causes,
 )
 
 logger = logging.getLogger("distlog.client.routing")
@@ -826,7 +827,7 @@ class Routing:
             f"shard {self.shard} was replaced, so its offsets may now mean other records: make "
             "another client"
         )
-        return InvalidRequest("client", problem)
+        return InvalidRequest("client", problem, cause=causes.SHARD_REPLACED)
 
     def _reject_foreign(self, address: str, cluster_id: str) -> NoReturn:
         is_new = self._foreign.get(address) != cluster_id

@@ -19,6 +19,7 @@ from distlog.errors import (
     OffsetsPending,
     PartitionNotFound,
     TopicNotFound,
+    causes,
 )
 from distlog.records.partitions import TopicPartition
 from distlog.state.commands import Command, CommitOffsets, DeleteOffsets
@@ -203,7 +204,7 @@ class GroupOffsets:
         group = self._find(name)
         if sum(len(offset.metadata) for offset in offsets) > METADATA_TOGETHER_MAX:
             limit = f"has at most {METADATA_TOGETHER_MAX} characters in one request: divide it"
-            raise InvalidRequest("metadata", limit)
+            raise InvalidRequest("metadata", limit, cause=causes.OFFSET_METADATA_TOO_LARGE)
         if group is None:
             check_group_name(name)
             require_no_queue(self._state(), name)
@@ -393,7 +394,7 @@ class GroupOffsets:
             return OffsetOutOfRange(new.offset, partition.start_offset, partition.log.next_offset)
         if len(new.metadata.encode()) > STORED.metadata_size_max:
             problem = f"has at most {STORED.metadata_size_max} bytes for each partition"
-            return InvalidRequest("metadata", problem)
+            return InvalidRequest("metadata", problem, cause=causes.OFFSET_METADATA_TOO_LARGE)
         epoch = max(new.leader_epoch, -1)
         return CommittedOffset(topic.topic_id, new.partition, new.offset, epoch, new.metadata)
 

@@ -19,7 +19,7 @@ from distlog.cluster.moves.transacting_groups import TransactingGroups
 from distlog.cluster.moves.values import MovedTopic, MovePlan, MoveRequest
 from distlog.cluster.replica.attachment import Attachment, not_found
 from distlog.cluster.shards.shards import Shards
-from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable, UpgradeNeeded
+from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable
 from distlog.records.partitions import TopicPartition
 from distlog.state.commands import DrainShard
 from distlog.state.kinds.moves import LONG_WAITS, MOVING, check_drain
@@ -128,8 +128,8 @@ class Planner:
             raise InvalidRequest("target", problem)
         self._shards.require_current()
         level = self._attachment.replica.level
-        if level.reached < need.level and (nodes := level.lacking(need.level)):
-            raise UpgradeNeeded(need.feature, nodes)
+        if level.reached < need.level and (error := level.refusal(need.feature, need.level)):
+            raise error
 
     def _requested(self, request: MoveRequest) -> list[AnyPartition]:
         """Return the partitions that a request names, on any shard."""

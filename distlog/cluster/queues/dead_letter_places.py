@@ -15,7 +15,7 @@ from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.links import Method, Origin
 from distlog.cluster.shards.shards import Shards
 from distlog.cluster.writes import Writes
-from distlog.errors import InvalidRequest
+from distlog.errors import InvalidRequest, causes
 from distlog.state.commands import AddPartitions
 from distlog.state.configs import TAKES_DEAD_LETTERS
 from distlog.state.metadata.dead_letter_gaps import Gap, gap_of, may_grow
@@ -52,12 +52,20 @@ class DeadLetterPlaces:
         topic = self._attachment.topic(name)
         check_dead_letter_topic(topic)
         if topic is source.topic:
-            raise InvalidRequest("dead letters", f"{name} must not be the topic of the jobs")
+            raise InvalidRequest(
+                "dead letters",
+                f"{name} must not be the topic of the jobs",
+                cause=causes.DEAD_LETTER_TOPIC_UNSUITABLE,
+            )
         if not topic.own_partitions:
             await visit(self._shards.links, 0, ADD_PARTITION, name)
             await self._shards.catch_up()
         if not topic.own_partitions:
-            raise InvalidRequest("dead letters", f"{name} has no partition on shard {source.shard}")
+            raise InvalidRequest(
+                "dead letters",
+                f"{name} has no partition on shard {source.shard}",
+                cause=causes.DEAD_LETTER_TOPIC_UNSUITABLE,
+            )
         # A letter that a running move would separate from its job would stop that move.
         moving_ids = state.moves.moving_ids
         is_moving = source.partition_id in moving_ids
@@ -96,6 +104,10 @@ def check_dead_letter_topic(topic: Topic) -> None:
     """Raise InvalidRequest unless the topic takes dead letters."""
     if topic.settings.configs.get(TAKES_DEAD_LETTERS) != "true":
         problem = f"set {TAKES_DEAD_LETTERS}=true on the topic {topic.name}"
-        raise InvalidRequest("dead letters", problem)
+        raise InvalidRequest("dead letters", problem, cause=causes.DEAD_LETTER_TOPIC_UNSUITABLE)
     if topic.settings.compaction is not None:
-        raise InvalidRequest("dead letters", f"{topic.name} must not be compacted")
+        raise InvalidRequest(
+            "dead letters",
+            f"{topic.name} must not be compacted",
+            cause=causes.DEAD_LETTER_TOPIC_UNSUITABLE,
+        )

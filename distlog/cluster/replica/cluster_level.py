@@ -16,11 +16,12 @@ command, unless they depend on the leader's disk or clock.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
+from enum import Enum
 
 from distlog.cluster.raft.read_index import no_leader
-from distlog.errors import UpgradeNeeded
+from distlog.errors import UpgradeNeeded, causes
 from distlog.state.commands import (
     Append,
     Atomic,
@@ -45,13 +46,21 @@ ANSWER_TIME_S = 0.5
 TIME_LEFT: ContextVar[Callable[[], float | None] | None] = ContextVar("time_left", default=None)
 
 
+class Obstacle(Enum):
+    """Why a member blocks a level, in the words of UpgradeNeeded."""
+
+    TOO_OLD = "older version"
+    # Clients before 0.7.0 retry if they find these words.
+    NOT_CONNECTED = "not connected"
+
+
 class ClusterLevel:
     """The leader's view of the cluster level, and of the members that block a higher level."""
 
     def __init__(
         self,
         state_machine: StateMachine,
-        lacking: Callable[[int], Sequence[str]],
+        lacking: Callable[[int], Mapping[str, Obstacle]],
         is_full: Callable[[], bool],
         wall_ms: Callable[[], int] = lambda: 0,
     ) -> None:
@@ -122,18 +131,31 @@ class ClusterLevel:
             return None
         # A restored shard 0 may know the shards only from before their upgrade.
         groups = command.replacement.groups if isinstance(command, ReplaceShards) else ()
-        nodes = self.lacking(missing, [each.info for each in groups])
-        return UpgradeNeeded(need_of(command).feature, nodes) if nodes else None
+        return self.refusal(need_of(command).feature, missing, [each.info for each in groups])
+
+    def refusal(
+        self, feature: str, level: int, newer_infos: Sequence[ShardInfo] = ()
+    ) -> UpgradeNeeded | None:
+        """Return the error for a feature if any member blocks its level, or None."""
+        obstacles = self._obstacles(level, newer_infos)
+        if not obstacles:
+            return None
+        cause = None if Obstacle.TOO_OLD in obstacles.values() else causes.MEMBERS_NOT_CONNECTED
+        return UpgradeNeeded(feature, self.lacking(level, newer_infos), cause=cause)
 
     def lacking(self, level: int, newer_infos: Sequence[ShardInfo] = ()) -> str:
         """Return the members that block `level`, each with the reason in parentheses, or ""."""
+        obstacles = self._obstacles(level, newer_infos)
+        return ", ".join(f"{name} ({obstacle.value})" for name, obstacle in obstacles.items())
+
+    def _obstacles(self, level: int, newer_infos: Sequence[ShardInfo]) -> dict[str, Obstacle]:
         table = self._state_machine.shards
         # Shard 0 publishes metadata of its own level, which all data shards must understand.
         infos = {each: table.by_number[each] for each in table.metadata_logs}
         infos |= {each.number: each for each in newer_infos}
         old = [number for number, info in infos.items() if info.level < level]
-        shards = [f"shard {each} (older version)" for each in old]
-        return ", ".join((*self._lacking(level), *shards))
+        shards = {f"shard {each}": Obstacle.TOO_OLD for each in old}
+        return {**self._lacking(level), **shards}
 
     async def await_reports(self, nodes: str) -> bool:
         """Wait for the members in `nodes` to report their levels, and tell whether they have.

@@ -28,6 +28,7 @@ from distlog.cluster.raft.pysyncobj_adapter import Done
 from distlog.cluster.raft.rules import Rules
 from distlog.cluster.raft.space import Space
 from distlog.cluster.raft.voter import Raft
+from distlog.cluster.replica.cluster_level import Obstacle
 from distlog.errors import (
     DescriptorsExhausted,
     InvalidRequest,
@@ -515,10 +516,8 @@ class MembershipChanges:
         """Return the newest configuration that this node has applied, and so knows is committed."""
         return self._raft.configurations.at(self._raft.last_applied)
 
-    def lacking(self, level: int) -> list[str]:
-        """Return the members that have not reported support for a cluster level.
-
-        Each node id is followed by the reason in parentheses.
+    def lacking(self, level: int) -> dict[str, Obstacle]:
+        """Return the members that have not reported support for a cluster level, by node id.
 
         The check covers the most recently proposed configuration, because that precedes any command
         that is proposed now.  An absent member counts with its last report: otherwise one failed
@@ -528,15 +527,15 @@ class MembershipChanges:
         replicas = self._raft.replicas
         is_proposed = self._proposed_in == self._state
         newest = self._proposed if is_proposed else self._raft.configuration
-        reasons = {}
+        obstacles = {}
         for node_id in newest.members:
             if node_id == replicas.node_id:
                 continue
             directory_id = newest.directory_of(node_id) or ""
             if replicas.last_levels.get((node_id, directory_id), 0) < level:
                 is_connected = node_id in replicas.reachable
-                reasons[node_id] = "older version" if is_connected else "not connected"
-        return [f"{node_id} ({reason})" for node_id, reason in reasons.items()]
+                obstacles[node_id] = Obstacle.TOO_OLD if is_connected else Obstacle.NOT_CONNECTED
+        return obstacles
 
     def announce(self) -> None:
         """Call `MembershipContext.changed` if the members have changed.

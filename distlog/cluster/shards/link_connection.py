@@ -33,7 +33,6 @@ from distlog.cluster.transport.connection import (
     encode_message,
 )
 from distlog.cluster.transport.handshake import (
-    LINK_VERSION,
     MalformedMessage,
     Refused,
     UnsupportedVersion,
@@ -42,6 +41,7 @@ from distlog.cluster.transport.handshake import (
 )
 from distlog.cluster.transport.limits import CALL_SIZE_MAX, CONTROL, KIB, PIPES_SIZE_MAX, Channel
 from distlog.errors import DistlogError, InternalError, OutcomeUnknown, Overloaded
+from distlog.errors.older_nodes import lacks_links
 
 logger = logging.getLogger("distlog.peer.links")
 
@@ -115,7 +115,7 @@ class Link(asyncio.Protocol, ABC):
             refusal = decode_message(frame.payload)
             if not isinstance(refusal, Refused):
                 raise MalformedMessage("a handshake between members")
-            is_old = f"version {LINK_VERSION}" in refusal.problem
+            is_old = lacks_links(refusal.problem)
             self.close(TOO_OLD if is_old else f"it refuses this node: {refusal.problem}")
             return
         if frame.channel == Channel.PIPES:

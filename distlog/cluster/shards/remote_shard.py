@@ -245,8 +245,7 @@ class Endpoint:
         return self.link
 
     def _dial_failed(self, problem: str) -> None:
-        # The dialler puts the address first.
-        self.problem = problem.partition(": ")[2]
+        self.problem = problem
 
     def _link_changed(self) -> None:
         link = self.link

@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Callable
 from random import Random
 
-from distlog.base.addresses import address_text
 from distlog.base.runtime import Network
 from distlog.cluster.transport.limits import PeerLimits
 
@@ -122,7 +121,7 @@ class Dialler:
         except (OSError, ValueError) as error:
             self._backoff.failed()
             problem = getattr(error, "strerror", None) or str(error) or "no answer in time"
-            self._on_failure(f"{address_text(host, port)}: {problem}")
+            self._on_failure(problem)
         finally:
             self._dial = None
             self.dial_later()

@@ -723,12 +723,13 @@ class PeerNetwork:
         pairing = peer.pairing
         if peer.dialler is not None:
             peer.dialler.abandon()
+        address = address_text(*self._addresses[node_id])
         peer.dialler = Dialler(
             network=self._network,
             address=self._addresses[node_id],
             protocol_factory=lambda: self._new_stream(node_id),
             is_wanted=lambda: pairing.may_dial,
-            on_failure=lambda problem: self._dial_failed(node_id, problem),
+            on_failure=lambda problem: self._dial_failed(node_id, f"{address}: {problem}"),
             backoff=peer.backoff,
             deadline_s=self._limits.handshake_deadline_s,
         )

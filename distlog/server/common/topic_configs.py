@@ -20,7 +20,7 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from distlog.cluster.replicated_log import ReplicatedLog
-from distlog.errors import InvalidRequest
+from distlog.errors import InvalidRequest, causes
 from distlog.state.configs import (
     APPEND_TIME,
     CLEANUP_POLICY,
@@ -423,7 +423,7 @@ def config_named(name: str) -> Config:
             "is not a setting of a topic, such as retention.ms, retention.bytes or cleanup.policy; "
             "docs/reference/topics.md#settings-of-a-topic lists them"
         )
-        raise InvalidRequest(name[:QUOTED_LENGTH_MAX], problem)
+        raise InvalidRequest(name[:QUOTED_LENGTH_MAX], problem, cause=causes.SETTING_UNKNOWN)
     return CONFIGS[name]
 
 

@@ -16,7 +16,7 @@ from typing import NamedTuple
 import numpy as np
 
 from distlog.api.log.v1 import log_pb2
-from distlog.errors import InvalidRequest, RecordTooLarge
+from distlog.errors import InvalidRequest, RecordTooLarge, causes
 from distlog.records.block import (
     ATTRIBUTE_KAFKA,
     ATTRIBUTE_STRUCTURED,
@@ -154,7 +154,11 @@ def _time_of(record: log_pb2.NewRecord) -> int:
 def _loose(record: log_pb2.NewRecord, time: LeaderTime) -> bytes:
     timestamp_ms = _time_of(record)
     if not NO_TIME <= timestamp_ms <= TIME_MAX_MS:
-        raise InvalidRequest("timestamp_ms", f"{timestamp_ms} is not a time from 1970 to 9999")
+        raise InvalidRequest(
+            "timestamp_ms",
+            f"{timestamp_ms} is not a time from 1970 to 9999",
+            cause=causes.RECORD_TIME_REFUSED,
+        )
     _check_time(timestamp_ms, time)
     return loose_record(
         _value_of(record),
@@ -181,9 +185,13 @@ def _check_time(timestamp_ms: int, time: LeaderTime) -> None:
             f"a record is {ahead_s} s ahead of the leader's clock, the limit is {limit_s} s: check "
             "its unit and the clocks"
         )
-        raise InvalidRequest("timestamp_ms", problem)
+        raise InvalidRequest("timestamp_ms", problem, cause=causes.RECORD_TIME_REFUSED)
     if NO_TIME < timestamp_ms < time.earliest_ms:
-        raise InvalidRequest("timestamp_ms", str(RecordTooOld(timestamp_ms, time.earliest_ms)))
+        raise InvalidRequest(
+            "timestamp_ms",
+            str(RecordTooOld(timestamp_ms, time.earliest_ms)),
+            cause=causes.RECORD_TIME_REFUSED,
+        )
 
 
 def check_block(block: Block, record_size_max: int, batch_size_max: int) -> None:

@@ -17,7 +17,14 @@ from typing import Any
 from distlog.api.shards import knows_shards
 from distlog.base.shard_roles import data_shards_in
 from distlog.cluster.replicated_log import ReplicatedLog
-from distlog.errors import DistlogError, InvalidRequest, NoLeader, ShardUnavailable, WrongShard
+from distlog.errors import (
+    DistlogError,
+    InvalidRequest,
+    NoLeader,
+    ShardUnavailable,
+    WrongShard,
+    causes,
+)
 from distlog.records.partitions import TopicPartition
 from distlog.server.common.deadlines import confirm, read_deadline
 from distlog.server.common.gate import DEFAULT_TOPIC
@@ -168,4 +175,4 @@ def _needs_upgrade(topic: str, shard: int) -> InvalidRequest:
         f"upgrade it to distlog 0.5.0 or later: it knows no shards, and shard {shard} has "
         f"partitions of topic {topic!r}"
     )
-    return InvalidRequest("client", problem)
+    return InvalidRequest("client", problem, cause=causes.CLIENT_KNOWS_NO_SHARDS)

@@ -33,6 +33,7 @@ from distlog.errors import (
     PortReadOnly,
     ShardUnavailable,
     UpgradeNeeded,
+    causes,
 )
 from distlog.security.operations import Operation
 from distlog.security.policy import Action
@@ -368,6 +369,10 @@ class Gateway:
             return await handler(caller, request)
         guarded = self.services.calls.unary.get(method)
         if guarded is None:
-            raise InvalidRequest("method", f"{self.node_id} does not know {method}: upgrade it")
+            raise InvalidRequest(
+                "method",
+                f"{self.node_id} does not know {method}: upgrade it",
+                cause=causes.METHOD_UNKNOWN,
+            )
         response: bytes = (await guarded(request, caller)).SerializeToString()
         return response

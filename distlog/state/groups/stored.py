@@ -30,6 +30,7 @@ from distlog.errors import (
     GroupNotFound,
     InvalidRequest,
     Overloaded,
+    causes,
 )
 from distlog.state.groups.consumer_protocol import PROTOCOL_TYPE, decode_subscription
 from distlog.state.groups.epochs import PROTOCOLS, allows_commit, epoch_in
@@ -463,7 +464,7 @@ class GroupTable:
             return refused
         if any(len(offset.metadata.encode()) > limits.metadata_size_max for offset in offsets):
             problem = f"must have at most {limits.metadata_size_max} bytes per partition"
-            return InvalidRequest("metadata", problem)
+            return InvalidRequest("metadata", problem, cause=causes.OFFSET_METADATA_TOO_LARGE)
         if self._has_room(found, offsets):
             return None
         problem = (
@@ -471,7 +472,7 @@ class GroupTable:
             f"{limits.offset_count_max} offsets and {limits.rows_size_max >> 20} MiB: delete "
             "unused groups"
         )
-        return InvalidRequest("group", problem)
+        return InvalidRequest("group", problem, cause=causes.GROUP_NOT_STORABLE)
 
     def only_moves(
         self, name: str, member_id: str, generation: int, offsets: Sequence[CommittedOffset]
@@ -537,6 +538,7 @@ class GroupTable:
             return InvalidRequest(
                 "group",
                 f"the name must be 1 to {NAME_SIZE_MAX} bytes of UTF-8 without control characters",
+                cause=causes.GROUP_NOT_STORABLE,
             )
         evictable = 0 if self.is_legacy else self._idle_count
         if len(self._groups) - evictable < self._limits.group_count_max:
@@ -545,7 +547,7 @@ class GroupTable:
             f"a cluster can have at most {self._limits.group_count_max} consumer groups: delete "
             "some with `distlog group delete`"
         )
-        return InvalidRequest("group", problem)
+        return InvalidRequest("group", problem, cause=causes.GROUP_NOT_STORABLE)
 
     # --- Changes, after `check_...` has returned None --------------------------------------------
 
@@ -727,7 +729,7 @@ def check_group_name(name: str) -> None:
     """Raise InvalidRequest unless this is a valid name for a group."""
     if not is_group_name(name):
         problem = f"the name must be 1 to {NAME_SIZE_MAX} bytes of UTF-8 without control characters"
-        raise InvalidRequest("group", problem)
+        raise InvalidRequest("group", problem, cause=causes.GROUP_NOT_STORABLE)
 
 
 def _grows(row: bytes | None, offset: CommittedOffset) -> bool:

@@ -14,6 +14,7 @@ from distlog.errors import (
     OffsetOutOfRange,
     ShardUnavailable,
     TopicExists,
+    causes,
 )
 from distlog.state.configs import (
     APPEND_TIME,
@@ -257,9 +258,11 @@ def check_add(state: State, command: AddPartitions) -> DistlogError | None:
     if topic is None:
         return state.not_found(command.topic_id)
     if command.partition_count <= topic.partition_count:
+        is_equal = command.partition_count == topic.partition_count
         return InvalidRequest(
             "partition_count",
             f"must be more than {topic.partition_count}, which the topic has already",
+            cause=causes.PARTITION_COUNT_REACHED if is_equal else causes.PARTITION_COUNT_EXCEEDED,
         )
     if refused := check_not_moving(state, topic, "gain partitions"):
         return refused

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from distlog.errors import InvalidRequest
+from distlog.errors import InvalidRequest, causes
 from distlog.state.configs import GROWS_FOR_DEAD_LETTERS, TRIMS_FINISHED
 from distlog.state.metadata.queue_metadata import shards_of, topics_of
 from distlog.state.queues.settings import DEAD_LETTER_TOPIC
@@ -51,7 +51,7 @@ class Gap:
             f"{self.problem}, and a dead letter stays on the shard of its job: first run "
             f"`{self.command}`, or make that change in the tool that manages the topic"
         )
-        return InvalidRequest("dead letters", problem)
+        return InvalidRequest("dead letters", problem, cause=causes.DEAD_LETTER_TOPIC_UNSUITABLE)
 
 
 def find_gap(state: State, configs: Mapping[str, str], shards: Iterable[int]) -> Gap | None:

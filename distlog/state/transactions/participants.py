@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Set
 
-from distlog.errors import DistlogError, InvalidRequest, Overloaded
+from distlog.errors import DistlogError, InvalidRequest, Overloaded, causes
 from distlog.state.ids import SHARD_COUNT_MAX
 from distlog.state.transaction_commands import (
     GROUP,
@@ -66,7 +66,11 @@ class Participants:
 
     def check(self, producer_id: int, added: Collection[Participant]) -> DistlogError | None:
         if any(len(each.name.encode()) > NAME_SIZE_MAX for each in added):
-            return InvalidRequest("group", f"a name has at most {NAME_SIZE_MAX} bytes")
+            return InvalidRequest(
+                "group",
+                f"a name has at most {NAME_SIZE_MAX} bytes",
+                cause=causes.GROUP_NOT_STORABLE,
+            )
         limit = self._limits.participant_count_max
         if self._count + len(set(added) - self.of(producer_id)) > limit:
             return Overloaded("partitions and groups that open transactions have added", limit)

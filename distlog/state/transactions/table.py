@@ -29,6 +29,7 @@ from distlog.errors import (
     ProducerFenced,
     TransactionNotFound,
     TransactionStateInvalid,
+    causes,
 )
 from distlog.records.partitions import TopicPartition
 from distlog.state.entry import ProducerStamp
@@ -208,7 +209,11 @@ class TransactionTable:
             problem = f"must be 1 to {limits.id_size_max} bytes of UTF-8 without control characters"
             return InvalidRequest("transactional_id", problem)
         if not 0 < command.timeout_ms <= limits.timeout_ms_max:
-            return InvalidRequest("timeout_ms", f"must be 1 to {limits.timeout_ms_max}")
+            return InvalidRequest(
+                "timeout_ms",
+                f"must be 1 to {limits.timeout_ms_max}",
+                cause=causes.TRANSACTION_TIMEOUT_INVALID,
+            )
         if refused := self._check_new_id(command.new_producer_id):
             return refused
         row = self.find(name)

@@ -166,6 +166,43 @@ def imported_tests(source: Source) -> Problems:
             yield node.lineno, "imports a test file: move the shared code to a module beside it"
 
 
+# The usual names of a caught error, with a field that is meant for people.
+ERROR_WORDS = re.compile(r"(error|refusal|refused|failure|problem)\.(field|problem|nodes|feature)")
+ERROR_TEXT = re.compile(r"str\((error|refusal|refused|failure)\)")
+MATCHING_METHODS = {"startswith", "endswith", "split", "partition", "match", "fullmatch", "search"}
+# These files match the errors of libraries, which offer nothing but a text.
+READ_LIBRARY_ERRORS = (
+    "distlog/base/object_store/",
+    "distlog/celery/outages.py",
+    "distlog/cli/records/csv_rows.py",
+    "distlog/cli/records/parquet_reading.py",
+    "distlog/server/http/registry/requests.py",
+    "distlog/server/http/validation.py",
+)
+
+
+def guessed_causes(source: Source) -> Problems:
+    """No code tells errors apart by their texts, or by the field that they blame."""
+    if not source.is_product or source.path.startswith(READ_LIBRARY_ERRORS):
+        return
+    for node in source.nodes:
+        for operand in matched_operands(node):
+            code = ast.unparse(operand)
+            if ERROR_WORDS.fullmatch(code) or ERROR_TEXT.fullmatch(code):
+                yield operand.lineno, f"matches {code}: test the error's class or its `cause`"
+
+
+def matched_operands(node: ast.AST) -> list[ast.expr]:
+    """Return the expressions that a node searches, or compares with constants."""
+    match node:
+        case ast.Call(func=ast.Attribute(value=owner, attr=method)) if method in MATCHING_METHODS:
+            return [owner, *node.args]
+        case ast.Compare(left=left, comparators=[right]):
+            is_constant = isinstance(right, ast.Constant | ast.Tuple) or name_of(right).isupper()
+            return [left if is_constant else right]
+    return []
+
+
 VAGUE = {
     "util",
     "utils",
@@ -199,6 +236,7 @@ CHECKS: tuple[Callable[[Source], Problems], ...] = (
     sleeps,
     silences,
     imported_tests,
+    guessed_causes,
     names,
 )
 

@@ -39,12 +39,19 @@ PLANTED = [
     (checks.imported_tests, "tests/unit/test_a.py", "from tests.unit.test_b import load"),
     (checks.imported_tests, "tests/unit/test_a.py", "from tests.unit import test_b"),
     (checks.imported_tests, "tests/support/nodes.py", "import tests.unit.test_b"),
+    (checks.guessed_causes, "distlog/client/admin.py", "error.field == 'client'"),
+    (checks.guessed_causes, "distlog/client/admin.py", "error.field != GROWS"),
+    (checks.guessed_causes, "distlog/client/admin.py", "words in str(error)"),
+    (checks.guessed_causes, "distlog/client/admin.py", "refusal.problem.endswith('x')"),
+    (checks.guessed_causes, "distlog/client/admin.py", "PLACE.fullmatch(error.field)"),
     (checks.names, "distlog/utils.py", ""),
     (checks.names, "distlog/server/error_handler.py", ""),
     (checks.names, "distlog/server/tails.py", "class TailManager: ..."),
 ]
 
 ALLOWED = [
+    (checks.guessed_causes, "distlog/client/admin.py", "error.cause == causes.SHARD_REPLACED"),
+    (checks.guessed_causes, "distlog/client/admin.py", "str(error) not in printed"),
     (checks.imported_tests, "tests/unit/test_a.py", "from tests.support.stories import led"),
     (checks.loop_methods, "distlog/base/runtime.py", "import time\nloop.create_server(f)"),
     (checks.words, "distlog/records/block.py", "# /proc/self, homes/work/x, the network/work/load"),

@@ -14,7 +14,7 @@ import pytest
 from distlog.cluster.replica.cluster_level import TIME_LEFT
 from distlog.cluster.replica.replica import Replica
 from distlog.cluster.replicated_log import ReplicatedLog
-from distlog.errors import LeadershipNotTransferred, NoLeader, OutcomeUnknown, UpgradeNeeded
+from distlog.errors import LeadershipNotTransferred, NoLeader, OutcomeUnknown, UpgradeNeeded, causes
 from distlog.records.block import Block
 from distlog.security.authorizer import Authorizer
 from distlog.security.policy import Permission, Policy
@@ -291,6 +291,7 @@ async def test_member_of_unknown_version_blocks_level_raise(cluster: SimulatedCl
     with pytest.raises(UpgradeNeeded) as refused:
         await log.writes.propose_append(DEFAULT, new_block())
     assert refused.value.nodes == f"{away.name} (not connected)"
+    assert refused.value.cause == causes.MEMBERS_NOT_CONNECTED
     await log.writes.propose_append(DEFAULT, block(b"what needs nothing new is taken"))
     await away.start()
     await everybody_is_there(cluster)

@@ -49,7 +49,8 @@ def test_every_error_survives() -> None:
         names = [each.name for each in dataclasses.fields(kind)]
         error = kind.from_metadata({name: str(number) for number, name in enumerate(names, 1)})
         # Celery's JSON results rebuild an error in this way.
-        assert kind(*error.args).fields() == error.fields()
+        rebuilt = kind(*error.args)
+        assert (rebuilt.args, repr(rebuilt)) == (error.args, repr(error))
         error.add_note("a note")
         copy = copied(error)
         assert (type(copy), str(copy), vars(copy)) == (kind, str(error), vars(error))

@@ -15,7 +15,13 @@ from google.protobuf.message import Message
 from starlette.responses import Response
 
 from distlog.api.log.v1 import log_pb2
-from distlog.errors import InvalidRequest, SchemaChangeRefused, SchemaNotFound, UpgradeNeeded
+from distlog.errors import (
+    InvalidRequest,
+    SchemaChangeRefused,
+    SchemaNotFound,
+    UpgradeNeeded,
+    causes,
+)
 from distlog.schemas.source import REFERENCES_MAX, TYPES
 from distlog.server.http.gateway import Gateway
 from distlog.server.http.limits import ConsoleLimits, Quota
@@ -286,7 +292,7 @@ class Exchange:
             return await self.api.gateway.call(self.call.caller, request)
         except InvalidRequest as error:
             # An older leader does not know the call.  Clients would not retry status 400.
-            if error.field == "method":
+            if error.cause == causes.METHOD_UNKNOWN:
                 raise UpgradeNeeded("Schemas", "the leader (an older version)") from None
             raise
 

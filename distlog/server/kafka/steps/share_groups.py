@@ -10,9 +10,9 @@ from distlog.errors import (
     DistlogError,
     GroupNotFound,
     GroupProtocolMismatch,
-    InvalidRequest,
     TopicNotFound,
     UpgradeNeeded,
+    causes,
 )
 from distlog.server.kafka.handling.context import KafkaContext
 from distlog.server.kafka.handling.share_sessions import LEAVING
@@ -64,4 +64,4 @@ def share_refusal_of(error: DistlogError) -> KafkaRefusal:
 
 def is_dead_letter_gap(error: DistlogError) -> bool:
     """Tell whether a queue was refused a topic because of its dead-letter topic."""
-    return isinstance(error, InvalidRequest) and error.field == "dead letters"
+    return causes.has_cause(error, causes.DEAD_LETTER_TOPIC_UNSUITABLE)

@@ -15,6 +15,7 @@ from distlog.errors import (
     ProducerFenced,
     ShardUnavailable,
     TransactionStateInvalid,
+    causes,
 )
 from distlog.server.common.deadlines import write_deadline
 from distlog.server.common.gate import Access
@@ -33,11 +34,11 @@ VERSION_2_FROM = {"Produce": 12, "TxnOffsetCommit": 5, "EndTxn": 5}
 # From these versions on, a write outside its transaction gets TRANSACTION_ABORTABLE, after which a
 # producer can abort and go on.
 ABORTABLE_FROM = {"Produce": 11, "TxnOffsetCommit": 4}
-# The codes of InvalidRequest, by its field.
-INVALID = {
-    "timeout_ms": Code.INVALID_TRANSACTION_TIMEOUT,
-    "group": Code.INVALID_GROUP_ID,
-    "metadata": Code.INVALID_COMMIT_OFFSET_SIZE,
+# The codes of InvalidRequest, by its cause.
+INVALID: dict[str | None, Code] = {
+    causes.TRANSACTION_TIMEOUT_INVALID: Code.INVALID_TRANSACTION_TIMEOUT,
+    causes.GROUP_NOT_STORABLE: Code.INVALID_GROUP_ID,
+    causes.OFFSET_METADATA_TOO_LARGE: Code.INVALID_COMMIT_OFFSET_SIZE,
 }
 
 
@@ -102,8 +103,8 @@ def transaction_code_of(error: DistlogError, request: Request) -> Code:
             return Code.COORDINATOR_LOAD_IN_PROGRESS
         case ProducerFenced() if request.version >= FENCED_FROM.get(request.api.name, NEVER):
             return Code.PRODUCER_FENCED
-        case InvalidRequest(field=field):
-            return INVALID.get(field, Code.INVALID_REQUEST)
+        case InvalidRequest(cause=cause):
+            return INVALID.get(cause, Code.INVALID_REQUEST)
         case _ if is_abortable(error, request):
             return Code.TRANSACTION_ABORTABLE
         case _:

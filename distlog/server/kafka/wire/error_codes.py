@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 
 from distlog import errors
-from distlog.errors import DistlogError
+from distlog.errors import DistlogError, causes
 from distlog.records.kafka import BatchRefused
 
 
@@ -251,7 +251,7 @@ def offset_code_of(error: DistlogError | None) -> int:
     """Return the code for one offset of a commit."""
     if error is None:
         return Code.NONE
-    is_too_large = isinstance(error, errors.InvalidRequest)
+    is_too_large = causes.has_cause(error, causes.OFFSET_METADATA_TOO_LARGE)
     return Code.OFFSET_METADATA_TOO_LARGE if is_too_large else code_of(error)
 
 

@@ -152,7 +152,7 @@ async def packed(machine: StateMachine, commands: list[Command]) -> list[bytes]:
         space,
         1 << 30,
         lambda: None,
-        ClusterLevel(machine, lambda _level: (), lambda: False),
+        ClusterLevel(machine, lambda _level: {}, lambda: False),
     )
     for command in commands:
         proposals.submit(command)

@@ -11,7 +11,7 @@ import pytest
 from distlog.base.reserve import Reserve
 from distlog.base.runtime import SystemClock
 from distlog.cluster.raft.space import Space
-from distlog.cluster.replica.cluster_level import ClusterLevel
+from distlog.cluster.replica.cluster_level import ClusterLevel, Obstacle
 from distlog.cluster.replica.proposals import Proposals
 from distlog.errors import DistlogError, StorageFull, UpgradeNeeded
 from distlog.records.block import Block
@@ -52,8 +52,8 @@ class Leader:
             self.machine, SystemClock(), space, 1 << 30, lambda: None, self.level
         )
 
-    def _lacking(self, level: int) -> list[str]:
-        return ["n2 (older version)"] if self.other_knows < level else []
+    def _lacking(self, level: int) -> dict[str, Obstacle]:
+        return {"n2": Obstacle.TOO_OLD} if self.other_knows < level else {}
 
     def submit(self, *commands: Command) -> list[asyncio.Future[Any]]:
         return [self.proposals.submit(command) for command in commands]

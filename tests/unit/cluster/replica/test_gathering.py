@@ -47,7 +47,7 @@ class Leader:
             space,
             1 << 30,
             self._kick,
-            ClusterLevel(machine, lambda _level: (), lambda: False),
+            ClusterLevel(machine, lambda _level: {}, lambda: False),
         )
         # Each entry's command count and send time.
         self.entries: list[tuple[int, float]] = []
