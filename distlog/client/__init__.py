@@ -51,8 +51,8 @@ Invariants
 - Memory is bounded: a producer holds 32 MiB for each shard, then its caller waits; a consumer holds
   one batch and 4 MiB of prefetched batches, or 64 KiB for each of many partitions.
 
-Deliberately absent: forwarding, and any state on disk.  A program that restarts opens its producer
-again by its id, which fences the older instance, and reads the log to find its place.
+Deliberately absent: any state on disk.  A program that restarts opens its producer again by its id,
+which fences the older instance, and reads the log to find its place.
 """
 
 from distlog.client.batches import Batch

@@ -316,7 +316,7 @@ class AdminMethods:
             configs={name: text for name, text in texts.items() if text is not None},
         )
         try:
-            response: log_pb2.CreateTopicResponse = await retries.write(
+            response: log_pb2.CreateTopicResponse = await retries.at_leader(
                 self._routing,
                 lambda node, timeout_s: node.cluster.CreateTopic(request, timeout=timeout_s),
                 self._deadline(),
@@ -444,7 +444,7 @@ class AdminMethods:
             partition_count=partition_count,
         )
         send = partial(
-            retries.write,
+            retries.at_leader,
             self._routing,
             lambda node, timeout_s: node.cluster.ConfigureTopic(request, timeout=timeout_s),
             self._deadline(),
@@ -476,9 +476,13 @@ class AdminMethods:
         """
         if partition is None:
             if partition_of(start_offset):
-                await self._refuse_guess(topic_name(topic), start_offset, "partition={}")
+                await self._refuse_missing_partition(
+                    topic_name(topic), start_offset, "partition={}"
+                )
             elif not isinstance(start_offset, Offset):
-                await self._warn_of_guess(topic, whole_number("start_offset", start_offset))
+                await self._warn_of_missing_partition(
+                    topic, whole_number("start_offset", start_offset)
+                )
             partition = 0
         request = log_pb2.TrimTopicRequest(
             topic=topic_name(topic),
@@ -489,7 +493,7 @@ class AdminMethods:
         deadline = self._deadline()
 
         def trim(shard: Routing) -> Awaitable[log_pb2.TrimTopicResponse]:
-            return retries.write(
+            return retries.at_leader(
                 shard,
                 lambda node, timeout_s: node.cluster.TrimTopic(request, timeout=timeout_s),
                 deadline,
@@ -572,7 +576,7 @@ class AdminMethods:
         """
         request = reset_request(group, to, timestamp_ms, topic, partitions, dry_run=dry_run)
         if isinstance(to, Offset) and not request.partitions:
-            await self._refuse_guess(topic or to.topic or None, to, "partitions=[{}]")
+            await self._refuse_missing_partition(topic or to.topic or None, to, "partitions=[{}]")
         return await self._groups.reset(request, self._deadline())
 
     async def delete_group(self, group: str) -> None:
@@ -680,7 +684,7 @@ class AdminMethods:
         """
         request = reset_request(group, to, timestamp_ms, topic, partitions, dry_run=dry_run)
         if isinstance(to, Offset) and not request.partitions:
-            await self._refuse_guess(topic or to.topic or None, to, "partitions=[{}]")
+            await self._refuse_missing_partition(topic or to.topic or None, to, "partitions=[{}]")
         return await self._queue_admin.reset(request, self._deadline())
 
     async def delete_queue(self, group: str) -> None:
@@ -1047,7 +1051,7 @@ class AdminMethods:
         Without rules, everybody may do everything.
         """
         request = log_pb2.GetPolicyRequest()
-        response: log_pb2.GetPolicyResponse = await retries.write(
+        response: log_pb2.GetPolicyResponse = await retries.at_leader(
             self._routing,
             lambda node, timeout_s: node.cluster.GetPolicy(request, timeout=timeout_s),
             self._deadline(),
@@ -1083,7 +1087,7 @@ class AdminMethods:
             open=flag("may_open", may_open),
             force=flag("force", force),
         )
-        response: log_pb2.ChangePolicyResponse = await retries.write(
+        response: log_pb2.ChangePolicyResponse = await retries.at_leader(
             self._routing,
             lambda node, timeout_s: node.cluster.ChangePolicy(request, timeout=timeout_s),
             self._deadline(),
@@ -1107,7 +1111,7 @@ class AdminMethods:
         check_texts(name=name)
         check_type("password", password, str, "a str")
         request = user_request(name, password)
-        await retries.write(
+        await retries.at_leader(
             self._routing,
             lambda node, timeout_s: node.cluster.SetUser(request, timeout=timeout_s),
             self._deadline(),
@@ -1139,7 +1143,7 @@ class AdminMethods:
             NotAuthorized: The caller may not list users.
         """
         request = log_pb2.ListUsersRequest()
-        response: log_pb2.ListUsersResponse = await retries.write(
+        response: log_pb2.ListUsersResponse = await retries.at_leader(
             self._routing,
             lambda node, timeout_s: node.cluster.ListUsers(request, timeout=timeout_s),
             self._deadline(),
@@ -1257,7 +1261,7 @@ class AdminMethods:
         """
         check_texts(node_id=node_id)
         request = log_pb2.TransferLeadershipRequest(node_id=node_id)
-        response: log_pb2.TransferLeadershipResponse = await retries.write(
+        response: log_pb2.TransferLeadershipResponse = await retries.at_leader(
             self._routing,
             lambda node, timeout_s: node.cluster.TransferLeadership(request, timeout=timeout_s),
             self._deadline(),
@@ -1272,7 +1276,7 @@ class AdminMethods:
             Unreachable: No node answers.
         """
         request = log_pb2.MembersRequest()
-        response: log_pb2.MembersResponse = await retries.write(
+        response: log_pb2.MembersResponse = await retries.at_leader(
             self._routing,
             lambda node, timeout_s: node.cluster.Members(request, timeout=timeout_s),
             self._deadline(),
@@ -1325,7 +1329,7 @@ class AdminMethods:
             InvalidRequest: The number is not allowed.
         """
         request = log_pb2.SetTargetRequest(voter_count=whole_number("voter_count", voter_count))
-        await retries.write(
+        await retries.at_leader(
             self._routing,
             lambda node, timeout_s: node.cluster.SetTarget(request, timeout=timeout_s),
             self._deadline(),
@@ -1345,7 +1349,7 @@ class AdminMethods:
         """
         check_texts(node_id=node_id, peer_address=peer_address)
         request = log_pb2.AddMemberRequest(node_id=node_id, peer_address=peer_address)
-        await retries.write(
+        await retries.at_leader(
             self._routing,
             lambda node, timeout_s: node.cluster.AddMember(request, timeout=timeout_s),
             self._deadline(),
@@ -1545,7 +1549,7 @@ class AdminMethods:
     def _moves(self) -> MoveAdmin:
         return MoveAdmin(self._routing, self._deadline)
 
-    async def _refuse_guess(self, topic: str | None, offset: int, remedy: str) -> None:
+    async def _refuse_missing_partition(self, topic: str | None, offset: int, remedy: str) -> None:
         """Raise InvalidRequest for a change that names no partition, unless there is only one.
 
         Args:
@@ -1562,7 +1566,7 @@ class AdminMethods:
         )
         raise InvalidRequest("partition", problem)
 
-    async def _warn_of_guess(self, topic: str, start_offset: int) -> None:
+    async def _warn_of_missing_partition(self, topic: str, start_offset: int) -> None:
         """Warn that a trim assumes partition 0, unless there is only one."""
         try:
             count = len((await self._placement(topic)).shards)

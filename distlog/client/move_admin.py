@@ -185,7 +185,7 @@ class MoveAdmin:
 
     async def _call(self, method: str, request: object) -> Any:
         attempt = feature_attempt("Moves", "cluster", method, request)
-        return await retries.write(self._routing, attempt, self._deadline())
+        return await retries.at_leader(self._routing, attempt, self._deadline())
 
 
 def topics_move(

@@ -68,7 +68,7 @@ async def leave_cluster(routing: Routing, node: RemoteNode, timeout_s: float) ->
 
 async def _has_left(routing: Routing, node_id: str) -> bool:
     with contextlib.suppress(DistlogError):
-        found = await retries.write(
+        found = await retries.at_leader(
             routing, lambda node, _: membership_of_node(node), Deadline(CONFIRM_TIMEOUT_S)
         )
         return all(each.node_id != node_id for each in found.members)

@@ -135,7 +135,7 @@ class QueueAdmin:
         self._routing = routing
 
     async def _call(self, method: str, request: object, deadline: Deadline) -> Any:
-        return await retries.write(self._routing, _attempt(method, request), deadline)
+        return await retries.at_leader(self._routing, _attempt(method, request), deadline)
 
     async def list(self, deadline: Deadline) -> Sequence[QueueSummary]:
         response = await self._call("ListQueues", log_pb2.ListQueuesRequest(), deadline)

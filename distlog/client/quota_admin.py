@@ -113,10 +113,10 @@ class QuotaAdmin:
         self._routing = routing
 
     async def set(self, quota: ClientQuota, deadline: Deadline) -> None:
-        await retries.write(self._routing, _attempt("SetQuota", quota_request(quota)), deadline)
+        await retries.at_leader(self._routing, _attempt("SetQuota", quota_request(quota)), deadline)
 
     async def list(self, deadline: Deadline) -> Sequence[ClientQuota]:
-        response: log_pb2.ListQuotasResponse = await retries.write(
+        response: log_pb2.ListQuotasResponse = await retries.at_leader(
             self._routing, _attempt("ListQuotas", log_pb2.ListQuotasRequest()), deadline
         )
         return [quota_of(each) for each in response.quotas]

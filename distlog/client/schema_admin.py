@@ -96,7 +96,7 @@ class SchemaAdmin:
         self._routing = routing
 
     async def _at_leader(self, method: str, request: object, deadline: Deadline) -> Any:
-        return await retries.write(self._routing, _attempt(method, request), deadline)
+        return await retries.at_leader(self._routing, _attempt(method, request), deadline)
 
     async def register(
         self, request: log_pb2.RegisterSchemaRequest, deadline: Deadline

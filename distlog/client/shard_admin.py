@@ -69,7 +69,7 @@ class ShardSummary:
 async def list_shards(routing: Routing, deadline: Deadline) -> list[ShardSummary]:
     request = log_pb2.ListShardsRequest()
     try:
-        response: log_pb2.ListShardsResponse = await retries.write(
+        response: log_pb2.ListShardsResponse = await retries.at_leader(
             routing,
             lambda node, timeout_s: node.cluster.ListShards(request, timeout=timeout_s),
             deadline,
@@ -104,7 +104,7 @@ async def list_shards(routing: Routing, deadline: Deadline) -> list[ShardSummary
 async def remove_shard(routing: Routing, number: int, deadline: Deadline) -> bool:
     """Remove a shard, and tell whether it existed."""
     request = log_pb2.RemoveShardRequest(number=number)
-    response: log_pb2.RemoveShardResponse = await retries.write(
+    response: log_pb2.RemoveShardResponse = await retries.at_leader(
         routing,
         lambda node, timeout_s: node.cluster.RemoveShard(request, timeout=timeout_s),
         deadline,
@@ -115,7 +115,7 @@ async def remove_shard(routing: Routing, number: int, deadline: Deadline) -> boo
 async def discard_stale_copies(routing: Routing, number: int, deadline: Deadline) -> int:
     """Delete the stale copies of a shard, and return their number."""
     request = log_pb2.DiscardStaleCopiesRequest(number=number)
-    response: log_pb2.DiscardStaleCopiesResponse = await retries.write(
+    response: log_pb2.DiscardStaleCopiesResponse = await retries.at_leader(
         routing,
         lambda node, timeout_s: node.cluster.DiscardStaleCopies(request, timeout=timeout_s),
         deadline,
@@ -161,7 +161,7 @@ async def replace_shard(
 async def _call_replace(
     routing: Routing, request: log_pb2.ReplaceShardRequest, deadline: Deadline
 ) -> log_pb2.ReplaceShardResponse:
-    response: log_pb2.ReplaceShardResponse = await retries.write(
+    response: log_pb2.ReplaceShardResponse = await retries.at_leader(
         routing,
         lambda node, timeout_s: node.cluster.ReplaceShard(request, timeout=timeout_s),
         deadline,

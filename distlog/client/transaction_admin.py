@@ -80,7 +80,7 @@ class TransactionAdmin:
 
     async def list(self, topic: str, deadline: Deadline) -> Sequence[TransactionSummary]:
         request = log_pb2.ListTransactionsRequest(topic=topic_name(topic))
-        response: log_pb2.ListTransactionsResponse = await retries.write(
+        response: log_pb2.ListTransactionsResponse = await retries.at_leader(
             self._routing,
             lambda node, timeout_s: node.cluster.ListTransactions(request, timeout=timeout_s),
             deadline,
@@ -89,7 +89,7 @@ class TransactionAdmin:
 
     async def describe(self, transactional_id: str, deadline: Deadline) -> TransactionDescription:
         request = log_pb2.DescribeTransactionRequest(transactional_id=transactional_id)
-        response: log_pb2.DescribeTransactionResponse = await retries.write(
+        response: log_pb2.DescribeTransactionResponse = await retries.at_leader(
             self._routing,
             lambda node, timeout_s: node.cluster.DescribeTransaction(request, timeout=timeout_s),
             deadline,
@@ -105,7 +105,7 @@ class TransactionAdmin:
 
     async def abort(self, transactional_id: str, deadline: Deadline) -> None:
         request = log_pb2.AbortTransactionRequest(transactional_id=transactional_id)
-        await retries.write(
+        await retries.at_leader(
             self._routing,
             lambda node, timeout_s: node.cluster.AbortTransaction(request, timeout=timeout_s),
             deadline,

@@ -3,7 +3,7 @@
 A command waits for the next step of the replica, and shares an entry with the other waiting
 commands (`Proposals`).  The command's future resolves when this node applies the command, which is
 after a majority has it on disk.  If the node loses leadership, proposed commands fail with
-OutcomeUnknown.  Appends are never forwarded to another node.
+OutcomeUnknown.  A follower refuses appends here: only the servers relay calls to the leader.
 """
 
 from __future__ import annotations
@@ -83,7 +83,11 @@ class ShardRules(Protocol):
         """Raise unless this shard may propose a command now."""
 
     async def settle(self, key: str, version: int) -> None:
-        """Wait for the metadata records of a command, which found the metadata at `version`."""
+        """Wait until the data shards have applied the metadata records of a command.
+
+        Args:
+            version: The version of the cluster metadata before the command was proposed.
+        """
 
 
 class Writes:
@@ -167,16 +171,13 @@ class Writes:
         """
         try:
             attachment = self._attachment
-            replica = attachment.attached
-            if replica is None or attachment.is_closing or not replica.raft.is_ready_leader:
-                raise attachment.refusal()
+            attachment.require_leadership()
+            replica = attachment.replica
             own = self._shards.own
             if not (own.takes_appends or own.serves_without_moves()):
                 # An open stream may have been admitted before the shard closed.
                 raise no_leader(own.message)
-            found = replica.state_machine.partition_by_name(partition)
-            if type(found) is not Partition:
-                found = attachment.partition(partition)
+            found = attachment.partition(partition)
             command = Append(found.partition_id, block, producer, expected_offset)
             has_delays = block.due_ms > 0 and not self.proposals.repeats(command)
             if has_delays:

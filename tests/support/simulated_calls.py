@@ -331,10 +331,10 @@ class SimulatedConnections:
     Each call has its own connection, so one call's failure affects no other.
     """
 
-    def doubt(self, _stream: Any, _silent_s: float = 0.0) -> None:
+    def give_up_if_silent(self, _stream: Any, _silent_s: float = 0.0) -> None:
         return
 
-    def excuses(self, _stream: Any, _timeout_s: float, _late_s: float) -> bool:
+    def explains_delay(self, _stream: Any, _timeout_s: float, _late_s: float) -> bool:
         return False
 
     def heard(self, _stream: Any) -> None:

@@ -243,8 +243,8 @@ async def _meet(routing: Routing, timeout_s: float) -> None:
     # Imported here, because it loads gRPC.
     from distlog.client.transport.attempts import Deadline
 
-    await routing.discover()
-    await retries.meet(routing, Deadline(timeout_s))
+    await routing.learn_addresses()
+    await retries.wait_for_any_node(routing, Deadline(timeout_s))
 
 
 def _missing_in(repository: Repository, manifest: Manifest) -> list[Offsets]:

@@ -50,8 +50,9 @@ The two sides share no lock.  Each session's constructor lists all fields by the
 them, and the other side may read them at any time:
 
               the program's threads       both                           the session's loop
-    group     requests, `stop`            the current batch, portion     everything else
-                                          and transaction, in turns
+    group     requests, `stop`            the current batch, collected   everything else
+                                          records and transaction,
+                                          in turns
     queue     the waiting callers         the deques of jobs, and flags  everything else
     Job       is_taken, serial,           the outcome of a pending job   is_sent_back, seen
               confirmation, interrupt

@@ -214,7 +214,7 @@ class Consumer:
         Returns:
             The records.  There may be none after the timeout, and there are none if `has_ended`.
         """
-        wait_s = portion_timeout_s(count_max, timeout_s)
+        wait_s = take_timeout_s(count_max, timeout_s)
         try:
             await self.wait(count_max, wait_s)
         except INTERRUPTIONS as error:
@@ -639,7 +639,7 @@ def _checked_bound(name: str, offsets: object) -> Bound:
     }
 
 
-def portion_timeout_s(count_max: int, timeout_s: Duration | None) -> float:
+def take_timeout_s(count_max: int, timeout_s: Duration | None) -> float:
     """Check the arguments of a consumer's `take`, and return its timeout in seconds."""
     if not whole_number("count_max", count_max):
         raise InvalidRequest("count_max", "must be above 0")

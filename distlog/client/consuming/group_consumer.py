@@ -28,7 +28,7 @@ from weakref import finalize
 
 from distlog.client.arguments import Duration, check_texts, check_type
 from distlog.client.batches import Batch
-from distlog.client.consuming.consumer import EARLIEST, LATEST, portion_timeout_s
+from distlog.client.consuming.consumer import EARLIEST, LATEST, take_timeout_s
 from distlog.client.consuming.group_session import GroupSession
 from distlog.client.consuming.group_thread import GroupThread
 from distlog.client.consuming.loops import AsyncLoop
@@ -156,13 +156,13 @@ class GroupConsumer:
         Returns:
             The records.  There may be none after the timeout, and there are none if `has_ended`.
         """
-        wait_s = portion_timeout_s(count_max, timeout_s)
-        self._session.begin_portion()
+        wait_s = take_timeout_s(count_max, timeout_s)
+        self._session.begin_collecting()
         if self._loop is None or self._loop.time() >= self._yield_at:
             await self._yield()
         if not self.is_closed:
             await self._wait_for(self._session.collect(count_max, wait_s))
-        records = self._session.take_portion(is_in_block=self._is_in_block)
+        records = self._session.take_collected(is_in_block=self._is_in_block)
         if not records:
             await self._check_end()
         return records

@@ -225,7 +225,7 @@ class GroupMembership:
 
         failures: list[DistlogError] = []
         try:
-            return await retries.write(
+            return await retries.at_leader(
                 self._routing,
                 call,
                 deadline,

@@ -111,7 +111,7 @@ class HeldPartition:
 
     partition: TopicPartition
     reader: PartitionReader
-    # All records before this offset are processed, or belong to the portion.
+    # All records before this offset are processed, or were collected for `take`.
     # None: the reader starts at the first existing record, which has not arrived yet.
     position: int | None
     # The committed offset.
@@ -173,11 +173,11 @@ class CurrentBatch:
 
 
 @dataclass(slots=True, eq=False)
-class Portion:
+class CollectedRecords:
     """The records of one call of `take`, which may come from several batches and partitions."""
 
     records: list[Record] = field(default_factory=list)
-    # The first offset in each partition.  No commit passes it before the portion is processed.
+    # The first offset in each partition.  No commit passes it before the records are processed.
     starts: dict[HeldPartition, int] = field(default_factory=dict)
     # Whether the program has the records.  After a cancelled call it does not.
     is_returned: bool = False
@@ -252,7 +252,7 @@ class GroupSession:
 
         # --- Written by the program's thread, and by the loop while the program waits for it ---
         self._current: CurrentBatch | None = None
-        self._portion: Portion | None = None
+        self._collected: CollectedRecords | None = None
         # The partitions of the open transaction; None if there is none.
         self._in_transaction: list[HeldPartition] | None = None
 
@@ -337,10 +337,10 @@ class GroupSession:
     @property
     def is_finished(self) -> bool:
         """Whether the program has reached the end, and cannot have anything left to commit."""
-        return self.has_ended and self.may_step_out
+        return self.has_ended and self.has_nothing_to_commit
 
     @property
-    def may_step_out(self) -> bool:
+    def has_nothing_to_commit(self) -> bool:
         """Whether the program cannot have anything left to commit."""
         if self._in_transaction is not None:
             return False
@@ -352,13 +352,13 @@ class GroupSession:
         if IS_CALLED_BACK.get():
             return
         self._note_author()
-        portion = self._portion
-        if portion is not None and portion.is_returned:
-            for held, start in portion.starts.items():
+        collected = self._collected
+        if collected is not None and collected.is_returned:
+            for held, start in collected.starts.items():
                 self._await_results(held, start)
-            self._portion = None
+            self._collected = None
         current = self._current
-        if portion is None and current is not None:
+        if collected is None and current is not None:
             if current.held.position != current.taken:
                 self._await_results(current.held, current.held.position or 0)
             current.held.position = current.taken
@@ -390,9 +390,9 @@ class GroupSession:
 
     def _input_began_at(self) -> float:
         """Return the serial at which the records in progress began; infinite without any."""
-        portion = self._portion
+        collected = self._collected
         current = self._current
-        if (portion and portion.is_returned) or (current and current.is_in_progress):
+        if (collected and collected.is_returned) or (current and current.is_in_progress):
             return max(self._input_ended_at, self._waited_at)
         return math.inf
 
@@ -412,7 +412,7 @@ class GroupSession:
         def check() -> None:
             is_idle = request_count == self._request_count and not self._waiting_count
             is_uncaught = id(last_uncaught()) != last_error
-            if is_idle and (is_uncaught or (is_interrupted and self.may_step_out)):
+            if is_idle and (is_uncaught or (is_interrupted and self.has_nothing_to_commit)):
                 self._begin_absence()
 
         if self._loop is not None and not self.is_closed:
@@ -421,7 +421,7 @@ class GroupSession:
     def begin_loop(self) -> None:
         """Rewind to the records that an earlier loop left in progress, by `break` or an error."""
         self._note_author()
-        self._recall_interrupted_portion()
+        self._recall_interrupted_records()
         current = self._current
         if current is None or not current.is_in_loop:
             return
@@ -447,7 +447,7 @@ class GroupSession:
         # These lines run for every record, so without producers they call no Python function.
         self._request_count += 1
         current = self._current
-        if self._portion is not None or current is None:
+        if self._collected is not None or current is None:
             return None
         held = current.held
         taken = current.taken
@@ -489,7 +489,7 @@ class GroupSession:
         current = self._current
         if current is None or current.held.is_leaving or self._failure is not None:
             return None
-        if self._portion is not None or self._is_stopped or self._has_new_losses:
+        if self._collected is not None or self._is_stopped or self._has_new_losses:
             return None
         part = current.next_part(record_count_max)
         if part.is_gap:
@@ -501,27 +501,27 @@ class GroupSession:
         current.is_in_loop = is_in_loop
         return part
 
-    def begin_portion(self) -> None:
+    def begin_collecting(self) -> None:
         """Mark the records in progress as processed, before a call of `collect`."""
-        self._recall_interrupted_portion()
+        self._recall_interrupted_records()
         self.mark_processed()
-        self._portion = self._portion or Portion()
+        self._collected = self._collected or CollectedRecords()
 
-    def _recall_interrupted_portion(self) -> None:
-        if self._portion is not None and self._portion.is_interrupted:
-            self._portion.is_returned = False
+    def _recall_interrupted_records(self) -> None:
+        if self._collected is not None and self._collected.is_interrupted:
+            self._collected.is_returned = False
 
-    def take_portion(self, *, is_in_block: bool) -> list[Record]:
+    def take_collected(self, *, is_in_block: bool) -> list[Record]:
         """Return the records that `collect` has gathered.  They are then in progress."""
-        portion = self._portion
-        if portion is None or self.is_closed:
+        collected = self._collected
+        if collected is None or self.is_closed:
             return []
-        portion.earlier_error = last_uncaught()
-        portion.is_watched = is_main_thread() and not is_in_block
-        portion.is_returned = True
-        if not portion.records:
-            self._portion = None
-        return portion.records
+        collected.earlier_error = last_uncaught()
+        collected.is_watched = is_main_thread() and not is_in_block
+        collected.is_returned = True
+        if not collected.records:
+            self._collected = None
+        return collected.records
 
     def begin_transaction(self) -> None:
         """Begin a transaction that covers the records in progress.
@@ -533,8 +533,8 @@ class GroupSession:
             raise InvalidRequest("consumer", problem)
         current = self._current
         partitions = [] if current is None else [current.held]
-        if self._portion is not None:
-            partitions += self._portion.starts
+        if self._collected is not None:
+            partitions += self._collected.starts
         if not self._settings.auto_commit:
             for each in (self._dropped, *self._held.values()):
                 if each is not None and each.position != each.committed:
@@ -555,8 +555,8 @@ class GroupSession:
         Raises the errors of `GroupConsumer.__anext__`.
         """
         self._routing.pool.check_process()
-        self._put_back_portion()
-        self._portion = None
+        self._put_back_collected()
+        self._collected = None
         self._waiting_count += 1
         try:
             await self.join()
@@ -569,27 +569,27 @@ class GroupSession:
             self._waiting_count -= 1
 
     async def collect(self, count_max: int, timeout_s: float) -> None:
-        """Fill the portion until it is full, or the time is up.  Otherwise like `wait`."""
+        """Collect `count_max` records, or fewer if the time is up.  Otherwise like `wait`."""
         self._routing.pool.check_process()
-        portion = self._portion
-        assert portion is not None, "`begin_portion` comes first"
+        collected = self._collected
+        assert collected is not None, "`begin_collecting` comes first"
         # A cancelled call may have left records.
-        is_stale = portion.is_leaving or portion.is_interrupted or self._has_new_losses
-        if is_stale or len(portion.records) > count_max:
-            self._put_back_portion()
+        is_stale = collected.is_leaving or collected.is_interrupted or self._has_new_losses
+        if is_stale or len(collected.records) > count_max:
+            self._put_back_collected()
         self._waiting_count += 1
         try:
             await self.join()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(None if timeout_s == math.inf else timeout_s):
-                    while len(portion.records) < count_max and await self._until_batch():
+                    while len(collected.records) < count_max and await self._until_batch():
                         current = self._current
                         assert current is not None, "a batch has arrived"
                         start = current.taken
-                        if records := current.take_records(count_max - len(portion.records)):
-                            portion.starts.setdefault(current.held, start)
-                            portion.records += records
-                if not portion.records:
+                        if records := current.take_records(count_max - len(collected.records)):
+                            collected.starts.setdefault(current.held, start)
+                            collected.records += records
+                if not collected.records:
                     await self._reach_end()
             if self._failure is not None:
                 raise self._failure
@@ -598,7 +598,7 @@ class GroupSession:
             self._waiting_count -= 1
 
     async def _until_batch(self) -> bool:
-        """Wait for a current batch; return False at the end, or if the portion must not grow."""
+        """Wait for a current batch; return False at the end, or if collecting must stop."""
         if self._has_revoked:
             self._due.set()
         while not (self.is_closed or self.has_ended):
@@ -608,7 +608,7 @@ class GroupSession:
                 await self._until_decided()
                 continue
             self._check_results()
-            if self._is_stopped or (self._portion is not None and self._portion.is_leaving):
+            if self._is_stopped or (self._collected is not None and self._collected.is_leaving):
                 break
             self._end_absence()
             if self._is_current_batch_needed():
@@ -635,14 +635,14 @@ class GroupSession:
             self._check_results()
         self.has_ended = True
 
-    def _put_back_portion(self) -> None:
-        """Empty the portion, so that the program gets its records later."""
-        if self._portion is not None:
-            for held, start in self._portion.starts.items():
+    def _put_back_collected(self) -> None:
+        """Put the collected records back, so that the program gets them later."""
+        if self._collected is not None:
+            for held, start in self._collected.starts.items():
                 self._rewind(held, start)
-            self._portion.starts = {}
-            self._portion.records = []
-            self._portion.is_watched = False
+            self._collected.starts = {}
+            self._collected.records = []
+            self._collected.is_watched = False
 
     def _rewind(self, held: HeldPartition, offset: int | None) -> None:
         if self._current is not None and self._current.held is held:
@@ -703,8 +703,8 @@ class GroupSession:
 
     def _processed(self, held: HeldPartition) -> int | None:
         """Return the offset after the processed records of a partition."""
-        portion = self._portion
-        return held.position if portion is None else portion.starts.get(held, held.position)
+        collected = self._collected
+        return held.position if collected is None else collected.starts.get(held, held.position)
 
     def _uncommitted(self, *, is_automatic: bool = False) -> Mapping[TopicPartition, int]:
         """Return the offset to commit for each partition that has a new one."""
@@ -774,20 +774,21 @@ class GroupSession:
         current = self._current
         if not losses or (current and current.is_in_progress) or self._has_undecided_loss():
             return
-        errors = {loss.first_unhandled(): loss.error for loss in losses}
-        first_serial = min(errors)
+        errors_by_serial = {loss.first_unhandled(): loss.error for loss in losses}
+        first_serial = min(errors_by_serial)
         partitions = [*self._held.values(), *self._lost.values()]
+        # An input is affected if the first unhandled failure may be one of its results.
         starts = [held.pending.first_offset(lambda: first_serial) for held in partitions]
         is_affected = any(start is not None for start in starts)
         if is_affected:
-            self._put_back_portion()
+            self._put_back_collected()
             for held in partitions:
                 if (start := held.pending.first_offset(self._safe_serial)) is not None:
                     self._rewind(held, start)
                     held.pending = PendingInputs()
         self._losses_seen_at = losses[-1].failed_at
         if is_affected:
-            raise errors[first_serial]
+            raise errors_by_serial[first_serial]
 
     # --- Transactions ---
 
@@ -849,7 +850,7 @@ class GroupSession:
 
         The program then gets the transaction's input again.
         """
-        self._put_back_portion()
+        self._put_back_collected()
         for held in self._in_transaction or ():
             self._rewind(held, held.committed)
             held.pending = PendingInputs()
@@ -1012,8 +1013,8 @@ class GroupSession:
         """Open the assigned partitions, and release the revoked ones, until cancelled."""
         while True:
             self._due.clear()
-            portion = self._portion
-            if portion is not None and portion.is_returned and portion.is_interrupted:
+            collected = self._collected
+            if collected is not None and collected.is_returned and collected.is_interrupted:
                 self._begin_absence()
             await self._release_revoked()
             await self._open_assigned()
@@ -1048,7 +1049,7 @@ class GroupSession:
                 )
                 self._begin_absence()
 
-    async def step_out(self) -> None:
+    async def leave_temporarily(self) -> None:
         """Commit, and leave the group until the program asks for the next record."""
         await self._flush_results()
         self._begin_absence()
@@ -1056,6 +1057,8 @@ class GroupSession:
             await asyncio.wait([self._absence])
 
     def _begin_absence(self) -> None:
+        """Leave the group in the background.  The session stays open, and may join again."""
+
         async def leave() -> None:
             await self._leave()
             self._member.reset()
@@ -1065,6 +1068,7 @@ class GroupSession:
             self._absence.add_done_callback(lambda _: self._arrived.set())
 
     def _end_absence(self) -> None:
+        """Join the group again, if the member has finished leaving."""
         is_busy = self._is_in_callback or self.is_closed
         if self._absence is not None and self._absence.done() and not is_busy:
             self._absence = None
@@ -1107,8 +1111,8 @@ class GroupSession:
 
     async def _release_revoked(self) -> None:
         """Commit the partitions that move to other members, and release them."""
-        portion = self._portion
-        in_progress = set() if portion is None else set(portion.starts)
+        collected = self._collected
+        in_progress = set() if collected is None else set(collected.starts)
         if self._current is not None:
             in_progress.add(self._current.held)
         revoked = [each for each in self._held.values() if each.is_leaving]
@@ -1266,14 +1270,14 @@ class GroupSession:
                     await self._call_back(self._settings.on_revoked, self._held)
                 await self._flush_results()
         finally:
-            self._leaving = self._leaving or asyncio.create_task(self._leave_for_good())
+            self._leaving = self._leaving or asyncio.create_task(self._leave_at_close())
             await asyncio.shield(self._leaving)
 
     async def _flush_results(self) -> None:
         if self._has_pending_inputs():
             await self._backlog.flush_briefly()
 
-    async def _leave_for_good(self) -> None:
+    async def _leave_at_close(self) -> None:
         FORKS.closed(self)
         if self._has_pending_inputs():
             logger.warning(
@@ -1304,13 +1308,14 @@ class GroupSession:
         if self.has_left:
             # The client keeps this session until it opens the next one.
             self._current = None
-            self._portion = None
+            self._collected = None
             self._dropped = None
             self._held.clear()
             self._lost.clear()
             self._ready.clear()
 
     async def _leave(self) -> None:
+        """Commit if that is automatic, and send LeaveGroup: both to close and to be absent."""
         try:
             if not self._heartbeats or (self._failure is not None and not self._member.has_joined):
                 return

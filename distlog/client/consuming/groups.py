@@ -39,7 +39,7 @@ class Groups:
 
     async def list(self, deadline: Deadline) -> Sequence[GroupSummary]:
         request = log_pb2.ListGroupsRequest()
-        response: log_pb2.ListGroupsResponse = await retries.write(
+        response: log_pb2.ListGroupsResponse = await retries.at_leader(
             self._routing,
             lambda node, timeout_s: node.groups.ListGroups(request, timeout=timeout_s),
             deadline,
@@ -48,7 +48,7 @@ class Groups:
 
     async def describe(self, group: str, deadline: Deadline) -> GroupDescription:
         request = log_pb2.DescribeGroupRequest(group=group)
-        response: log_pb2.DescribeGroupResponse = await retries.write(
+        response: log_pb2.DescribeGroupResponse = await retries.at_leader(
             self._routing,
             lambda node, timeout_s: node.groups.DescribeGroup(request, timeout=timeout_s),
             deadline,
@@ -69,7 +69,7 @@ class Groups:
     ) -> None:
         """Delete committed offsets.  Raises the error of the first refused partition."""
         request = log_pb2.DeleteOffsetsRequest(group=group, partitions=messages_of(partitions))
-        response: log_pb2.DeleteOffsetsResponse = await retries.write(
+        response: log_pb2.DeleteOffsetsResponse = await retries.at_leader(
             self._routing,
             lambda node, timeout_s: node.groups.DeleteOffsets(request, timeout=timeout_s),
             deadline,
@@ -80,7 +80,7 @@ class Groups:
     async def reset(
         self, request: log_pb2.ResetOffsetsRequest, deadline: Deadline
     ) -> Sequence[OffsetReset]:
-        response: log_pb2.ResetOffsetsResponse = await retries.write(
+        response: log_pb2.ResetOffsetsResponse = await retries.at_leader(
             self._routing,
             lambda node, timeout_s: node.groups.ResetOffsets(request, timeout=timeout_s),
             deadline,
@@ -89,7 +89,7 @@ class Groups:
 
     async def lifetime_ms(self, deadline: Deadline) -> int:
         request = log_pb2.GetOffsetLifetimeRequest()
-        response: log_pb2.GetOffsetLifetimeResponse = await retries.write(
+        response: log_pb2.GetOffsetLifetimeResponse = await retries.at_leader(
             self._routing,
             lambda node, timeout_s: node.groups.GetOffsetLifetime(request, timeout=timeout_s),
             deadline,
@@ -98,7 +98,7 @@ class Groups:
 
     async def set_lifetime(self, lifetime_ms: int, deadline: Deadline) -> None:
         request = log_pb2.SetOffsetLifetimeRequest(lifetime_ms=lifetime_ms)
-        await retries.write(
+        await retries.at_leader(
             self._routing,
             lambda node, timeout_s: node.groups.SetOffsetLifetime(request, timeout=timeout_s),
             deadline,
@@ -110,7 +110,7 @@ class Groups:
         """Leave a group.  Does nothing for a consumer that is no longer a member."""
         request = log_pb2.LeaveGroupRequest(group=group, member_id=member_id)
         try:
-            await retries.write(
+            await retries.at_leader(
                 self._routing,
                 lambda node, timeout_s: node.groups.LeaveGroup(request, timeout=timeout_s),
                 deadline,
@@ -140,7 +140,7 @@ class Groups:
                 for (topic, partition), offset in offsets.items()
             ],
         )
-        response: log_pb2.CommitOffsetsResponse = await retries.write(
+        response: log_pb2.CommitOffsetsResponse = await retries.at_leader(
             self._routing,
             lambda node, timeout_s: node.groups.CommitOffsets(request, timeout=timeout_s),
             deadline,
@@ -154,7 +154,7 @@ class Groups:
         self, request: log_pb2.FetchOffsetsRequest, deadline: Deadline
     ) -> Mapping[TopicPartition, int]:
         """Return the committed offsets, without the partitions that have none."""
-        response: log_pb2.FetchOffsetsResponse = await retries.write(
+        response: log_pb2.FetchOffsetsResponse = await retries.at_leader(
             self._routing,
             lambda node, timeout_s: node.groups.FetchOffsets(request, timeout=timeout_s),
             deadline,

@@ -157,7 +157,7 @@ class PartitionReader:
         while not self.is_at_end:
             try:
                 if self._stream is None:
-                    await self._controller.discover()
+                    await self._controller.learn_addresses()
                     if self._controller.shards.by_number and (count := await self._find_shard()):
                         return count
                     self._stream = await self._open()

@@ -75,7 +75,7 @@ class QueueStream:
         if self.latest_call is None:
             return True
         node, call = self.latest_call
-        return not node.connections.excuses(call, timeout_s, silent_s - timeout_s)
+        return not node.connections.explains_delay(call, timeout_s, silent_s - timeout_s)
 
     def unconfirmed(self) -> list[Confirmation]:
         sent = [each for request in self.sent for each in request.outcomes]

@@ -20,6 +20,14 @@ A producer's record has these states:
            |                    |             |           |
            '--------------------+-------------+-----------+--> failed --> handled
 
+A producer ends in one of four ways:
+
+    method    caller                            flushes   records that may be lost
+    close     the program                       fully     raise their error
+    abort     the program                       no        only fail their futures
+    give_up   a `with` block, on an exception   briefly   are logged
+    drop      `give_up`, or a closing client    no        are logged
+
 The client's event loop owns all state.  Other threads only add to an intake, read the backlog, and
 note the receipts of failures and the ends of inputs.  None of that takes a lock, so signal handlers
 may do it too.

@@ -152,7 +152,7 @@ class IdentityPool:
                     for topic, _ in delivery.partitions:
                         forget_placement(self._routing, topic, error)
             if self._assumes_no_shards:
-                await retries.meet(self._routing, delivery.deadline)
+                await retries.wait_for_any_node(self._routing, delivery.deadline)
                 if self._routing.shards.by_number:
                     raise WrongShard(delivery.appends[0].topic, delivery.appends[0].partition, 0)
             identity = await open_identity(
@@ -280,7 +280,7 @@ class IdentityPool:
 def _write(
     routing: Routing, delivery: Delivery[Response], failed: Callable[[DistlogError], None]
 ) -> Awaitable[Response]:
-    return retries.write(
+    return retries.at_leader(
         routing, delivery.send, delivery.deadline, failed=failed, check_owner=delivery.check_owner
     )
 
@@ -303,10 +303,10 @@ async def open_identity(
         span: The parent span in a trace.
         topic: The topic whose number of partitions the identity reports.
         epoch: The epoch that another shard has given to `producer_id`, instead of the next one.
-        check_owner: See `retries.write`.
+        check_owner: See `retries.at_leader`.
     """
     request = log_pb2.OpenProducerRequest(producer_id=producer_id, topic=topic, epoch=epoch)
-    answer: log_pb2.OpenProducerResponse = await retries.write(
+    answer: log_pb2.OpenProducerResponse = await retries.at_leader(
         routing,
         lambda node, timeout_s: attempt(span, node, "OpenProducer", request, timeout_s),
         deadline,

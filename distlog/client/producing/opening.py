@@ -48,7 +48,7 @@ async def open_for_topic(
         partition: The only partition that the producer writes to; None for all.
         producer_id: The id to take over; 0 for a new one.
     """
-    await retries.meet(routing, deadline)
+    await retries.wait_for_any_node(routing, deadline)
     if await has_lost_home(routing, producer_id):
         raise ProducerUnknown(producer_id)
     if not routing.shards.by_number:

@@ -117,7 +117,7 @@ class Pipeline:
         # The error that stopped the producer.
         self.failure: DistlogError | None = None
         # The first failure of a record that no call of the producer has raised yet.
-        self.untold_failure: DistlogError | None = None
+        self.unraised_failure: DistlogError | None = None
         # The latest failure of a record.
         self.last_failure: DistlogError | None = None
         # Who has received `failure`.  A thread may do so before the stop has failed its records.
@@ -158,7 +158,7 @@ class Pipeline:
         """Whether the producer has stopped, and a call, a future or a consumer has raised that."""
         # Raising an error extends its traceback.
         is_raised = any(error.__traceback__ is not old for error, old in self._tracebacks.items())
-        return self.failure is not None and (is_raised or self.untold_failure is None)
+        return self.failure is not None and (is_raised or self.unraised_failure is None)
 
     @property
     def acknowledged_count(self) -> int:
@@ -515,7 +515,7 @@ class Pipeline:
             self._receipts.append(receipts)
         self._backlog.lose(records, error, receipts)
         self.first_failed_number = min(self.first_failed_number, number)
-        self.untold_failure = self.untold_failure or error
+        self.unraised_failure = self.unraised_failure or error
         self.last_failure = error
         return receipts
 

@@ -289,7 +289,7 @@ class Producer:
             has_room = window.cost < window.adaptive_limit.size or not window.is_full
             if has_room and window.next_sequence == sender.noticed_sequence:
                 try:
-                    return self._take(value, key, headers, partition, timestamp_ms, 0)
+                    return self._take(value, key, headers, partition, timestamp_ms)
                 except NEEDS_LOOKUP:
                     pass
         return await self._produce(value, key, headers, partition, timestamp_ms)
@@ -444,14 +444,14 @@ class Producer:
             DistlogError: Another error of a record, such as `TopicNotFound` or `ProducerFenced`.
                 If the producer has gone on after the error, later calls do not raise it again.
         """
-        error = self.pipeline.untold_failure
+        error = self.pipeline.unraised_failure
         earlier = self.pipeline.last_failure
         await self._until_idle()
-        error = self.pipeline.failure or error or self.pipeline.untold_failure
+        error = self.pipeline.failure or error or self.pipeline.unraised_failure
         if error is None and self.pipeline.last_failure is not earlier:
             # A concurrent call has raised this failure too.
             error = self.pipeline.last_failure
-        self.pipeline.untold_failure = None
+        self.pipeline.unraised_failure = None
         if error is not None:
             for caller in _callers_of_flush():
                 self.pipeline.note_receipt(caller)
@@ -477,9 +477,9 @@ class Producer:
 
     async def abort(self) -> None:
         """Stop at once.  The log may or may not hold the unacknowledged records."""
-        self._cancel()
+        self._cancel_task()
         await asyncio.wait([self._task])
-        self.pipeline.untold_failure = None
+        self.pipeline.unraised_failure = None
 
     async def __aenter__(self) -> Self:
         return self
@@ -510,9 +510,9 @@ class Producer:
         """Stop at once, and log what may be lost."""
         if not self._is_dropped:
             self.warn_of_losses()
-            self._cancel()
+            self._cancel_task()
 
-    def _cancel(self) -> None:
+    def _cancel_task(self) -> None:
         FORKS.closed(self)
         self.is_closed = True
         self._is_dropped = True
@@ -532,15 +532,15 @@ class Producer:
                 self.acknowledged_count,
                 count,
             )
-        if self.pipeline.untold_failure is not None:
+        if self.pipeline.unraised_failure is not None:
             logger.warning(
                 "a producer failed and lost its unacknowledged records: call flush() or close(), "
                 "and handle the error topic=%s acknowledged=%d problem=%s",
                 self.topic or DEFAULT_TOPIC,
                 self.acknowledged_count,
-                self.pipeline.untold_failure,
+                self.pipeline.unraised_failure,
             )
-            self.pipeline.untold_failure = None
+            self.pipeline.unraised_failure = None
 
     def hurry(self) -> None:
         """End the batching delay of all records so far, from any thread."""
@@ -617,7 +617,7 @@ class Producer:
             elif given.offset.claim():
                 value, key, headers = given.record
                 offset = await self._produce(
-                    value, key, headers, given.partition, given.timestamp_ms, serial
+                    value, key, headers, given.partition, given.timestamp_ms, is_from_intake=True
                 )
                 offset.add_done_callback(partial(copy_outcome, given.offset))
                 self.intake.pop()
@@ -657,9 +657,10 @@ class Producer:
         headers: GivenHeaders,
         partition: int | None,
         timestamp_ms: Instant | None,
-        serial: int = 0,
+        *,
+        is_from_intake: bool = False,
     ) -> asyncio.Future[int]:
-        """Wait for room, and take a record.  Only a record from the intake has a serial."""
+        """Wait for room, and take a record.  A record from the intake must be its first."""
         if partition is not None and self._is_unknown(partition):
             await self._look_up()
         sender = self.pipeline.only
@@ -676,10 +677,10 @@ class Producer:
         if headers:
             headers = _repeatable(headers)
         try:
-            return self._take(value, key, headers, partition, timestamp_ms, serial)
+            return self._take(value, key, headers, partition, timestamp_ms, is_from_intake)
         except RecordTooLarge:
             await self._look_up()
-        return self._take(value, key, headers, partition, timestamp_ms, serial)
+        return self._take(value, key, headers, partition, timestamp_ms, is_from_intake)
 
     def _take_nowait(
         self,
@@ -699,7 +700,7 @@ class Producer:
                 queue="bytes of this producer that are not acknowledged",
                 limit=self._limits.memory_size_max,
             )
-        return self._take(value, key, headers, partition, timestamp_ms, 0)
+        return self._take(value, key, headers, partition, timestamp_ms)
 
     async def _take_many(
         self, values: Iterable[tuple[bytes, int]], caller: Caller, check: Callable[[], None]
@@ -859,10 +860,10 @@ class Producer:
         headers: GivenHeaders,
         partition: int | None,
         timestamp_ms: Instant | None,
-        serial: int,
+        is_from_intake: bool = False,
     ) -> asyncio.Future[int]:
         pipeline = self.pipeline
-        if pipeline.failure is not None or (self.is_closed and not serial):
+        if pipeline.failure is not None or (self.is_closed and not is_from_intake):
             self.check_working()
         if key is not None:
             key = key_of(key)
@@ -894,8 +895,8 @@ class Producer:
         if window.record_count == window.acknowledged_count:
             sender.begin()
         caller: Caller | None
-        if serial:
-            _, _, _, caller = self.intake.items[0]
+        if is_from_intake:
+            serial, _, _, caller = self.intake.items[0]
         else:
             serial = self._next_serial()
             caller = asyncio.current_task(self._loop)
@@ -913,7 +914,7 @@ class Producer:
         """
         FORKS.notice()
         if self.pipeline.failure is not None:
-            self.pipeline.untold_failure = None
+            self.pipeline.unraised_failure = None
             if isinstance(self.pipeline.failure, ClientForked):
                 raise self.pipeline.failure
             caller = current_caller()
@@ -934,7 +935,7 @@ class Producer:
     def forked(self) -> None:
         """Refuse records in a forked child process: it has no task that sends them."""
         self.pipeline.failure = ClientForked()
-        self.pipeline.untold_failure = None
+        self.pipeline.unraised_failure = None
         self.pipeline.idle = asyncio.Event()
         self.pipeline.idle.set()
 
@@ -980,7 +981,7 @@ class Producer:
                 self.pipeline.stop(ProducerStopped(cause=problem))
             elif self.oldest_serial < math.inf:
                 self.pipeline.stop(ProducerStopped(cause="it was closed"))
-            self.pipeline.untold_failure = None
+            self.pipeline.unraised_failure = None
         self._backlog.producers.remove(self)
 
 

@@ -204,6 +204,7 @@ class Sender:
             if not self._is_failing and self._routing.lines.slow_at > began_at:
                 # The time that blocks have spent on a slow line was no outage.
                 self.progress_at = max(self.progress_at, self._routing.lines.slow_at)
+            self._routing.correct_size_limit(error)
             self._routing.note_failure(error)
             self._is_failing = True
             self.changed.set()
@@ -289,7 +290,7 @@ class Sender:
                 self.window.first_sequence + self._written_count + self._throttle_count
             ),
             is_waiting=lambda: self.window.unanswered_count > 0,
-            excuses=stream.excuses,
+            explains_delay=stream.explains_delay,
             cut=cut,
         )
         try:
@@ -429,7 +430,7 @@ async def deliver_all(
         for sender in senders:
             sender.is_halting = True
         with contextlib.suppress(TimeoutError):
-            async with LineTimeout(patience_s(error), ended._routing.lines.excuses):
+            async with LineTimeout(patience_s(error), ended._routing.lines.explains_delay):
                 for sender, task in tasks.items():
                     while not (task.done() or sender.is_settled):
                         sender.changed.clear()

@@ -14,7 +14,7 @@ from weakref import finalize
 
 from distlog.client.arguments import Duration
 from distlog.client.batches import Batch
-from distlog.client.consuming.consumer import Consumer, portion_timeout_s
+from distlog.client.consuming.consumer import Consumer, take_timeout_s
 from distlog.client.consuming.interruptions import INTERRUPTIONS, clear_frames
 from distlog.client.consuming.loops import Loop
 from distlog.client.loop_thread import LoopThread
@@ -112,7 +112,7 @@ class SyncConsumer:
         Returns:
             The records.  There may be none after the timeout, and there are none if `has_ended`.
         """
-        wait_s = portion_timeout_s(count_max, timeout_s)
+        wait_s = take_timeout_s(count_max, timeout_s)
         try:
             self._wait(count_max, wait_s)
         except INTERRUPTIONS as error:

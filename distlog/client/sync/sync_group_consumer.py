@@ -17,7 +17,7 @@ from weakref import finalize
 
 from distlog.client.arguments import Duration
 from distlog.client.batches import Batch
-from distlog.client.consuming.consumer import portion_timeout_s
+from distlog.client.consuming.consumer import take_timeout_s
 from distlog.client.consuming.group_session import GroupSession
 from distlog.client.consuming.loops import Loop
 from distlog.client.group_values import (
@@ -130,10 +130,10 @@ class SyncGroupConsumer:
         Returns:
             The records.  There may be none after the timeout, and there are none if `has_ended`.
         """
-        wait_s = portion_timeout_s(count_max, timeout_s)
-        self._session.begin_portion()
+        wait_s = take_timeout_s(count_max, timeout_s)
+        self._session.begin_collecting()
         self._wait_for(partial(self._session.collect, count_max, wait_s))
-        records = self._session.take_portion(is_in_block=self._is_in_block)
+        records = self._session.take_collected(is_in_block=self._is_in_block)
         if not records:
             self._check_end()
         return records
@@ -203,8 +203,8 @@ class SyncGroupConsumer:
         except KeyboardInterrupt:
             if not (self._is_in_block or self._thread.is_ended):
                 self._session.note_loop_end()
-                if self._session.may_step_out:
-                    self._thread.run(self._session.step_out())
+                if self._session.has_nothing_to_commit:
+                    self._thread.run(self._session.leave_temporarily())
             raise
         except DistlogError:
             if not self._thread.is_ended:

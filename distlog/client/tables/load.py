@@ -85,7 +85,9 @@ class TopicLoad:
             self._readers[partition].expect(end)
         while not self.has_reached(ends) and not self.is_ended:
             try:
-                async with LineTimeout(self._settings.timeout_s, self._routing.lines.excuses):
+                async with LineTimeout(
+                    self._settings.timeout_s, self._routing.lines.explains_delay
+                ):
                     await self.moved()
             except TimeoutError:
                 if self.waits_for_quota:

@@ -70,7 +70,7 @@ class Waits:
         lines = follower.routing.lines
         deadline.restart(lines.slow_at)
         try:
-            async with LineTimeout(deadline.remaining_s(), lines.excuses):
+            async with LineTimeout(deadline.remaining_s(), lines.explains_delay):
                 yield wait
         except TimeoutError:
             addresses = ", ".join(follower.routing.addresses)

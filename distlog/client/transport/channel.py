@@ -32,7 +32,8 @@ class Timeouts(NamedTuple):
     """When a channel gives up its connection."""
 
     connect_s: float
-    # The kernel's timeout for sent data, which also marks the socket (see `tcp_counters`).
+    # The kernel's timeout for sent data.  Each channel has a slightly different value, by which
+    # `tcp_counters` finds the channel's socket.
     send_ms: int
     # The silence before a ping, and the time for its answer.
     ping_after_s: float

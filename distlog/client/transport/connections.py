@@ -147,8 +147,8 @@ class ClientConnection:
             self.methods[rpc.path] = make(rpc.path, *rpc.serializers, **rpc.options)
         return self.methods[rpc.path]
 
-    def excuses(self, timeout_s: float, late_s: float) -> bool:
-        return self.line is not None and self.line.excuses(timeout_s, late_s)
+    def explains_delay(self, timeout_s: float, late_s: float) -> bool:
+        return self.line is not None and self.line.explains_delay(timeout_s, late_s)
 
     def stop_observing(self) -> None:
         if self.line is not None:
@@ -429,7 +429,7 @@ class Connections:
             self._given_up.add(connection)
             self._close_unused(connection)
 
-    def doubt(self, stream: Stream, silent_s: float = 0.0) -> None:
+    def give_up_if_silent(self, stream: Stream, silent_s: float = 0.0) -> None:
         """Stop using the connection of `stream`, which failed or is silent, for new calls.
 
         Args:
@@ -437,11 +437,11 @@ class Connections:
         """
         connection = self._streams[stream]
         self._note_timeout(connection)
-        self._doubt(connection, asyncio.get_running_loop().time() - silent_s)
+        self._give_up_if_silent(connection, asyncio.get_running_loop().time() - silent_s)
 
-    def excuses(self, stream: Stream, timeout_s: float, late_s: float) -> bool:
+    def explains_delay(self, stream: Stream, timeout_s: float, late_s: float) -> bool:
         """Return whether a slow line explains that a message of `stream` is late."""
-        return self._streams[stream].excuses(timeout_s, late_s)
+        return self._streams[stream].explains_delay(timeout_s, late_s)
 
     def has_given_up(self, stream: Stream) -> bool:
         """Return whether the connection of `stream` seems dead, or its node cannot relay."""
@@ -472,10 +472,10 @@ class Connections:
                 failure.add_note(problem)
             if "ping timeout" in (failure.details() or ""):
                 self._note_timeout(connection)
-            self._doubt(connection, began_at)
-        elif now - began_at >= SILENCE_MIN_S and not connection.excuses(SILENCE_MIN_S, 0.0):
+            self._give_up_if_silent(connection, began_at)
+        elif now - began_at >= SILENCE_MIN_S and not connection.explains_delay(SILENCE_MIN_S, 0.0):
             self._note_timeout(connection)
-            self._doubt(connection, began_at)
+            self._give_up_if_silent(connection, began_at)
 
     def _note_timeout(self, connection: ClientConnection) -> None:
         if connection.line is not None and connection.line.may_move_unseen:
@@ -488,7 +488,7 @@ class Connections:
             for heartbeat in connection.heartbeats:
                 heartbeat.cancel()
 
-    def _doubt(self, connection: ClientConnection, silent_since: float) -> None:
+    def _give_up_if_silent(self, connection: ClientConnection, silent_since: float) -> None:
         if connection.heard_at <= silent_since:
             self.give_up(connection)
 
@@ -570,7 +570,7 @@ async def _with_own_timer(
     if timeout is None:
         return await method(*arguments, **settings)
     try:
-        async with LineTimeout(timeout, connection.excuses):
+        async with LineTimeout(timeout, connection.explains_delay):
             return await method(*arguments, **settings)
     except TimeoutError:
         raise CallFailed(grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded") from None

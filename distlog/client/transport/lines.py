@@ -82,10 +82,10 @@ class Lines:
         # When any line was last slow, on the loop's clock.
         self.slow_at = -math.inf
 
-    def excuses(self, timeout_s: float, late_s: float) -> bool:
-        """Like `Line.excuses`, for a wait that may depend on any line."""
+    def explains_delay(self, timeout_s: float, late_s: float) -> bool:
+        """Like `Line.explains_delay`, for a wait that may depend on any line."""
         # Ask every line, so that all probes run at the same time.
-        answers = [each.excuses(timeout_s, late_s) for each in self.open]
+        answers = [each.explains_delay(timeout_s, late_s) for each in self.open]
         return any(answers)
 
     def update_allowance(self) -> None:
@@ -115,7 +115,9 @@ class Line:
         # The last sample.
         self.traffic = Traffic()
         self._has_counters = False
+        # When bytes last moved, or were assumed to move.
         self._moved_at = -math.inf
+        # When bytes last moved while a probe was late.
         self._slow_at = -math.inf
         # Until this time, bytes could move unseen.
         self._unseen_until = -math.inf
@@ -137,7 +139,7 @@ class Line:
         self._lines.open.discard(self)
         self._lines.update_allowance()
 
-    def excuses(self, timeout_s: float, late_s: float) -> bool:
+    def explains_delay(self, timeout_s: float, late_s: float) -> bool:
         """Return whether a wait should go on, `late_s` after the end of its `timeout_s`.
 
         Ask again soon: the result is also True while a probe decides.

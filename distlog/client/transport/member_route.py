@@ -59,6 +59,14 @@ class Way(NamedTuple):
     entry: str = ""
 
 
+class SearchResult(NamedTuple):
+    """The outcome of a search for a way to the member."""
+
+    is_found: bool
+    # Why the first entry has failed, if any was tried.
+    entry_problem: str = ""
+
+
 class MemberRoute:
     """Replaces `Connections` for one member.  It borrows the connections of the addresses."""
 
@@ -88,7 +96,7 @@ class MemberRoute:
         self._probe_problem = ""
         self._other: Responder | None = None
         # The latest search.  Its result says why it found no entry; None: it found a way.
-        self._searching: asyncio.Task[str | None] | None = None
+        self._searching: asyncio.Task[SearchResult] | None = None
         # The address of the entry; "" for none.  Calls use it until `_relays_until`.
         self._entry = ""
         self._relays_until = math.inf
@@ -251,8 +259,8 @@ class MemberRoute:
                 self._searching = asyncio.create_task(self._search(path))
             search = self._searching
             await asyncio.wait([search])
-            if not search.cancelled() and (problem := search.result()) is not None:
-                raise NoRoute(problem)
+            if not search.cancelled() and not search.result().is_found:
+                raise NoRoute(search.result().entry_problem)
         raise NoRoute("each new connection has ended at once")
 
     @property
@@ -260,8 +268,8 @@ class MemberRoute:
         is_shared = self._member.address in self._book.shared
         return not is_shared and (self._is_near or self._book.reaches_advertised)
 
-    async def _search(self, path: str) -> str | None:
-        """Find a way.  Return None, or else the problem of the entries ("" if there are none)."""
+    async def _search(self, path: str) -> SearchResult:
+        """Prove the advertised address, or else choose an entry."""
         began_at = self._now()
         probe = self._start_probe(path)
         if not self._awaits_probes and self._book.probe_wait_s:
@@ -272,13 +280,13 @@ class MemberRoute:
         if self._awaits_probes:
             await asyncio.wait([probe])
         if probe.done() and not self._probe_problem:
-            return None
+            return SearchResult(is_found=True)
         may_restart = self._awaits_probes and self._now() - began_at < PROBE_WAIT_MIN_S
-        problem = await self._choose_entry(path)
+        result = await self._choose_entry(path)
         self._relays_until = self._now() + REFUSAL_AGE_MAX_S if may_restart else math.inf
-        if problem is not None:
+        if not result.is_found:
             await self._await_first_probe()
-        return problem if self._probe_problem else None
+        return result if self._probe_problem else SearchResult(is_found=True)
 
     # --- The advertised address ---
 
@@ -328,11 +336,11 @@ class MemberRoute:
 
     # --- Entries ---
 
-    async def _choose_entry(self, path: str) -> str | None:
-        """Set `_entry`, and return None; or return why no address can be the entry."""
+    async def _choose_entry(self, path: str) -> SearchResult:
+        """Set `_entry`, if any address can be the entry."""
         self._entry = ""
         if not self._cluster_id:
-            return ""
+            return SearchResult(is_found=False)
         addresses = list(dict.fromkeys((*self._book.given, *sorted(self._book.proven))))
         untried = [each for each in addresses if each not in self._failed_entries]
         failed = [each for each in addresses if each in self._failed_entries]
@@ -345,8 +353,8 @@ class MemberRoute:
                     self._failed_entries = {entry}
                 self._entry = entry
                 self._has_relayed = False
-                return None
-        return problems[0] if problems else ""
+                return SearchResult(is_found=True)
+        return SearchResult(is_found=False, entry_problem=problems[0] if problems else "")
 
     def _connected_entry(self, addresses: Sequence[str], path: str) -> str:
         """Return an entry that has a connection, if possible one where the member has answered."""
@@ -431,12 +439,12 @@ class MemberRoute:
 
     # --- For open streams; `Connections` explains these methods ---
 
-    def doubt(self, stream: Stream, silent_s: float = 0.0) -> None:
+    def give_up_if_silent(self, stream: Stream, silent_s: float = 0.0) -> None:
         self._leave(self._streams[stream])
-        self._streams[stream].connections.doubt(stream, silent_s)
+        self._streams[stream].connections.give_up_if_silent(stream, silent_s)
 
-    def excuses(self, stream: Stream, timeout_s: float, late_s: float) -> bool:
-        return self._streams[stream].connection.excuses(timeout_s, late_s)
+    def explains_delay(self, stream: Stream, timeout_s: float, late_s: float) -> bool:
+        return self._streams[stream].connection.explains_delay(timeout_s, late_s)
 
     def has_given_up(self, stream: Stream) -> bool:
         return self._streams[stream].connection.is_given_up

@@ -147,7 +147,7 @@ async def routing_for(
     routing: Routing, topic: str, partition: int, deadline: Deadline, *, age_max_s: float = math.inf
 ) -> Routing:
     """Return the routing of a partition's shard.  Raises TopicNotFound."""
-    await retries.meet(routing, deadline)
+    await retries.wait_for_any_node(routing, deadline)
     if not routing.shards.by_number:
         return routing
     shards = await shards_to_call(routing, topic, deadline, age_max_s=age_max_s)
@@ -190,7 +190,7 @@ async def read_partition(
 ) -> Result:
     """Like `retries.read`, at the shard of a partition."""
     if not routing.has_answered:
-        # Unlike `meet`, this begins at the preferred node, and fails as a read does.
+        # Unlike `wait_for_any_node`, this begins at the preferred node, and fails as a read does.
         await retries.read(routing, _no_call, deadline, prefer, at_any_shard=True)
     if not routing.shards.by_number:
         try:

@@ -1,4 +1,4 @@
-"""Repeats a call until its deadline: a write at the leader, and a read at any node."""
+"""Repeats a call until its deadline: at the leader, or as a read at any node."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ Refusal = TypeVar("Refusal", bound=DistlogError)
 OwnerCheck = Callable[[Routing, DistlogError], Awaitable[None]]
 
 
-async def meet(routing: Routing, deadline: Deadline) -> None:
+async def wait_for_any_node(routing: Routing, deadline: Deadline) -> None:
     """Wait for the first answer of any node, which shows whether the cluster has shards.
 
     Raises the errors of `ask_all`.
@@ -41,7 +41,7 @@ async def meet(routing: Routing, deadline: Deadline) -> None:
     pauses = None
     while not routing.has_answered:
         try:
-            await routing.greet()
+            await routing.get_first_answer()
         except DistlogError as error:
             pauses = pauses or routing.retry_pauses()
             pause_s = pauses.next_pause_s(error)
@@ -50,7 +50,7 @@ async def meet(routing: Routing, deadline: Deadline) -> None:
             await asyncio.sleep(pause_s)
 
 
-async def write(
+async def at_leader(
     routing: Routing,
     call: Callable[[RemoteNode, float], Awaitable[Response]],
     deadline: Deadline,
@@ -107,6 +107,7 @@ async def write(
             if failed is not None:
                 failed(error)
         last = error
+        routing.correct_size_limit(error)
         routing.note_failure(error)
         if check_owner is not None:
             await check_owner(routing, error)
@@ -125,7 +126,7 @@ async def change(
     done: type[Refusal],
     only_if: Callable[[Refusal], bool] = lambda _: True,
 ) -> Response | None:
-    """Like `write`, for a change that a node refuses with `done` if it is already made.
+    """Like `at_leader`, for a change that a node refuses with `done` if it is already made.
 
     Returns None if an earlier attempt with an unknown outcome has made the change.
 
@@ -134,7 +135,7 @@ async def change(
     """
     failures: list[DistlogError] = []
     try:
-        return await write(routing, call, deadline, failed=failures.append)
+        return await at_leader(routing, call, deadline, failed=failures.append)
     except DistlogError:
         was_unknown = any(isinstance(each, AMBIGUOUS) for each in failures[:-1])
         if not was_unknown:

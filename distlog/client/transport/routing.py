@@ -185,16 +185,20 @@ class Routing:
                 on_retry=self._on_retry,
                 pool=self.pool,
             )
-            known = self.shards.by_number.get(shard, KnownShard())
-            routing.shard = shard
-            routing.shards = self.shards
-            routing.cluster_id = known.cluster_id
-            routing.has_answered = controller.has_answered
-            routing._announced = known.addresses
-            routing._is_identified = True
-            routing._controller = controller
+            routing._bind_to_shard(shard, controller)
             controller._data_shards[shard] = routing
         return controller._data_shards[shard]
+
+    def _bind_to_shard(self, shard: int, controller: Routing) -> None:
+        """Make this new routing that of a data shard, with all that `controller` knows of it."""
+        known = controller.shards.by_number.get(shard, KnownShard())
+        self.shard = shard
+        self.shards = controller.shards
+        self.cluster_id = known.cluster_id
+        self.has_answered = controller.has_answered
+        self._announced = known.addresses
+        self._is_identified = True
+        self._controller = controller
 
     async def shard_numbers(self) -> list[int]:
         """Ask for the shards, and return their numbers.  Raises the errors of `ask_all`."""
@@ -228,7 +232,7 @@ class Routing:
         self._note_use()
         if address in self._given:
             return node
-        await self.discover()
+        await self.learn_addresses()
         if self._announced and not self.cluster_id:
             # The given nodes may be fenced.  The announced ones then identify the cluster.
             with contextlib.suppress(DistlogError):
@@ -516,14 +520,13 @@ class Routing:
                 problem += f"; one of them says: {self._node_problem}"
             raise NoLeader(problem=problem, retry_delay_s=self._retry_pause_s)
 
-    def note_failure(self, error: DistlogError) -> None:
-        """Forget the leader after a failed write, or take the new leader from the refusal.
-
-        If gRPC refused a record as too large, the error names the limit for messages.
-        This method changes the error so that it names the limit for records.
-        """
+    def correct_size_limit(self, error: DistlogError) -> None:
+        """Change an error that names gRPC's limit for messages, to name the limit for records."""
         if isinstance(error, RecordTooLarge) and error.size_max >= MESSAGE_SIZE_MIN:
             error.size_max = self.record_size_max(error.size_max)
+
+    def note_failure(self, error: DistlogError) -> None:
+        """Forget the leader after a failed write, or take the new leader from the refusal."""
         self._leader = None
         self._leader_address = ""
         if isinstance(error, NotLeader):
@@ -613,13 +616,13 @@ class Routing:
         names = itertools.chain(*others) if self.of_shard(CONTROLLER).cluster_id else ()
         return tuple(dict.fromkeys((*self._given, *map(self.book.address_of, names))))
 
-    async def greet(self) -> None:
+    async def get_first_answer(self) -> None:
         """Get a first answer from any node.  Raises the errors of `ask_all`."""
         await self._identify_cluster()
         if not self.has_answered:
             self._leader_address = self.leader_in(await self.ask_all())
 
-    async def discover(self) -> None:
+    async def learn_addresses(self) -> None:
         """Learn the other nodes once, so that the client can continue without the given nodes."""
         if not self._announced:
             with contextlib.suppress(DistlogError):

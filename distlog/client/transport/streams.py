@@ -71,9 +71,9 @@ class ProduceStream:
         """Whether the stream has ended."""
         return self._problem is not None or self._call.done()
 
-    def excuses(self, timeout_s: float, late_s: float) -> bool:
+    def explains_delay(self, timeout_s: float, late_s: float) -> bool:
         """Return whether a slow line explains that a response is late."""
-        return self.node.connections.excuses(self._call, timeout_s, late_s)
+        return self.node.connections.explains_delay(self._call, timeout_s, late_s)
 
     async def connect(self) -> None:
         """Wait until the stream is open.
@@ -83,7 +83,7 @@ class ProduceStream:
         if self._is_connected:
             return
         try:
-            async with LineTimeout(CONNECT_TIMEOUT_S, self.excuses):
+            async with LineTimeout(CONNECT_TIMEOUT_S, self.explains_delay):
                 await self._call.wait_for_connection()
         except TimeoutError:
             self.cut("it does not accept the connection")
@@ -135,7 +135,7 @@ class ProduceStream:
         """
         is_answered = False
         try:
-            async with LineTimeout(timeout_s, self.excuses):
+            async with LineTimeout(timeout_s, self.explains_delay):
                 async with self._writing:
                     await self.connect()
                     await self.write(request)
@@ -158,7 +158,7 @@ class ProduceStream:
         New calls use another connection.
         """
         if self._problem is None:
-            self.node.connections.doubt(self._call, silent_s)
+            self.node.connections.give_up_if_silent(self._call, silent_s)
         self.cancel(problem)
 
     def cancel(self, problem: str = "the stream was cancelled") -> None:
@@ -220,7 +220,7 @@ class BatchStream:
             silence_max_s,
             progress=lambda: self._next_offset + self._throttle_count,
             is_waiting=lambda: self._is_waiting and self._next_offset < self._due_offset,
-            excuses=partial(self._connections.excuses, self._call),
+            explains_delay=partial(self._connections.explains_delay, self._call),
             cut=self._cut_overdue,
         )
         self._task = asyncio.create_task(self._read_all(), name=f"consume {node.address}")
@@ -271,7 +271,7 @@ class BatchStream:
 
     def _cut(self, problem: str) -> None:
         self._problem = problem
-        self._connections.doubt(self._call, self._silence_max_s)
+        self._connections.give_up_if_silent(self._call, self._silence_max_s)
         self._call.cancel()
 
     async def _read_all(self) -> None:

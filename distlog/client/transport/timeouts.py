@@ -6,20 +6,20 @@ import asyncio
 from collections.abc import Callable
 from types import TracebackType
 
-# excuses(timeout_s, late_s) returns whether a wait should go on, `late_s` after its timeout.
-Excuses = Callable[[float, float], bool]
+# Gets `timeout_s` and `late_s`.  Returns whether a wait should go on, `late_s` after its timeout.
+DelayCheck = Callable[[float, float], bool]
 # The interval at which a late wait asks again.
 RECHECK_S = 0.25
 
 
 class LineTimeout:
-    """Like `asyncio.timeout`, but raises TimeoutError only when the delay has no excuse."""
+    """Like `asyncio.timeout`, but raises TimeoutError only if no slow line explains the delay."""
 
-    __slots__ = ("_excuses", "_scope", "_timeout_s", "_timer")
+    __slots__ = ("_explains_delay", "_scope", "_timeout_s", "_timer")
 
-    def __init__(self, timeout_s: float, excuses: Excuses) -> None:
+    def __init__(self, timeout_s: float, explains_delay: DelayCheck) -> None:
         self._timeout_s = timeout_s
-        self._excuses = excuses
+        self._explains_delay = explains_delay
         self._scope = asyncio.Timeout(None)
 
     async def __aenter__(self) -> None:
@@ -37,7 +37,7 @@ class LineTimeout:
 
     def _check(self, late_s: float) -> None:
         loop = asyncio.get_running_loop()
-        if self._excuses(self._timeout_s, late_s):
+        if self._explains_delay(self._timeout_s, late_s):
             self._timer = loop.call_later(RECHECK_S, self._check, late_s + RECHECK_S)
         else:
             self._scope.reschedule(loop.time())
@@ -55,7 +55,7 @@ class IdleTimeout:
         *,
         progress: Callable[[], int],
         is_waiting: Callable[[], bool],
-        excuses: Excuses,
+        explains_delay: DelayCheck,
         cut: Callable[[], object],
     ) -> None:
         """Prepare a timeout, which `watch` starts.
@@ -68,7 +68,7 @@ class IdleTimeout:
         self._timeout_s = timeout_s
         self._progress = progress
         self._is_waiting = is_waiting
-        self._excuses = excuses
+        self._explains_delay = explains_delay
         self._cut = cut
         self._timer: asyncio.TimerHandle | None = None
 
@@ -91,7 +91,7 @@ class IdleTimeout:
             return
         if self._progress() != progress:
             self.watch()
-        elif self._excuses(self._timeout_s, late_s):
+        elif self._explains_delay(self._timeout_s, late_s):
             loop = asyncio.get_running_loop()
             self._timer = loop.call_later(RECHECK_S, self._check, progress, late_s + RECHECK_S)
         else:

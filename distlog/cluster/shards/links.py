@@ -335,7 +335,7 @@ class Links:
     def has_views(self) -> bool:
         """Whether each other shard has described itself, or this node has tried all its nodes."""
         remotes = (self._remotes.get(each) for each in self._metadata if each != self._shard)
-        return all(remote is not None and remote.is_met for remote in remotes)
+        return all(remote is not None and remote.is_described_or_tried for remote in remotes)
 
     async def wait_for_views(self) -> None:
         """Wait for `has_views`, but at most for LEADER_WAIT_S."""

@@ -154,7 +154,7 @@ class RemoteShard:
         return self._silent_since_s is not None
 
     @property
-    def is_met(self) -> bool:
+    def is_described_or_tried(self) -> bool:
         """Whether a node has described the shard, or all addresses have failed once."""
         is_tried = all(each.report or each.problem != UNTRIED for each in self._endpoints.values())
         return is_tried or bool(self._reports())

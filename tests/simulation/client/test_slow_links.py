@@ -27,7 +27,7 @@ async def far_client(cluster, partition_count) -> Client:
     for address, node in client._routing.pool.nodes.items():
         far = SimulatedNode(host, address)
         node.produce_batch = far.produce_batch
-        for name in ("doubt", "excuses", "heard", "learn_from"):
+        for name in ("give_up_if_silent", "explains_delay", "heard", "learn_from"):
             setattr(node.connections, name, getattr(far.connections, name))
         node.log.OpenProducer = far.log.OpenProducer
     for ends in itertools.permutations(["client", *cluster.machines], 2):

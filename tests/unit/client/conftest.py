@@ -6,10 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
-import distlog as package
 from distlog import SyncClient
 from tests.support.hidden_nodes import emptied_entry, hide
 from tests.support.process_cluster import ProcessCluster
+from tests.unit.client.empty_logs import EMPTY_LOGS, open_empty_log
 
 
 @pytest.fixture(autouse=True)
@@ -45,12 +45,8 @@ def distlog(request, distlog):
     return SimpleNamespace(address=address, topic=distlog.topic)
 
 
-@pytest.fixture(params=["embedded", pytest.param("follower", marks=pytest.mark.slow)])
-def empty_log(request, tmp_path):
-    """A client of an empty log: an embedded one, and one whose calls a follower relays."""
-    if request.param == "embedded":
-        opened = package.open(tmp_path / "log", durability="os")
-    else:
-        opened = SyncClient(emptied_entry(request, "follower"))
-    with opened as client:
+@pytest.fixture(params=EMPTY_LOGS)
+def empty_log(request):
+    """A client of each kind of empty log."""
+    with open_empty_log(request) as client:
         yield client

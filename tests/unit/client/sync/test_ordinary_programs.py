@@ -10,11 +10,10 @@ from contextlib import suppress
 
 import pytest
 
-import distlog as package
 from distlog import SyncClient
 from distlog.errors import PartitionNotFound, RecordTooLarge, TopicNotFound, Unreachable
-from tests.support.hidden_nodes import emptied_entry
 from tests.support.running import TEST_TIMEOUT_S
+from tests.unit.client.empty_logs import EMPTY_LOGS, open_empty_log
 
 
 @pytest.fixture
@@ -22,14 +21,9 @@ def topic(distlog):
     return distlog.topic
 
 
-@pytest.fixture(params=["server", "embedded", pytest.param("follower", marks=pytest.mark.slow)])
-def log(request, distlog, tmp_path):
-    if request.param == "embedded":
-        opened = package.open(tmp_path, durability="os")
-    elif request.param == "follower":
-        opened = SyncClient(emptied_entry(request, "follower"))
-    else:
-        opened = SyncClient(distlog.address)
+@pytest.fixture(params=["server", *EMPTY_LOGS])
+def log(request, distlog):
+    opened = SyncClient(distlog.address) if request.param == "server" else open_empty_log(request)
     with opened as client:
         client.create_topic(distlog.topic, exist_ok=True)
         yield client
