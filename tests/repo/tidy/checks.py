@@ -176,6 +176,7 @@ READ_LIBRARY_ERRORS = (
     "distlog/celery/outages.py",
     "distlog/cli/records/csv_rows.py",
     "distlog/cli/records/parquet_reading.py",
+    "distlog/security/network.py",
     "distlog/server/http/registry/requests.py",
     "distlog/server/http/validation.py",
 )

@@ -54,11 +54,10 @@ def test_only_added_partitions_are_reported(released):
     async def story(cluster):
         await led(cluster)
         async with client_of(cluster) as client:
-            await client.create_topic("t", partition_count=3)
-            assert await client.add_partitions("t", partition_count=5) == 5
+            assert await client.add_partitions(partition_count=5) == 5
             with pytest.raises(OutcomeUnknown, match="at most"):
-                await client.add_partitions("t", partition_count=10_001)
-            assert len((await client.describe_topic("t")).partitions) == 5
+                await client.add_partitions(partition_count=10_001)
+            assert len((await client.describe_topic()).partitions) == 5
 
     simulated(story, released=released, version="0.5.0")
 
