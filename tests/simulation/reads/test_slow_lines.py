@@ -63,7 +63,7 @@ class FakeWire:
 
     async def gives_up_after_s(self) -> float:
         with pytest.raises(TimeoutError):
-            async with LineTimeout(TIMEOUT_S, self.line.excuses):
+            async with LineTimeout(TIMEOUT_S, self.line.explains_delay):
                 await asyncio.Event().wait()
         return round(self.age_s, 2)
 
