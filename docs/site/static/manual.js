@@ -7,6 +7,12 @@ document.addEventListener("DOMContentLoaded", () => {
     navigation.scrollTo({ top: top - navigation.clientHeight / 2, behavior: "instant" });
   }
 
+  // A gap within a line marks a table or a diagram, unless it precedes a comment or a sentence.
+  for (const block of document.querySelectorAll(".highlight pre")) {
+    const aligned = block.textContent.split("\n").filter((line) => /[^\s.] {2,}[^\s#]/.test(line));
+    block.style.minWidth = `${Math.max(0, ...aligned.map((line) => line.length + 1))}ch`;
+  }
+
   // On a phone, manual.css stacks the cells of a row, and names each by the heading of its column.
   for (const table of document.querySelectorAll("table.docutils")) {
     const headings = [...table.querySelectorAll("th")].map((cell) => cell.textContent.trim());
