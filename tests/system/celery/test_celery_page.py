@@ -12,6 +12,11 @@ from tests.support.paths import ROOT
 from tests.system.celery.project import kill
 
 PAGE = (ROOT / "docs" / "use" / "celery.md").read_text("utf-8")
+CHORD = """
+from celery import chord
+from shop.tasks import welcome
+print(chord(welcome.s(number) for number in range(20))(welcome.s()).get(60, interval=0.02))
+"""
 
 
 def test_django_example_runs(distlog_broker_url, tmp_path):
@@ -36,4 +41,5 @@ def test_django_example_runs(distlog_broker_url, tmp_path):
         worker = command("celery -A shop worker")
         stack.callback(kill, subprocess.Popen(worker, start_new_session=True, **options))
         assert f"```text\n{output(command('python manage.py shell'))}```" in PAGE
+        assert output(["python", "manage.py", "shell", "-c", CHORD]).count("Welcome") == 21
     assert "1 passed" in output(["pytest", "-p", "no:schemathesis", "test_welcome.py"])
