@@ -13,7 +13,7 @@ from distlog.state.topics import CUTOVER_RETRY_DELAY_S, Topic
 
 TIERED = (
     "it has tiering, or records in the object store: exchange the nodes of shard {shard} instead. "
-    "Start each new node with that shard's flags and --join, and then run "
+    "Start each new node with that shard's flags and --join, never --bootstrap, and then run "
     "`distlog cluster remove OLD_NODE --shard {shard}`"
 )
 OFFLINE = "its shard has no log of a partition: see `distlog doctor`"
