@@ -55,7 +55,8 @@ def test_files_and_links_exist() -> None:
 
 
 def test_engines_run_the_manuals_commands() -> None:
-    sources = (PAGE.with_name("backup.md"), DEPLOY / "docker" / "compose.yaml")
+    pages = map(PAGE.with_name, ("backup.md", "one-address.md"))
+    sources = (*pages, DEPLOY / "docker" / "compose.yaml")
     manual = TEXT + "".join(each.read_text("utf-8") for each in sources)
     scripts = "".join(each.read_text("utf-8") for each in ENGINES.rglob("*.sh"))
     quoted = re.findall(r"""^[^#\n]*\bmanual ('[^']*'|"(?:\\.|[^"])*")""", scripts, re.M)

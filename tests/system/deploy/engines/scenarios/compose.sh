@@ -1,4 +1,4 @@
-# The commands at the top of the Compose file, a killed leader, and the image on its own.
+# The commands at the top of the Compose file, a killed leader, the mapped port, and the image on its own.
 start_docker
 say "Docker $(docker version --format '{{.Server.Version}}'), Compose $(docker compose version --short), $(ulimit -Hn) open files"
 export COMPOSE_FILE=deploy/docker/compose.yaml
@@ -16,6 +16,13 @@ seq 1001 2000 | distlog produce -
 within 60 prints '^1 healthy' docker inspect --format '{{.RestartCount}} {{.State.Health.Status}}' "distlog-$leader-1"
 docker compose down; docker compose up --detach --wait
 distlog consume --from start | diff - <(seq 2000)
+
+distlog() { docker run --rm --interactive --network host distlog "$@"; }
+for leader in n1 n2 n3; do
+  distlog cluster transfer-leadership --to $leader --server 127.0.0.1:18400
+  manual 'echo hello | distlog produce --server 127.0.0.1:18400 -'
+done
+distlog consume --from 2000 --server 127.0.0.1:18400 | diff - <(printf 'hello\nhello\nhello\n')
 docker compose down --volumes
 
 node=$(manual 'docker run --detach --volume distlog:/var/lib/distlog --publish 127.0.0.1:8400:8400 distlog serve --insecure --advertise 127.0.0.1:8400')

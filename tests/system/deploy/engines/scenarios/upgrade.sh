@@ -1,4 +1,5 @@
 # Install the last release's chart.  Upgrade it, add nodes and remove one, while a client writes.
+# Also write through a forwarded port.
 . "$SCRIPTS/kubernetes.sh"
 
 helm install distlog /engines/old/deploy/helm/distlog --set image.repository=registry.test/distlog --set insecure=true "${SMALL[@]}"
@@ -25,6 +26,15 @@ upgrade() {
   within 60 has_voters 3
 }
 under_load upgrade
+
+manual 'kubectl port-forward service/distlog 18400:8400' 3>&- &
+outside() { docker run --rm --interactive --network host "$IMAGE" "$@" --server 127.0.0.1:18400; }
+outside topic create forwarded
+for leader in distlog-{0,1,2}; do
+  outside cluster transfer-leadership --to $leader
+  echo $leader | outside produce --topic forwarded -
+done
+outside consume --topic forwarded --from start | diff - <(printf '%s\n' distlog-{0,1,2})
 
 scale() {
   manual 'helm upgrade distlog deploy/helm/distlog --reuse-values --set replicas=5 --set expect=0'
