@@ -19,6 +19,7 @@ RESOLVE := UV_PYTHON_DOWNLOADS=never $(UV) --quiet pip compile pyproject.toml --
     --generate-hashes --custom-compile-command 'make lock' --output-file
 # The linter and the type checker of the console's page.  `make check-page WRITE=--write` formats it.
 PAGE_TOOLS := $(VENV)/page/node_modules/.bin
+AZURITE := $(VENV)/azurite/node_modules/.bin
 
 # The nodes that `make up` starts.
 PROCFILE ?= Procfile
@@ -48,7 +49,7 @@ export PYTHONUNBUFFERED := 1
 # Always cache bytecode.  Without it, test collection takes three times as long, and every process starts more slowly.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: FORCE help up down up-serf up-tls up-shards s1n1 s1n2 s1n3 n1 n2 n3 n1-tls n2-tls n3-tls test test-replication test-fast test-rest test-all soak test-full test-clients test-applications test-s3 test-deploy test-newest check check-page fix lock upgrade metrics reference examples api docs proto chart kafka-tools java-avro kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
+.PHONY: FORCE help up down up-serf up-tls up-shards s1n1 s1n2 s1n3 n1 n2 n3 n1-tls n2-tls n3-tls test test-replication test-fast test-rest test-all soak test-full test-clients test-applications test-stores test-s3 azurite test-deploy test-newest check check-page fix lock upgrade metrics reference examples api docs proto chart kafka-tools java-avro kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
 
 help:
 	@awk -F ':.*## ' '/^##@/ { print gap substr($$0, 5); gap = "\n" } /^[a-z].*:.*## / { printf "  %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -142,8 +143,13 @@ test-clients: $(VENV)/installed-dev ## install other Kafka clients and run progr
 test-applications: $(VENV)/installed-dev kafka-broker ## install Streams, Flink, Connect, MirrorMaker, Debezium, Quix and Faust, and run each; SHARDS=3 spreads their topics; needs Java, Maven and PostgreSQL
 	@exec python -m pytest $(or $(TESTS),tests/applications) --timeout 1800
 
-test-s3: $(VENV)/installed-dev ## run the tests of backups and archives against a real S3 server; needs SeaweedFS, and says how to install it
-	@exec python -m tests.support.s3_server $(TESTS)
+test-stores: $(VENV)/installed-dev azurite ## run the tests of backups and archives for s3://, az:// and gs://; needs Node.js and SeaweedFS, and says how to install that
+	@exec python -m tests.support.store_servers $(TESTS)
+
+test-s3: $(VENV)/installed-dev ## tier, back up and restore 2 GiB on SeaweedFS
+	@exec python -m tests.support.store_servers --schemes s3 $(or $(TESTS),tests/system/topics/s3_drill.py)
+
+azurite: $(AZURITE) ## install Azure's emulator; needs Node.js
 
 test-deploy: $(VENV)/usable ## run the manual's commands on Docker, systemd and Kubernetes; SCENARIOS=compose selects; needs root, and names what else
 	@PYTHON=$(CURDIR)/$(BIN)/python exec tests/system/deploy/engines/run.sh $(VENV)/engines $(SCENARIOS)
@@ -288,6 +294,11 @@ $(VENV)/installed-dev: pyproject.toml $(LOCK) $(VENV)/setuptools
 	@$(INSTALL) --require-hashes --requirement $(LOCK)
 	@$(INSTALL) --no-deps --editable .
 	@$(LIST_PACKAGES) | tee $(VENV)/installed >$@
+
+$(AZURITE): tests/system/stores/package.json | $(VENV)/usable
+	@mkdir -p $(VENV)/azurite && cp $< $(VENV)/azurite
+	@npm install --prefix $(VENV)/azurite --silent --ignore-scripts --no-audit --no-fund
+	@touch $@
 
 $(PAGE_TOOLS): tests/page/package.json | $(VENV)/usable
 	@mkdir -p $(VENV)/page && cp $< $(VENV)/page

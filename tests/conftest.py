@@ -29,7 +29,7 @@ MARKERS = (
     "slow: a unit test or replication test that is not `quick`",
     "torture: kills real processes under load; `make soak` repeats it",
     "seeded: takes `seed` or `first_seed`, so `make soak` can vary it; set automatically",
-    "object_store: takes `store_url`, so `make test-s3` runs it; set automatically",
+    "object_store: takes `store_url`, so `make test-stores` runs it; set automatically",
     "seeds(count, sample=, quick=): the number of seeds in full (default: 20), in CI (default: a "
     "quarter), and how many of these are `quick`",
 )

@@ -40,8 +40,11 @@ spec:
           image: REGISTRY/distlog:0.7.0
           # For tiered topics, add the nodes' --object-store=URL, with its keys or its claim.
           args: [restore, /backups, --node-id=distlog-0, --data-dir=/var/lib/distlog]
-          # For S3, remove the volume `backups`, and name the secret with the keys:
+          # For S3 or Azure, remove the volume `backups`, and name the secret with the keys:
           # envFrom: [{secretRef: {name: SECRET}}]
+          # For Google, make that volume {name: backups, secret: {secretName: SECRET}}, and name the key in it:
+          # env: [{name: GOOGLE_APPLICATION_CREDENTIALS, value: /backups/key.json}]
+          # For credentials=machine, give the pod the service account and the labels of the backup job.
           securityContext:
             allowPrivilegeEscalation: false
             capabilities:

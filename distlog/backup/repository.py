@@ -27,6 +27,7 @@ from distlog.backup.manifest import (
     state_key,
 )
 from distlog.base.display import printable
+from distlog.base.object_store.endpoints import CHECK_ENDPOINT
 from distlog.base.object_store.interface import (
     MISSING,
     ObjectStore,
@@ -192,7 +193,8 @@ class Repository:
             raise InvalidRequest(url, problem)
         found = [each for cluster in clusters for each in self.manifests(cluster).values()]
         if not found:
-            raise InvalidRequest(url, "has no backups")
+            advice = f": {CHECK_ENDPOINT}" if self.store.endpoint_advice else ""
+            raise InvalidRequest(url, f"has no backups{advice}")
         if isinstance(found[-1], ObjectStoreFailed):
             raise found[-1]
         return found[-1]

@@ -2,7 +2,7 @@
 
     runtime, disk, programs   clock, threads, network, files and child processes, each with its
                               real implementation
-    object_store              a directory or an S3 bucket, for backups and archived segments
+    object_store              a directory or a bucket, for backups and archived segments
     reserve, kernel_sync      disk space for emergencies; syncs that need no thread
     paced_disk                frees the space of removed files in steps
     lazy_numpy                NumPy, imported at its first use

@@ -51,7 +51,7 @@ COMMANDS = (
     Command(
         "export",
         "distlog.cli.records.export",
-        "write a topic as Parquet files, to a directory or to S3",
+        "write a topic as Parquet files, to a directory or a bucket",
     ),
     Command("cluster", "distlog.cli.admin.cluster", "show the nodes, and change the members"),
     Command("shard", "distlog.cli.admin.shard", "list, remove and replace shards"),

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import dataclasses
+import logging
 import secrets
 from collections.abc import Mapping
 from random import Random
@@ -51,6 +52,8 @@ if TYPE_CHECKING:
     import grpc
 
     from distlog.security.tls import Credentials
+
+logger = logging.getLogger("distlog.serve")
 
 MIB = 1 << 20
 
@@ -99,8 +102,12 @@ def object_store_of(config: ServeConfig, environ: Mapping[str, str]) -> ObjectSt
     """Return the store for tiered topics, without a request to it.  Raises ConfigurationInvalid."""
     if not config.object_store:
         return None
+
+    def warn(problem: str) -> None:
+        logger.warning("the object store uses other credentials than intended problem=%s", problem)
+
     try:
-        return open_store(config.object_store, RealDisk(), environ)
+        return open_store(config.object_store, RealDisk(), environ, warn=warn)
     except (InvalidRequest, ObjectStoreFailed) as error:
         raise ConfigurationInvalid(key="object_store", problem=error.problem) from None
 

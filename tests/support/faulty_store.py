@@ -39,6 +39,7 @@ class FaultyStore:
             inner = DirectoryStore(disk, "/store")
         self.inner = inner
         self.url = inner.url
+        self.endpoint_advice = inner.endpoint_advice
         self._random = random or Random(0)
         # The fault of every call; or the probability of a random fault.
         self.fault: Fault | None = None

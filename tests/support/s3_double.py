@@ -31,7 +31,8 @@ class S3Double(ThreadingHTTPServer):
         self.objects = {}
         self.uploads = {}
         scheme = "https" if tls else "http"
-        self.url = f"s3://{BUCKET}?endpoint={scheme}://127.0.0.1:{self.server_port}"
+        self.endpoint = f"{scheme}://127.0.0.1:{self.server_port}"
+        self.url = f"s3://{BUCKET}?endpoint={self.endpoint}"
         # Set when the server ends.  A request that waits for it hangs.
         self.ended = threading.Event()
 
@@ -66,7 +67,7 @@ class _Request(BaseHTTPRequestHandler):
     do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = serve
 
     def get(self):
-        objects = self.server.objects
+        objects = self.server.objects.copy()
         if not self.key:
             row = (
                 "<Contents><Key>{}</Key><Size>{}</Size>"
@@ -104,6 +105,8 @@ class _Request(BaseHTTPRequestHandler):
             )
         if "uploadId" not in self.query:
             return refusal(501, "NotImplemented")
+        if self.key not in self.server.uploads:
+            return refusal(404, "NoSuchUpload")
         parts = self.server.uploads.pop(self.key)
         self.server.objects[self.key] = b"".join(parts[each] for each in sorted(parts))
         return 200, b"<CompleteMultipartUploadResult><ETag>1</ETag></CompleteMultipartUploadResult>"

@@ -132,6 +132,7 @@ class _Store:
     def __init__(self, inner, fault):
         self.inner = inner
         self.url = inner.url
+        self.endpoint_advice = inner.endpoint_advice
         self._fault = fault
 
     def _call(self, operation, key, effect, data=None):

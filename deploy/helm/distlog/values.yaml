@@ -64,9 +64,11 @@ journal:
 
 # The object store for tiered topics (docs/operate/object-store.md).
 objectStore:
-  # s3://BUCKET/PREFIX, or the directory at which the nodes mount claimName.  Empty: no store.
+  # s3://BUCKET/PREFIX, az://CONTAINER/PREFIX?account=NAME, gs://BUCKET/PREFIX, or the directory at which the nodes mount claimName.
+  # Empty: no store.
   url: ""
-  # A secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  # A secret with the credentials.  For s3://, it has AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.  For az://, it has
+  # AZURE_STORAGE_ACCOUNT_KEY or AZURE_STORAGE_SAS_TOKEN.  For gs://, it has key.json, the key of a service account.
   secretName: ""
   # For a directory: an existing ReadWriteMany claim.
   claimName: ""
@@ -77,17 +79,19 @@ automountServiceAccountToken: false
 
 # A CronJob that takes a backup, and then prunes the old ones (docs/operate/backup.md).
 backup:
-  # s3://BUCKET/PREFIX, or the directory at which the job mounts claimName.  Empty: no backups.
+  # A URL as in objectStore, or the directory at which the job mounts claimName.  Empty: no backups.
   url: ""
   schedule: "17 3 * * *"
   # The number of backups to keep.
   keep: 7
-  # A secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  # A secret with the credentials, as in objectStore.
   secretName: ""
   # For a directory: an existing claim.
   claimName: ""
   # The job's service account, for a URL with ?credentials=machine.
   serviceAccountName: ""
+  # Labels for the job's pods.  Azure's workload identity needs azure.workload.identity/use: "true".
+  podLabels: {}
   # With TLS: a secret with the job's client certificate.  Its subject needs `administer` on cluster:* and `consume` on topic:*.
   tls:
     secretName: ""

@@ -42,6 +42,7 @@ class DirectoryStore:
         self._disk = disk
         self._root = root.rstrip("/")
         self.url = self._root or "/"
+        self.endpoint_advice = ""
 
     def put(self, key: str, chunks: Iterable[bytes]) -> None:
         with self._translated():

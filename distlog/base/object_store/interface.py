@@ -82,6 +82,8 @@ class ObjectStore(Protocol):
 
     # The location, without credentials.
     url: str
+    # The remedy for a listing that lacks objects, if the user has given an endpoint; otherwise "".
+    endpoint_advice: str
 
     def put(self, key: str, chunks: Iterable[bytes]) -> None:
         """Write or replace an object.

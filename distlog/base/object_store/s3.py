@@ -1,325 +1,171 @@
-"""An object store in an S3 bucket.
-
-This module is loaded only for an s3:// URL, because obstore is optional.
-
-Each call of obstore runs in a thread of its own, because the library panics if one of its calls
-makes another, and ignores Ctrl-C while it waits.
-The caller's thread produces the chunks of an upload, and may use any store for that.
-
-A download fails when it stalls.
-The library does not show the progress of an upload, so a large upload has a time limit instead.
-That limit doubles whenever it expires while the server still answers small requests.
-"""
+"""Amazon S3 and its imitations: their credentials, their client and their errors."""
 
 from __future__ import annotations
 
-import contextlib
-import os
-import queue
-import threading
-import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from datetime import timedelta
-from random import SystemRandom
-from typing import Any, TypeVar
+import re
+from typing import TYPE_CHECKING, Any
 
-from obstore.store import S3Store as Client
-
-from distlog.base.object_store.interface import (
-    KEY,
-    MISSING,
-    UNAVAILABLE,
-    ObjectInfo,
-    Patience,
-    checked_key,
-    short_object,
+from distlog.base.object_store.endpoints import ENDPOINT_FORM, is_endpoint
+from distlog.base.object_store.interface import CREDENTIALS, NO_BUCKET, UNAVAILABLE
+from distlog.base.object_store.provider import (
+    BUSY,
+    MACHINE,
+    THROTTLED,
+    TOO_LARGE,
+    UPLOAD_LOST,
+    Access,
+    Bucket,
+    Environment,
+    Provider,
+    no_credentials,
 )
-from distlog.base.object_store.s3_errors import TIMED_OUT, RequestFailed
-from distlog.errors import InvalidRequest, ObjectStoreFailed
+from distlog.errors import InvalidRequest
 
-Result = TypeVar("Result")
-# An upload has at most 10,000 parts, so an object has at most 80 GB.
-PART_SIZE = 8 << 20
-PARTS_IN_FLIGHT = 2
-STALL_S = 30.0
-# Any network link sends this many bytes within STALL_S.
-SMALL_SIZE = 256 << 10
-# A *slowness* is the time limit for one request of a large upload, as a multiple of STALL_S.
-SLOWNESS_MIN = 2
-# This slowness suffices for 140 kbit/s.  It also limits all other requests.
-SLOWNESS_MAX = 32
-# The library repeats a request this often within about a second.
-# So one failed part does not restart the whole upload.
-QUICK_RETRY_COUNT = 3
-WAIT_STEP_S = 1.0
-# The time for the library to abort an upload whose chunks have failed.
-ABORT_S = 3.0
-CREDENTIAL_NAMES = ("access_key_id", "secret_access_key", "session_token")
+if TYPE_CHECKING:
+    from obstore.store import S3Store
+
+REGION = re.compile(r"[\w-]{1,64}", re.ASCII)
+CREDENTIAL = re.compile(r"[!-~]+")
+KEY_VARIABLE = "AWS_ACCESS_KEY_ID"
+# The variables with the credentials, by obstore's names.
+VARIABLES = {
+    "access_key_id": KEY_VARIABLE,
+    "secret_access_key": "AWS_SECRET_ACCESS_KEY",
+    "token": "AWS_SESSION_TOKEN",
+}
+
+WRONG_REGION = "the bucket is in another region: set AWS_REGION, or region= in the URL"
+FULL = "the store is full: raise its quota, or delete objects"
+CHANGED = "the upload was changed on its way: check the network and any proxy"
+FINAL_CODES = {
+    "AccessDenied": (
+        CREDENTIALS,
+        "the key lacks the permission {permission}: grant it, and check the bucket's policy and "
+        "its locks",
+    ),
+    "AllAccessDisabled": (CREDENTIALS, "the bucket is closed to everybody: ask its provider"),
+    "InvalidAccessKeyId": (
+        CREDENTIALS,
+        "it refused the credentials: check {prefix}AWS_ACCESS_KEY_ID",
+    ),
+    "SignatureDoesNotMatch": (
+        CREDENTIALS,
+        "it refused the credentials: check {prefix}AWS_SECRET_ACCESS_KEY",
+    ),
+    "ExpiredToken": (CREDENTIALS, "it refused the credentials: renew {prefix}AWS_SESSION_TOKEN"),
+    "InvalidToken": (CREDENTIALS, "it refused the credentials: check {prefix}AWS_SESSION_TOKEN"),
+    "RequestTimeTooSkewed": (UNAVAILABLE, "the clock of this machine is wrong: correct it"),
+    "NoSuchBucket": (
+        NO_BUCKET,
+        "the bucket {bucket} does not exist: create it, or correct the URL",
+    ),
+    "InvalidBucketName": (NO_BUCKET, "the name of the bucket is invalid: correct the URL"),
+    "AuthorizationHeaderMalformed": (UNAVAILABLE, WRONG_REGION),
+    "IllegalLocationConstraintException": (UNAVAILABLE, WRONG_REGION),
+    "InvalidRegion": (UNAVAILABLE, WRONG_REGION),
+    "InvalidObjectState": (
+        UNAVAILABLE,
+        "the object {key} is in cold storage: restore it, and remove the bucket's rule that "
+        "moved it",
+    ),
+    "EntityTooLarge": (UNAVAILABLE, TOO_LARGE),
+    "QuotaExceeded": (UNAVAILABLE, FULL),
+    "XMinioAdminBucketQuotaExceeded": (UNAVAILABLE, FULL),
+    "XMinioStorageFull": (UNAVAILABLE, FULL),
+}
+PASSING_CODES = {
+    "BadDigest": CHANGED,
+    "IncompleteBody": CHANGED,
+    "XAmzContentChecksumMismatch": CHANGED,
+    "XAmzContentSHA256Mismatch": CHANGED,
+    "OperationAborted": BUSY,
+    "RequestTimeout": "the upload stalled: check the network",
+    "SlowDown": THROTTLED,
+    # If the answer to the completion of an upload is lost, obstore asks to complete it again.
+    "NoSuchUpload": UPLOAD_LOST,
+}
 
 
-class S3Store:
-    """The objects below a prefix of a bucket."""
+def _access(bucket: Bucket, environment: Environment) -> Access:
+    variables = environment.variables
+    region = (
+        bucket.options.get("region")
+        or variables.get("AWS_REGION")
+        or variables.get("AWS_DEFAULT_REGION", "us-east-1")
+    )
+    if not REGION.fullmatch(region):
+        raise InvalidRequest("object store", "AWS_REGION must name a region, such as eu-west-1")
+    config = {"bucket": bucket.name, "region": region, "disable_bulk_delete": "true"}
+    endpoint = (
+        bucket.options.get("endpoint")
+        or variables.get("AWS_ENDPOINT_URL_S3")
+        or variables.get("AWS_ENDPOINT_URL", "")
+    )
+    if endpoint:
+        if not is_endpoint(endpoint):
+            raise InvalidRequest("object store", f"AWS_ENDPOINT_URL must be {ENDPOINT_FORM}")
+        # obstore reads the environment too, and prefers the second option to the first.
+        config["endpoint"] = endpoint
+        config["aws_endpoint_url_s3"] = endpoint
+    if bucket.uses_machine:
+        override = KEY_VARIABLE if KEY_VARIABLE in variables else ""
+        return Access(config, endpoint, MACHINE, overridden_by=override)
+    config |= _credentials(bucket, environment)
+    return Access(config, endpoint, environment.prefix + KEY_VARIABLE, environment.prefix)
 
-    def __init__(
-        self,
-        url: str,
-        config: Mapping[str, str],
-        prefix: str,
-        *,
-        patience: Patience,
-        keys: str = "AWS_",
-        authorities: bytes = b"",
-        stall_s: float = STALL_S,
-    ) -> None:
-        """Prepare the store.  Raises InvalidRequest.
 
-        Args:
-            config: From `urls.s3_config`.
-            keys: The prefix of the environment variables with the credentials.
-            authorities: Further certificates to trust, as PEM.
-        """
-        self.url = url
-        self._config = config
-        self._prefix = prefix
-        self._patience = patience
-        self._keys = keys
-        self._authorities = authorities
-        self._stall_s = stall_s
-        # A request of a large upload may last this multiple of `stall_s`.
-        self._slowness = SLOWNESS_MIN
-        self._sends_checksums = True
-        # After one call has used up its patience, further calls are not repeated until one
-        # succeeds.
-        self._has_given_up = False
-        self._clients: dict[tuple[int, bool], Client] = {}
-        for name, value in os.environ.items():
-            if name.startswith("AWS_") and not value.strip():
-                # The library reads the environment by itself, and would use an empty value.
-                os.unsetenv(name)
-        try:
-            self._call(lambda _: self._client())
-        except RequestFailed:
+def _credentials(bucket: Bucket, environment: Environment) -> dict[str, str]:
+    prefix = environment.prefix
+    credentials = {}
+    for name, variable in VARIABLES.items():
+        value = environment.variables.get(prefix + variable, "")
+        if CREDENTIAL.fullmatch(value):
+            credentials[name] = value
+        elif value or name != "token":
             problem = (
-                "the library obstore refuses its settings: check the URL, AWS_CA_BUNDLE (a PEM "
-                "file) and the other AWS_ variables"
+                f"{prefix}{variable} is {'invalid' if value else 'not set'}: set "
+                f"{prefix}AWS_ACCESS_KEY_ID and {prefix}AWS_SECRET_ACCESS_KEY"
             )
-            raise InvalidRequest(url, problem) from None
-
-    def _client(self, slowness: int = 0, *, sends_checksums: bool = False) -> Client:
-        """Return the library's client for a large upload, or with slowness 0 for other requests."""
-        if (slowness, sends_checksums) not in self._clients:
-            stall = timedelta(seconds=self._stall_s)
-            config: Any = {**self._config, "disable_bulk_delete": True}
-            key, secret, token = (config.pop(name, None) for name in CREDENTIAL_NAMES)
-            # The credentials go through a provider.  As options, they would be combined with the
-            # session token of the environment, which may belong to other keys.
-            credentials: Any = {"access_key_id": key, "secret_access_key": secret, "token": token}
-            options: Any = {
-                "allow_http": config.get("endpoint", "").startswith("http://"),
-                "timeout": stall * (slowness or SLOWNESS_MAX),
-            }
-            if not slowness:
-                # This timeout includes sending the request, so it does not suit a large body.
-                options["read_timeout"] = stall
-            if self._authorities:
-                options["root_certificate"] = self._authorities
-            if sends_checksums:
-                config["checksum_algorithm"] = "SHA256"
-            self._clients[slowness, sends_checksums] = Client(
-                prefix=self._prefix or None,
-                config=config,
-                client_options=options,
-                retry_config={"max_retries": QUICK_RETRY_COUNT, "retry_timeout": stall},
-                credential_provider=(lambda: credentials | {"expires_at": None}) if key else None,
-            )
-        return self._clients[slowness, sends_checksums]
-
-    def put(self, key: str, chunks: Iterable[bytes]) -> None:
-        may_repeat = not isinstance(chunks, Iterator)
-
-        def attempt() -> None:
-            try:
-                self._upload(key, chunks, self._sends_checksums, may_repeat)
-            except RequestFailed as failure:
-                if not (self._sends_checksums and failure.may_refuse_checksums and may_repeat):
-                    raise
-                try:
-                    self._upload(key, chunks, False, may_repeat)
-                except RequestFailed as second:
-                    raise (failure if second.may_refuse_checksums else second) from None
-                self._sends_checksums = False
-
-        self._retry(attempt, "PutObject", checked_key(key), may_repeat=may_repeat)
-
-    def _upload(
-        self, key: str, chunks: Iterable[bytes], sends_checksums: bool, may_repeat: bool
-    ) -> None:
-        parts = _parts_of(chunks)
-        first = next(parts, b"")
-        slowness = self._slowness if len(first) > SMALL_SIZE else 0
-
-        def send(later_parts: Iterator[bytes]) -> None:
-            client = self._client(slowness, sends_checksums=sends_checksums)
-            if len(first) < PART_SIZE:
-                client.put(key, first, use_multipart=False)
-            else:
-                source = (part for some in ([first], later_parts) for part in some)
-                client.put(key, source, chunk_size=PART_SIZE, max_concurrency=PARTS_IN_FLIGHT)
-
-        began_at = time.monotonic()
-        try:
-            self._call(send, parts)
-        except RequestFailed as failure:
-            may_be_slow = failure.problem == TIMED_OUT and 0 < slowness < SLOWNESS_MAX
-            if not (may_be_slow and may_repeat and self._answers(key)):
-                raise
-            self._slowness = 2 * slowness
-            problem = (
-                "the upload is slow or stalls: each part now gets "
-                f"{self._slowness * self._stall_s:g} s"
-            )
-            self._patience.retrying(ObjectStoreFailed(self.url, UNAVAILABLE, problem))
-            self._upload(key, chunks, sends_checksums, may_repeat)
-        else:
-            if len(first) >= PART_SIZE and time.monotonic() - began_at < self._stall_s:
-                self._slowness = SLOWNESS_MIN
-
-    def _answers(self, key: str) -> bool:
-        try:
-            self._call(lambda _: self._client().head(key))
-        except RequestFailed as failure:
-            return failure.is_answered
-        return True
-
-    def get(self, key: str, position: int, size: int) -> bytes:
-        if size == 0:
-            return b""
-
-        def read(_: object) -> bytes:
-            return bytes(self._client().get_range(key, start=position, length=size))
-
-        data = self._retry(lambda: self._call(read), "GetObject", checked_key(key), position + size)
-        if len(data) != size:
-            raise short_object(self.url, key, position + size)
-        return data
-
-    def list(self, prefix: str) -> Iterator[ObjectInfo]:
-        def read(_: object) -> tuple[ObjectInfo, ...]:
-            return tuple(
-                ObjectInfo(each["path"], each["size"])
-                for page in self._client().list(prefix or None, chunk_size=1000)
-                for each in page
-                if KEY.fullmatch(each["path"])
-            )
-
-        return iter(self._retry(lambda: self._call(read), "ListBucket", prefix))
-
-    def delete(self, key: str) -> None:
-        try:
-            self._retry(
-                lambda: self._call(lambda _: self._client().delete(key)),
-                "DeleteObject",
-                checked_key(key),
-            )
-        except ObjectStoreFailed as error:
-            if error.cause != MISSING:
-                raise
-
-    def _retry(
-        self,
-        attempt: Callable[[], Result],
-        action: str,
-        key: str,
-        end: int = 0,
-        *,
-        may_repeat: bool = True,
-    ) -> Result:
-        """Repeat an attempt while its failure may be temporary, until the patience ends.
-
-        Raises ObjectStoreFailed.
-        """
-        pauses_s = self._patience.pauses_s(time.monotonic)
-        while True:
-            try:
-                result = attempt()
-            except RequestFailed as failure:
-                bucket = self._config["bucket"]
-                may_pass = failure.may_pass and may_repeat
-                error = failure.translated(
-                    self.url, action=action, key=key, end=end, bucket=bucket, keys=self._keys
-                )
-            else:
-                self._has_given_up = False
-                return result
-            if not may_pass:
-                raise error
-            pause_s = 0.0 if self._has_given_up else next(pauses_s, 0.0)
-            if not pause_s:
-                self._has_given_up = True
-                raise error
-            self._patience.retrying(error)
-            time.sleep(pause_s * SystemRandom().uniform(0.5, 1.0))
-            self._patience.waiting()
-
-    def _call(
-        self, call: Callable[[Iterator[bytes]], Result], parts: Iterator[bytes] | None = None
-    ) -> Result:
-        """Run call(parts) in a new thread, and produce the parts in the calling thread.
-
-        Raises RequestFailed, and the errors of `parts`.
-        """
-        # From the new thread: None asks for a part, and anything else is the call's outcome.
-        events: queue.SimpleQueue[tuple[Result] | RequestFailed | None] = queue.SimpleQueue()
-        # To the new thread: b"" ends the parts, and None aborts.
-        produced: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
-
-        def next_part() -> bytes:
-            events.put(None)
-            part = produced.get()
-            if part is None:
-                raise EOFError
-            return part
-
-        def work() -> None:
-            try:
-                events.put((call(iter(next_part, b"")),))
-            except BaseException as error:
-                events.put(RequestFailed(error))
-
-        thread = threading.Thread(target=work, name="s3", daemon=True)
-        thread.start()
-        try:
-            while (event := self._next_event(events)) is None:
-                assert parts is not None
-                produced.put(next(parts, b""))
-        except BaseException:
-            produced.put(None)
-            thread.join(ABORT_S if parts else 0)
-            raise
-        if isinstance(event, RequestFailed):
-            raise event
-        return event[0]
-
-    def _next_event(self, events: queue.SimpleQueue[Result]) -> Result:
-        while True:
-            with contextlib.suppress(queue.Empty):
-                return events.get(timeout=WAIT_STEP_S)
-            self._patience.waiting()
+            raise no_credentials(bucket, problem)
+    return credentials
 
 
-def _parts_of(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Join chunks into parts of at least PART_SIZE bytes.
+def _make_client(config: Any, **arguments: Any) -> S3Store:
+    from obstore.store import S3Store
 
-    The last part may be smaller, but not empty.
-    """
-    joined: list[bytes] = []
-    size = 0
-    for chunk in chunks:
-        joined.append(chunk)
-        size += len(chunk)
-        if size >= PART_SIZE:
-            yield b"".join(joined)
-            joined = []
-            size = 0
-    if size:
-        yield b"".join(joined)
+    if "access_key_id" in config:
+        # The credentials go through a function.  As options, they would be combined with the
+        # session token of the environment, which may belong to other keys.
+        credentials = {name: config.get(name) for name in VARIABLES}
+        arguments["credential_provider"] = lambda: credentials | {"expires_at": None}
+    others: Any = {name: value for name, value in config.items() if name not in VARIABLES}
+    return S3Store(config=others, **arguments)
+
+
+S3 = Provider(
+    options={"endpoint": "http[s]://HOST:PORT", "region": "NAME", "credentials": "machine"},
+    library_prefix="AWS_",
+    credential_variables=tuple(VARIABLES.values()),
+    authorities_variable="AWS_CA_BUNDLE",
+    access=_access,
+    make_client=_make_client,
+    has_checksums=True,
+    server="an S3 server",
+    permissions={
+        "put": "s3:PutObject",
+        "get": "s3:GetObject",
+        "list": "s3:ListBucket",
+        "delete": "s3:DeleteObject",
+    },
+    missing_object_code="NoSuchKey",
+    missing_bucket_code="NoSuchBucket",
+    final_codes=FINAL_CODES,
+    passing_codes=PASSING_CODES,
+    usual_codes={
+        401: "InvalidAccessKeyId",
+        403: "AccessDenied",
+        413: "EntityTooLarge",
+        507: "QuotaExceeded",
+    },
+    token_remedy="check its IAM role, and that it reaches the metadata service or STS",
+)

@@ -1,4 +1,4 @@
-"""Back up a running cluster to a directory or to S3, and list, verify and prune its backups.
+"""Back up a running cluster to a directory or a bucket, and list, verify and prune its backups.
 
 A backup holds all topics, groups, transactions, users and rules at one instant. It contains
 password hashes: protect it like a data directory. `distlog backup URL` is short for
@@ -24,12 +24,19 @@ from distlog.backup.prune import prune
 from distlog.backup.repository import Offsets, Repository, is_from_the_future
 from distlog.base.disk import RealDisk
 from distlog.base.display import count_text, printable, size_text, time_text
+from distlog.base.object_store.endpoints import CHECK_ENDPOINT
 from distlog.base.object_store.urls import open_store
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cli.admin.cluster import uptime_text
 from distlog.cli.common.arguments import ALIASES, CommandParser, add_action, count
 from distlog.cli.common.connecting import connected
-from distlog.cli.common.stores import URL_HELP, OwnersDisk, create_directory, patience_of_commands
+from distlog.cli.common.stores import (
+    URL_HELP,
+    OwnersDisk,
+    create_directory,
+    open_for_command,
+    patience_of_commands,
+)
 from distlog.cli.common.terminal import ProgressBar, print_error, print_remark, table
 from distlog.cli.common.units import kept_age_ms
 from distlog.cli.offline.node_settings import node_settings
@@ -52,10 +59,6 @@ EXAMPLES = (
 COLUMNS: tuple[str, ...] = ("BACKUP", "AGE", "TOPICS", "SIZE")
 # The command describes at most this many damaged segments.  It names all missing offsets.
 DAMAGE_COUNT_MAX = 5
-# If variables with this prefix are set, they hold the keys for the backups.  The variables AWS_*
-# then remain for the nodes' object store.
-OWN_KEYS = "BACKUP_AWS_"
-KEY_NAMES = ("ACCESS_KEY_ID", "SECRET_ACCESS_KEY", "SESSION_TOKEN")
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -159,21 +162,14 @@ def run(namespace: argparse.Namespace) -> int:
 
 def open_repository(url: str, *, adds_backup: bool = False) -> Repository:
     """Open the backups at a URL.  This sends no request yet."""
-    own = {
-        name for name, value in os.environ.items() if name.startswith(OWN_KEYS) and value.strip()
-    }
-    unknown = own - {OWN_KEYS + each for each in KEY_NAMES}
-    if unknown:
-        raise ConfigurationInvalid(
-            min(unknown),
-            "is unknown: the region and the endpoint of the backups belong in their URL",
-        )
     patience = patience_of_commands()
-    keys = OWN_KEYS if own else "AWS_"
     # A new backup belongs to the user who takes it.  The other commands write only leases, which go
     # to the store's owner.
     disk = RealDisk() if adds_backup else OwnersDisk()
-    return Repository(open_store(url, disk, os.environ, patience=patience, keys=keys), patience)
+    store = open_store(
+        url, disk, os.environ, patience=patience, has_backups=True, warn=print_remark
+    )
+    return Repository(store, patience)
 
 
 def print_result(namespace: argparse.Namespace, fields: dict[str, Any], *lines: str) -> None:
@@ -380,6 +376,8 @@ def list_backups(namespace: argparse.Namespace) -> int:
         {"backups": list(map(fields_of, backups)), "problems": problems},
         table(columns, rows) if rows else "there are no backups",
     )
+    if not found and repository.store.endpoint_advice:
+        print_remark(f"if you expect backups, {CHECK_ENDPOINT}")
     for problem in problems:
         print_error(printable(problem))
     return 1 if problems else 0
@@ -446,7 +444,7 @@ def put_history_back(namespace: argparse.Namespace) -> int:
             "--object-store", "is required: give the URL that the nodes have"
         )
     repository = open_repository(namespace.url)
-    history = open_store(url, OwnersDisk(), os.environ, patience=patience_of_commands())
+    history = open_for_command(url, OwnersDisk())
 
     def current_state(runner: asyncio.Runner, routing: Routing, shard: int) -> CheckpointImage:
         for address in routing.read_order(""):

@@ -30,7 +30,6 @@ from distlog.backup.restore import (
 from distlog.base.disk import RealDisk
 from distlog.base.display import count_text, printable, size_text
 from distlog.base.object_store.interface import is_damage
-from distlog.base.object_store.urls import open_store
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cli.backup.command import (
     add_backup_argument,
@@ -41,7 +40,7 @@ from distlog.cli.backup.command import (
     warn_of_prunes,
 )
 from distlog.cli.common.arguments import add_shard_argument
-from distlog.cli.common.stores import URL_HELP, patience_of_commands
+from distlog.cli.common.stores import URL_HELP, open_for_command
 from distlog.cli.common.terminal import ProgressBar
 from distlog.cli.offline.node_settings import (
     add_node_settings,
@@ -96,7 +95,7 @@ def run(namespace: argparse.Namespace) -> int:
     repository = open_repository(namespace.url)
     history = None
     if config.object_store:
-        history = open_store(config.object_store, disk, os.environ, patience=patience_of_commands())
+        history = open_for_command(config.object_store, disk)
     target = Target(
         disk,
         os.fspath(config.data_dir),

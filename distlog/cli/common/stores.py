@@ -6,14 +6,12 @@ import contextlib
 import os
 
 from distlog.base.disk import RealDisk, RealFile
-from distlog.base.object_store.interface import Patience
-from distlog.base.object_store.urls import parse_url
+from distlog.base.object_store.interface import ObjectStore, Patience
+from distlog.base.object_store.urls import URL_FORMS, open_store, parse_url
 from distlog.cli.common.terminal import print_remark
 from distlog.errors import DistlogError
 
-URL_HELP = (
-    "a directory, or s3://BUCKET/PREFIX with keys in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
-)
+URL_HELP = f"a directory, or {URL_FORMS} with credentials in the environment"
 RETRY_S = 120.0
 
 
@@ -57,6 +55,11 @@ def patience_of_commands() -> Patience:
             print_remark(f"trying again: {error}")
 
     return Patience(RETRY_S, retrying)
+
+
+def open_for_command(url: str, disk: RealDisk) -> ObjectStore:
+    """Open a store that prints its retries and warnings."""
+    return open_store(url, disk, os.environ, patience=patience_of_commands(), warn=print_remark)
 
 
 def create_directory(url: str, verb: str = "back up") -> None:

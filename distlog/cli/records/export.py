@@ -1,4 +1,4 @@
-"""Write the committed records of a topic as Parquet files, to a directory or to S3. Needs pyarrow.
+"""Write a topic's committed records as Parquet files, to a directory or a bucket. Needs pyarrow.
 
 The files are URL/TOPIC-ID/partition=P/FIRST-END.parquet, and the command prints each one. Run it
 again to add the newer records. Each record is in exactly one file, even if the command was killed.
@@ -23,12 +23,15 @@ from typing import TYPE_CHECKING
 from distlog.base.disk import RealDisk
 from distlog.base.display import count_text, size_text
 from distlog.base.object_store.interface import ObjectStore
-from distlog.base.object_store.urls import open_store
 from distlog.base.shard_roles import data_shards_in
 from distlog.cli.common.arguments import add_server_argument, seconds_or_inf
 from distlog.cli.common.connecting import connected
 from distlog.cli.common.signals import EXIT_INTERRUPTED
-from distlog.cli.common.stores import URL_HELP, create_directory, patience_of_commands
+from distlog.cli.common.stores import (
+    URL_HELP,
+    create_directory,
+    open_for_command,
+)
 from distlog.cli.common.terminal import clear_progress, print_remark, progress
 from distlog.cli.common.units import kept_age_ms, size
 from distlog.cli.records.export_files import SETTINGS_VERSION, ExportFiles, Settings
@@ -110,7 +113,7 @@ def run(namespace: argparse.Namespace) -> int:
     require_arrow("distlog export")
     from distlog.cli.records.exporter import ExportSummary
 
-    store = open_store(namespace.url, RealDisk(), os.environ, patience=patience_of_commands())
+    store = open_for_command(namespace.url, RealDisk())
     summary = ExportSummary()
     code = 0
     try:

@@ -291,7 +291,7 @@ class Archiver:
         self.failure_count += 1
         if self._throttle.allows(self._clock.monotonic()):
             logger.warning(
-                "tiered storage is held up, and the records stay on the nodes: fix the reported "
+                "tiered storage is held up, and records may stay on the nodes: fix the reported "
                 "problem problem=%s",
                 error,
             )
@@ -384,7 +384,9 @@ class Archiver:
         disk = self._interfaces.disk
         path = partition.log.path
         frozen = segment.frozen()
-        await self._require_mark(replica)
+        # A cluster that already has history in the store goes on without listings, or its disks
+        # would fill.  Its inventory reports the problem.
+        await self._require_mark(replica, in_listing=state.archived_count == 0)
         try:
             archived = await self.workers.submit(describe_segment, disk, path, frozen, cluster_id)
             chunks = Chunks(lambda: object_chunks(disk, path, archived.listing))
@@ -400,10 +402,12 @@ class Archiver:
         await self._require_mark(replica)
         return archived
 
-    async def _require_mark(self, replica: Replica) -> None:
+    async def _require_mark(self, replica: Replica, *, in_listing: bool = False) -> None:
         if self._mark is None:
             raise no_store()
         await self._mark.require(replica)
+        if in_listing:
+            await self._mark.require_listing(replica)
 
     def _expired(self, state: StateMachine, partition: Partition) -> Sequence[ArchivedSegment]:
         """Return the archived segments whose local copies lie beyond the local retention."""
@@ -525,7 +529,7 @@ class Archiver:
             lost = await self.workers.submit(lost_segments, self._store(), rows) if rows else []
             await self._report(state, lost)
             if needs_store(state):
-                await self._require_mark(replica)
+                await self._require_mark(replica, in_listing=True)
             saved = {
                 each
                 async for each in paced(lost, SEGMENTS_PER_STEP)

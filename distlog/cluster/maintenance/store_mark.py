@@ -3,6 +3,9 @@
 The leader writes the *mark*, a small object, as soon as a topic is tiered.  Every node that has
 seen the mark notes that in its data directory.  From then on, a store without the mark counts as
 the wrong store, unless it has archived segments of the cluster, or an operator vouches for it.
+
+Once in each term, a listing must show the mark.  With an endpoint that names the bucket, only
+listings fail, and the objects would seem lost after the endpoint is corrected.
 """
 
 from __future__ import annotations
@@ -12,7 +15,7 @@ import contextlib
 from collections.abc import Callable, Mapping, Sequence
 
 from distlog.base.disk import Disk
-from distlog.base.object_store.interface import KEY, NO_BUCKET, ObjectStore, is_intact
+from distlog.base.object_store.interface import KEY, NO_BUCKET, UNAVAILABLE, ObjectStore, is_intact
 from distlog.base.runtime import Clock
 from distlog.cluster.maintenance.job import Job, Round
 from distlog.cluster.reads.store_workers import StoreWorkers
@@ -61,6 +64,8 @@ class StoreMark:
         self._seen_key = ""
         # Whether the note on the disk is durable, and names that key.
         self._is_noted = False
+        # Whether a listing has shown the mark since this node began to lead.
+        self._is_listed = False
         # The running write of the note.  Two threads must not write the note at once.
         self._noting: asyncio.Future[bool] | None = None
 
@@ -89,6 +94,7 @@ class StoreMark:
     def stop(self) -> None:
         """End a running search for the mark, because this node no longer leads, or stops."""
         self._looks.stop()
+        self._is_listed = False
 
     async def require(self, replica: Replica) -> None:
         """Raise unless the store is the cluster's, and mark it if needed.  Only for the leader.
@@ -97,6 +103,17 @@ class StoreMark:
         """
         if not await self._find(_key_of(replica)):
             await self._mark(replica)
+
+    async def require_listing(self, replica: Replica) -> None:
+        """Raise ObjectStoreFailed unless a listing shows the mark.  Call `require` first."""
+        store = self._store
+        if self._is_listed:
+            return
+        if not await self._workers.submit(_has_any, store, {_key_of(replica)}, {}):
+            advice = store.endpoint_advice or "check that nothing caches or filters its listings"
+            problem = f"its listing lacks this cluster's mark, although the mark exists: {advice}"
+            raise ObjectStoreFailed(store.url, UNAVAILABLE, problem)
+        self._is_listed = True
 
     async def _find(self, key: str) -> bool:
         is_marked = await self._workers.submit(is_intact, self._store.get, key, 0, 1)
@@ -111,7 +128,9 @@ class StoreMark:
         # After a recovery, this is the mark of the former cluster.
         noted_key = self._seen_key or await self._workers.submit(self._read_note)
         proofs = {f"{cluster_id}/{NEW_STORE}", noted_key} - {""}
-        if (rows or noted_key) and not await self._workers.submit(_has_any, store, proofs, rows):
+        # A new cluster lists too, so that no mark binds it to a store that it cannot list.
+        has_proof = await self._workers.submit(_has_any, store, proofs, rows)
+        if (rows or noted_key) and not has_proof:
             lacking = "all archived segments of this cluster" if rows else "this cluster's mark"
             problem = (
                 f"it lacks {lacking}: mount its volume, or correct --object-store. If it is a "

@@ -538,8 +538,8 @@ class ServeConfig:
     object_store: str | None = setting(
         OBJECT_STORE,
         None,
-        "where tiered topics keep old records: a directory that all nodes share, or "
-        "s3://BUCKET/PREFIX",
+        "where tiered topics keep old records: a directory that all nodes share, "
+        "s3://BUCKET/PREFIX, az://CONTAINER/PREFIX?account=NAME or gs://BUCKET/PREFIX",
         derived="none",
     )
     object_store_sweep_interval_s: float = setting(

@@ -16,7 +16,7 @@ LISTED = {
     "DISTLOG_DEBUG": "print a traceback for an internal error",
     "OTEL_TRACES_* OTEL_EXPORTER_OTLP_* OTEL_BSP_* OTEL_*_LIMIT OTEL_SERVICE_NAME "
     "OTEL_RESOURCE_ATTRIBUTES OTEL_SDK_DISABLED": ("[traces](monitoring.md#traces)"),
-    "AWS_*": (
+    "AWS_* AZURE_* IDENTITY_ENDPOINT IDENTITY_HEADER GOOGLE_* GCE_METADATA_* SERVICE_ACCOUNT": (
         "the [object store](object-store.md#set-it-up). Its library, obstore, also reads its "
         "other options from these"
     ),

@@ -71,7 +71,13 @@ def archive_parsers() -> list[Parser[Any]]:
         ),
         Parser(
             "URL of a store",
-            ["s3://logs/a/b?endpoint=http://127.0.0.1:1&region=eu-1", "file:///a%20b", "/store"],
+            [
+                "s3://logs/a/b?endpoint=http://127.0.0.1:1&region=eu-1",
+                "az://logs/a?account=team&credentials=machine",
+                "gs://logs",
+                "file:///a%20b",
+                "/store",
+            ],
             parse_url,
             (InvalidRequest,),
             text_field("/-?&="),

@@ -1,4 +1,4 @@
-"""The manifest of a backup, its list of segments, and the errors of S3."""
+"""The manifest of a backup, its list of segments, and the errors of buckets."""
 
 from __future__ import annotations
 
@@ -21,8 +21,10 @@ from distlog.backup.manifest import (
     state_key,
     with_checksum,
 )
+from distlog.base.object_store.bucket_errors import RequestFailed
 from distlog.base.object_store.interface import KEY, MISSING
-from distlog.base.object_store.s3_errors import RequestFailed
+from distlog.base.object_store.provider import MACHINE, Access, Bucket
+from distlog.base.object_store.urls import PROVIDERS
 from distlog.storage.listing import SegmentListing
 from distlog.storage.segment_object import LogSegment, decode_segments, encode_segments
 from tests.fuzz.parsers.parser import Parser, changed_bytes, json_field
@@ -86,7 +88,9 @@ def read_remains(data: bytes) -> None:
         assert digest.size <= segment.size
 
 
-S3_ERRORS = [
+BUCKET_ERRORS = [
+    b"Bulk delete request failed for key k: a secret (code: 403)",
+    b"Error performing token request: a secret - status code: 400 Bad Request: a secret",
     b"Server returned non-2xx status code: 403 Forbidden: "
     b"<Error><Code>AccessDenied</Code><Message>a secret</Message></Error>",
     b"Server returned non-2xx status code: 404 Not Found: \n\nDebug source:",
@@ -94,13 +98,14 @@ S3_ERRORS = [
 ]
 
 
-def read_s3_error(data: bytes) -> None:
-    failure = RequestFailed(OSError(data.decode(errors="replace")))
-    error = failure.translated(
-        "s3://b", action="GetObject", key="k", end=1, bucket="b", keys="AWS_"
-    )
-    assert "a secret" not in str(error)
-    assert error.cause != MISSING or b"404" in data or b"NoSuchKey" in data
+def read_bucket_error(data: bytes) -> None:
+    for scheme, provider in PROVIDERS.items():
+        failure = RequestFailed(OSError(data.decode(errors="replace")), provider)
+        error = failure.translated(
+            Bucket(scheme, "b", "", {}), Access({}, "", MACHINE), "get", "k", 1
+        )
+        assert "a secret" not in str(error)
+        assert error.cause != MISSING or b"404" in data or b"NoSuchKey" in data
 
 
 def backup_parsers() -> list[Parser[bytes]]:
@@ -115,5 +120,5 @@ def backup_parsers() -> list[Parser[bytes]]:
         Parser("manifest of a backup", manifests, read_manifest, (ValueError,), manifest_field),
         Parser("segments of a backup", [SEGMENTS], read_segments, (ValueError,), changed_bytes),
         Parser("remains of a backup", [remains], read_remains, (ValueError,), changed_bytes),
-        Parser("error of S3", S3_ERRORS, read_s3_error, (), changed_bytes),
+        Parser("error of a bucket", BUCKET_ERRORS, read_bucket_error, (), changed_bytes),
     ]

@@ -8,6 +8,7 @@ import pytest
 
 from distlog.cluster.maintenance.archiver import RECOUNT_S
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
+from distlog.errors import ObjectStoreFailed
 from distlog.state.settings import SettingsChange
 from tests.simulation.object_store.tiered import (
     EVENTS,
@@ -168,3 +169,51 @@ def test_one_short_listing_raises_no_alarm(monkeypatch):
 
     settings = ReplicatedLogSettings(retention_interval_s=0.2, sweep_interval_s=3600)
     with_settings(story, store, settings)
+
+
+def refused_listing(_prefix):
+    raise ObjectStoreFailed("store", "credentials", "the listing is refused")
+
+
+def empty_listing(_prefix):
+    return iter(())
+
+
+@pytest.mark.parametrize("listing", [refused_listing, empty_listing])
+def test_first_upload_waits_for_a_listing(listing):
+    store = FaultyStore()
+    store.list = listing
+
+    async def story(cluster):
+        log = await created(cluster, 10)
+        await asyncio.sleep(SETTLE_S)
+        assert keys(store) == []
+        assert "listing" in log.archiver.problem
+        await log.admin.trim_topic(EVENTS, 3)
+        assert list(await times(log)) == list(range(3, 10))
+        del store.list
+        await asyncio.sleep(SETTLE_S)
+        assert (log.reads.extent(EVENTS).remote_end, log.archiver.problem) == (9, "")
+
+    simulated(story, store)
+
+
+@pytest.mark.parametrize("listing", [refused_listing, empty_listing])
+def test_cluster_with_history_goes_on_and_warns_in_each_term(listing):
+    store = FaultyStore()
+
+    async def story(cluster):
+        await created(cluster, 4)
+        await asyncio.sleep(SETTLE_S)
+        store.list = listing
+        for machine in (followers(cluster)[0], cluster.leader()):
+            await (await led(cluster)).admin.transfer_leadership(machine.name)
+            await asyncio.sleep(1)
+            assert "listing" in (await led(cluster)).archiver.problem
+        log = await led(cluster)
+        await put(log, *range(4, 10))
+        await asyncio.sleep(SETTLE_S)
+        assert log.reads.extent(EVENTS).remote_end == 9
+        assert list(await times(log)) == list(range(10))
+
+    simulated(story, store)

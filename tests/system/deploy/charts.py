@@ -90,6 +90,11 @@ CASES = (
         ),
     ),
     Case("refused-no-claim", ("insecure=true", "backup.url=/backups"), is_refused=True),
+    Case(
+        "refused-no-account",
+        ("insecure=true", "backup.url=az://logs?credentials=machine"),
+        is_refused=True,
+    ),
     Case("refused-no-keys", ("insecure=true", "objectStore.url=s3://logs"), is_refused=True),
     Case("refused-no-client", ("tls.secretName=distlog-tls", *BACKUP_DIRECTORY), is_refused=True),
     Case("refused-undecided", (), is_refused=True),
@@ -136,6 +141,27 @@ STORE_CASES = (
         ),
     ),
 )
+AZURE_CASE = Case(
+    "stores-azure",
+    (
+        "insecure=true",
+        "objectStore.url=az://logs/history?account=team",
+        "objectStore.secretName=history-keys",
+        "backup.url=az://logs/backups?account=team&credentials=machine",
+        "backup.serviceAccountName=backups",
+        "backup.podLabels.identity=backups",
+    ),
+)
+GOOGLE_CASE = Case(
+    "stores-google",
+    (
+        "insecure=true",
+        "objectStore.url=gs://logs/history",
+        "objectStore.secretName=history-keys",
+        "backup.url=gs://logs/backups",
+        "backup.secretName=backup-keys",
+    ),
+)
 # The case "stores-s3" with three shards, and without `expect`.
 SHARDS_CASE = Case(
     "shards", (*STORE_CASES[0].values, "shards=3", "expect=0", "serviceMonitor.enabled=true")
@@ -173,7 +199,16 @@ UPGRADE_CASES = (
     Case("refused-fewer-shards", ("insecure=true",), is_refused=True, live=RUNNING),
     Case("refused-old-consent", ("insecure=true", "shards=2", "lowerShardsTo=1"), is_refused=True),
 )
-ALL_CASES = (*CASES, *JOURNAL_CASES, *STORE_CASES, SHARDS_CASE, PLACED_CASE, *UPGRADE_CASES)
+ALL_CASES = (
+    *CASES,
+    *JOURNAL_CASES,
+    *STORE_CASES,
+    AZURE_CASE,
+    GOOGLE_CASE,
+    SHARDS_CASE,
+    PLACED_CASE,
+    *UPGRADE_CASES,
+)
 # Replaces the template that asks Kubernetes.
 LIVE_TEMPLATE = """{{- define "distlog.live" -}}
 {{ get (fromJson `OBJECTS`) (printf "%s/%s" (index . 0) (index . 1)) | default dict | toJson }}

@@ -21,8 +21,10 @@ from tests.support.command_lines import check_command, read_settings
 from tests.support.released import RELEASES
 from tests.system.deploy.charts import (
     ALL_CASES,
+    AZURE_CASE,
     CASES,
     CHART,
+    GOOGLE_CASE,
     JOURNAL_CASES,
     PLACED_CASE,
     RENDERED_DIGEST,
@@ -120,7 +122,15 @@ def test_helm_takes_values_of_a_release(version: str) -> None:
     helm = shutil.which("helm")
     if helm is None:
         pytest.skip("there is no helm here: the template's defaults are tested")
-    for case in (*TAKEN, *JOURNAL_CASES[:2], *STORE_CASES, SHARDS_CASE, PLACED_CASE):
+    for case in (
+        *TAKEN,
+        *JOURNAL_CASES[:2],
+        *STORE_CASES,
+        AZURE_CASE,
+        GOOGLE_CASE,
+        SHARDS_CASE,
+        PLACED_CASE,
+    ):
         assert render(helm, case, released_values(version)) == read_rendered(case)
 
 
@@ -177,6 +187,7 @@ def test_helm_refuses_invalid_values() -> None:
     assert "give serviceMonitor.tls.secretName" in said["refused-monitor"]
     assert "backup.claimName belong together" in said["refused-no-claim"]
     assert "give objectStore.secretName" in said["refused-no-keys"]
+    assert "needs the storage account" in said["refused-no-account"]
     assert "give backup.tls.secretName" in said["refused-no-client"]
     assert "replicas must be at least expect" in said["refused-too-few"]
     assert "'replica' not allowed" in said["refused-unknown"]
@@ -186,7 +197,9 @@ def test_helm_refuses_invalid_values() -> None:
 
 
 @pytest.mark.parametrize(
-    "case", [*TAKEN, *JOURNAL_CASES[:2], *STORE_CASES], ids=lambda case: case.name
+    "case",
+    [*TAKEN, *JOURNAL_CASES[:2], *STORE_CASES, AZURE_CASE, GOOGLE_CASE],
+    ids=lambda case: case.name,
 )
 def test_every_object_is_valid_for_kubernetes(case: Case) -> None:
     assert {each["metadata"]["name"]: kubernetes_problems(each) for each in objects_of(case)} == {
@@ -460,6 +473,27 @@ def test_job_backs_up_and_then_prunes(case: Case) -> None:
             assert volumes["/etc/distlog/tls"]["secret"]["secretName"] == "backup-tls"
         else:
             assert volumes[url]["persistentVolumeClaim"] == {"claimName": "backups"}
+
+
+def test_azure_gets_variables_or_labels() -> None:
+    (node,) = stateful_set(AZURE_CASE)["spec"]["template"]["spec"]["containers"]
+    assert "--object-store=az://logs/history?account=team" in node["args"]
+    assert node["envFrom"] == [{"secretRef": {"name": "history-keys"}}]
+    (job,) = of_kind(AZURE_CASE, "CronJob")
+    template = job["spec"]["jobTemplate"]["spec"]["template"]
+    assert template["metadata"]["labels"]["identity"] == "backups"
+
+
+def test_google_gets_its_key_as_a_file() -> None:
+    (job,) = of_kind(GOOGLE_CASE, "CronJob")
+    owners = {"history-keys": stateful_set(GOOGLE_CASE), "backup-keys": job["spec"]["jobTemplate"]}
+    variable = {"name": "GOOGLE_APPLICATION_CREDENTIALS", "value": "/etc/distlog/store/key.json"}
+    for secret, owner in owners.items():
+        pod = owner["spec"]["template"]["spec"]
+        for container in (*pod.get("initContainers", ()), *pod["containers"]):
+            assert variable in container["env"]
+            assert "envFrom" not in container
+            assert mounted(pod, container)["/etc/distlog/store"]["secret"]["secretName"] == secret
 
 
 @each_case

@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import os
 import shutil
 import time
 from random import Random
@@ -20,7 +19,7 @@ import pytest
 
 from distlog.client import Client
 from tests.support.process_cluster import NODE_IDS, until
-from tests.support.stores import ENDPOINT_VARIABLE, new_store_url, store_at
+from tests.support.stores import S3_PORT, new_store_url, store_at
 from tests.system.commands import run_in_new_interpreter
 
 RECORD_SIZE = 512 << 10
@@ -74,7 +73,6 @@ def test_drill_with_default_settings(make_cluster, store_url, tmp_path, figure):
     history_url, new_history_url = (new_store_url(tmp_path / each) for each in ("old", "new"))
     old = make_cluster(NODE_IDS, "--object-store", history_url)
     new = make_cluster(["n1"], "--object-store", new_history_url)
-    port = int(os.environ[ENDPOINT_VARIABLE].rpartition(":")[2])
 
     async def is_moved():
         return all(
@@ -89,9 +87,9 @@ def test_drill_with_default_settings(make_cluster, store_url, tmp_path, figure):
             first = await command("backup", store_url, "--server", old.addresses)
             await write(client, range(20, RECORD_COUNT))
         await until(is_moved, "the nodes archive", timeout_s=TIMEOUT_S)
-        async with slow_line(port) as slow_port:
+        async with slow_line(S3_PORT) as slow_port:
             began = time.monotonic()
-            slow_url = store_url.replace(f":{port}", f":{slow_port}")
+            slow_url = store_url.replace(f":{S3_PORT}", f":{slow_port}")
             second = await command("backup", slow_url, "--server", old.addresses)
         backup_s = time.monotonic() - began
         assert backup_s > 60

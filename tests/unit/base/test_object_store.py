@@ -1,6 +1,6 @@
 """The contract of object stores, their URLs and their errors.
 
-`make test-s3` runs the tests with `store_url` against S3.
+`make test-stores` runs the tests with `store_url` for each provider.
 """
 
 from __future__ import annotations
@@ -14,16 +14,17 @@ from random import Random
 import pytest
 
 from distlog.base.disk import RealDisk
+from distlog.base.object_store.bucket import PART_SIZE
 from distlog.base.object_store.directory import DirectoryStore
 from distlog.base.object_store.interface import ObjectStore, read_chunks
-from distlog.base.object_store.s3 import PART_SIZE
-from distlog.base.object_store.urls import Bucket, open_store, parse_url, s3_config
+from distlog.base.object_store.provider import Bucket
+from distlog.base.object_store.urls import open_store, parse_url
 from distlog.errors import DiskFailed, InvalidRequest, ObjectStoreFailed
 from tests.support.faulty_store import FaultyStore
 from tests.support.s3_double import S3Double, refusal
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.single_fault import SingleFault
-from tests.support.stores import ENDPOINT_VARIABLE, KEYS, s3_url, store_at
+from tests.support.stores import KEYS, SCHEME_VARIABLE, bucket_url, store_at
 
 SECRET = KEYS["AWS_SECRET_ACCESS_KEY"]
 
@@ -74,11 +75,17 @@ def test_missing_and_short_objects_are_named(store: ObjectStore) -> None:
             store.get("short", position, 4)
 
 
+def test_empty_object_is_short(store: ObjectStore) -> None:
+    store.put("empty", [])
+    with pytest.raises(ObjectStoreFailed, match="empty is damaged: it ends before byte 1"):
+        store.get("empty", 0, 1)
+
+
 def test_missing_bucket_is_no_missing_object(store_url: str) -> None:
-    endpoint = os.environ.get(ENDPOINT_VARIABLE)
-    store = store_at(s3_url(endpoint, "absent") if endpoint else f"{store_url}/absent")
+    scheme = os.environ.get(SCHEME_VARIABLE)
+    store = store_at(bucket_url(scheme, "absent") if scheme else f"{store_url}/absent")
     for call in (lambda: store.get("key", 0, 1), lambda: store.delete("key")):
-        with pytest.raises(ObjectStoreFailed, match=r"(bucket absent|directory) does not exist"):
+        with pytest.raises(ObjectStoreFailed, match=r"(absent|directory) does not exist"):
             call()
 
 
@@ -90,25 +97,26 @@ def test_wrong_secret_is_named(store_url: str) -> None:
             store.get("key", 0, 1)
 
 
-def test_machine_credentials_need_the_option() -> None:
-    # Only options are computed here.  No client exists that could send a request.
-    with pytest.raises(ObjectStoreFailed, match="AWS_ACCESS_KEY_ID is not set"):
-        s3_config(Bucket("logs", "", {}), {})
-    allowed = Bucket("logs", "", {"credentials": "machine"})
-    assert s3_config(allowed, {}) == {"bucket": "logs", "region": "us-east-1"}
-
-
 def test_urls() -> None:
     assert parse_url("file:///a%20b") == "/a b"
     assert parse_url("backups/today") == "backups/today"
-    assert parse_url("s3://logs/a/b/?region=eu-1") == Bucket("logs", "a/b", {"region": "eu-1"})
+    assert parse_url("s3://logs/a/b/?region=eu-1") == Bucket(
+        "s3", "logs", "a/b", {"region": "eu-1"}
+    )
+    assert parse_url("az://logs?account=team") == Bucket("az", "logs", "", {"account": "team"})
+    assert parse_url("gs://logs/a") == Bucket("gs", "logs", "a", {})
 
 
 @pytest.mark.parametrize(
     "url",
     [
         "",
-        "gs://logs",
+        "ftp://logs",
+        "gs:/logs",
+        "gs://logs?region=eu",
+        "s3://logs?account=team",
+        f"az://logs?account=team&sig={SECRET}",
+        f"AccountName=team;AccountKey={SECRET}",
         "s3:/logs",
         "s3://logs/../a",
         f"s3://key:{SECRET}@logs/a",

@@ -9,11 +9,13 @@ import traceback
 import pytest
 
 from distlog.base.disk import RealDisk
-from distlog.base.object_store import interface, s3
+from distlog.base.object_store import bucket, interface
+from distlog.base.object_store.bucket import PART_SIZE, SMALL_SIZE, BucketStore
 from distlog.base.object_store.interface import Chunks, Patience, read_chunks
-from distlog.base.object_store.s3 import PART_SIZE, SMALL_SIZE, S3Store
-from distlog.base.object_store.urls import open_store, parse_url, s3_config
+from distlog.base.object_store.s3 import S3
+from distlog.base.object_store.urls import access_to, open_store, parse_url
 from distlog.cli.backup.command import open_repository
+from distlog.cli.main import main
 from distlog.errors import DiskFailed, InvalidRequest, ObjectStoreFailed
 from tests.support.authorities import Pki
 from tests.support.s3_double import S3Double, refusal
@@ -25,15 +27,14 @@ CHECKSUM = "x-amz-checksum-sha256"
 
 @pytest.fixture(autouse=True)
 def without_pauses(monkeypatch):
-    monkeypatch.setattr(s3, "QUICK_RETRY_COUNT", 0)
+    monkeypatch.setattr(bucket, "QUICK_RETRY_COUNT", 0)
     monkeypatch.setattr(interface, "PAUSE_MIN_S", 0.001)
 
 
 def store_with(url, patience=None, **options):
-    bucket = parse_url(url)
-    return S3Store(
-        bucket.url, s3_config(bucket, KEYS), "", patience=patience or Patience(), **options
-    )
+    location = parse_url(url)
+    access = access_to(location, RealDisk(), KEYS)
+    return BucketStore(S3, location, access, patience=patience or Patience(), **options)
 
 
 def test_chunks_may_come_from_the_same_library():
@@ -119,6 +120,33 @@ def test_commands_wait_for_a_busy_server_and_nodes_do_not():
             store_at(server.url).delete("key")
 
 
+def test_upload_is_repeated_after_a_lost_completion(monkeypatch):
+    monkeypatch.setattr(bucket, "QUICK_RETRY_COUNT", 1)
+    retried = []
+
+    def lose_answer(request):
+        if request.command == "POST" and "uploadId" in request.query and not server.objects:
+            request.post()
+            return 502, b""
+        return None
+
+    with S3Double(lose_answer) as server:
+        store_with(server.url, Patience(60, retried.append)).put("key", [LARGE])
+        assert server.objects == {"key": LARGE}
+    assert "404 NoSuchUpload" in str(retried[0])
+
+
+def test_lack_of_backups_points_to_the_endpoint(monkeypatch, tmp_path, capsys):
+    for name, value in KEYS.items():
+        monkeypatch.setenv(name, value)
+    with S3Double() as server:
+        for command, status in (("verify", 1), ("list", 0)):
+            assert main(["backup", command, server.url]) == status
+            assert "check the endpoint" in capsys.readouterr().err
+            assert main(["backup", command, str(tmp_path)]) == status
+            assert "check the endpoint" not in capsys.readouterr().err
+
+
 def test_closed_port_is_named():
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
@@ -140,7 +168,7 @@ def test_patience_ends_once_for_all_calls():
 
 @pytest.mark.parametrize("size", [1, SMALL_SIZE + 1])
 def test_silent_server_times_out(size, monkeypatch):
-    monkeypatch.setattr(s3, "WAIT_STEP_S", 0.01)
+    monkeypatch.setattr(bucket, "WAIT_STEP_S", 0.01)
     waits = []
     with socket.create_server(("127.0.0.1", 0)) as server:
         url = s3_url(f"http://127.0.0.1:{server.getsockname()[1]}")
@@ -190,10 +218,12 @@ def test_checksums_are_sent_unless_refused(size, wants_checksums):
 
 def test_panic_is_an_error_of_the_store():
     # `open_store` would refuse this port.
-    config = s3_config(parse_url("s3://tests?endpoint=http://127.0.0.1:9"), KEYS)
+    location = parse_url("s3://tests?endpoint=http://127.0.0.1:9")
+    access = access_to(location, RealDisk(), KEYS)
+    config = access.config
     config["endpoint"] = config["aws_endpoint_url_s3"] = "http://127.0.0.1:90000"
     with pytest.raises(ObjectStoreFailed, match="PanicException"):
-        S3Store("s3://tests", config, "", patience=Patience(60, pytest.fail)).get("key", 0, 1)
+        BucketStore(S3, location, access, patience=Patience(60, pytest.fail)).get("key", 0, 1)
 
 
 def test_backups_have_their_own_keys_and_empty_variables_are_unset(monkeypatch):

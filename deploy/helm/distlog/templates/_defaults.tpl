@@ -21,6 +21,7 @@ backup:
   secretName: ""
   claimName: ""
   serviceAccountName: ""
+  podLabels: {}
   tls: {secretName: "", certKey: tls.crt, keyKey: tls.key, caKey: ca.crt}
   resources: {requests: {cpu: 250m, memory: 256Mi}, limits: {memory: 1Gi}}
 {{- end -}}

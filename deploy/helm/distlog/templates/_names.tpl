@@ -115,10 +115,13 @@ capabilities:
 {{- end -}}
 {{- range $name, $store := pick .Values "backup" "objectStore" -}}
 {{- if ne (hasPrefix "/" $store.url) (not (empty $store.claimName)) -}}
-{{- fail (printf "a directory in %s.url and %s.claimName belong together: give both, or an s3:// URL" $name $name) -}}
+{{- fail (printf "a directory in %s.url and %s.claimName belong together: give both, or the URL of a bucket" $name $name) -}}
 {{- end -}}
-{{- if and (hasPrefix "s3://" $store.url) (not $store.secretName) (not (contains "credentials=machine" $store.url)) -}}
-{{- fail (printf "give %s.secretName, a secret with the keys for S3, or add ?credentials=machine to the URL" $name) -}}
+{{- if and (regexMatch "^(s3|az|gs)://" $store.url) (not $store.secretName) (not (contains "credentials=machine" $store.url)) -}}
+{{- fail (printf "give %s.secretName, a secret with the credentials, or give the URL the option credentials=machine" $name) -}}
+{{- end -}}
+{{- if and (hasPrefix "az://" $store.url) (not (regexMatch "[?&]account=" $store.url)) -}}
+{{- fail (printf "%s.url needs the storage account: az://CONTAINER/PREFIX?account=NAME" $name) -}}
 {{- end -}}
 {{- end -}}
 {{- if and .Values.backup.url (not .Values.insecure) (not .Values.backup.tls.secretName) -}}
@@ -132,5 +135,12 @@ capabilities:
 {{- end -}}
 {{- if lt (int .Values.replicas) (int .Values.expect) -}}
 {{- fail "replicas must be at least expect: fewer nodes can never form a cluster" -}}
+{{- end -}}
+{{- end -}}
+
+{{/* The secret of `objectStore` or `backup`, if pods mount it.  Google's key is a file, and all other credentials are variables. */}}
+{{- define "distlog.keyFileSecret" -}}
+{{- if and (hasPrefix "gs://" .url) (not (contains "credentials=machine" .url)) -}}
+{{- .secretName -}}
 {{- end -}}
 {{- end -}}

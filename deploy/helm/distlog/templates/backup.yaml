@@ -1,6 +1,7 @@
 {{- include "distlog.defaults" . -}}
 {{- if .Values.backup.url -}}
 {{- $url := .Values.backup.url -}}
+{{- $keyFileSecret := include "distlog.keyFileSecret" .Values.backup -}}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -21,6 +22,9 @@ spec:
           labels:
             app.kubernetes.io/name: {{ .Chart.Name }}-backup
             app.kubernetes.io/instance: {{ .Release.Name }}
+            {{- with .Values.backup.podLabels }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
         spec:
           restartPolicy: Never
           {{- with .Values.imagePullSecrets }}
@@ -51,8 +55,15 @@ spec:
             - name: prune
               args: [backup, prune, {{ $url | quote }}, --keep={{ .Values.backup.keep }}]
               {{- include "distlog.backupContainer" . | nindent 14 }}
-          {{- if or (not .Values.insecure) .Values.backup.claimName }}
+          {{- if or (not .Values.insecure) .Values.backup.claimName $keyFileSecret }}
           volumes:
+            {{- with $keyFileSecret }}
+            - name: store-key
+              secret:
+                secretName: {{ . }}
+                items: [{key: key.json, path: key.json}]
+                defaultMode: 0400
+            {{- end }}
             {{- if not .Values.insecure }}
             - name: tls
               secret:
@@ -68,19 +79,29 @@ spec:
 {{- end }}
 
 {{- define "distlog.backupContainer" -}}
+{{- $keyFileSecret := include "distlog.keyFileSecret" .Values.backup -}}
 image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
-{{- with .Values.backup.secretName }}
+{{- if $keyFileSecret }}
+env:
+  - name: GOOGLE_APPLICATION_CREDENTIALS
+    value: /etc/distlog/store/key.json
+{{- else if .Values.backup.secretName }}
 envFrom:
   - secretRef:
-      name: {{ . }}
+      name: {{ .Values.backup.secretName }}
 {{- end }}
 resources:
   {{- toYaml .Values.backup.resources | nindent 2 }}
 securityContext:
   {{- include "distlog.containerSecurity" . | nindent 2 }}
-{{- if or (not .Values.insecure) .Values.backup.claimName }}
+{{- if or (not .Values.insecure) .Values.backup.claimName $keyFileSecret }}
 volumeMounts:
+  {{- if $keyFileSecret }}
+  - name: store-key
+    mountPath: /etc/distlog/store
+    readOnly: true
+  {{- end }}
   {{- if not .Values.insecure }}
   - name: tls
     mountPath: /etc/distlog/tls

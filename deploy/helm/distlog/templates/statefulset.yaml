@@ -144,13 +144,18 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            {{- $keyFileSecret := include "distlog.keyFileSecret" .Values.objectStore }}
+            {{- if $keyFileSecret }}
+            - name: GOOGLE_APPLICATION_CREDENTIALS
+              value: /etc/distlog/store/key.json
+            {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
-          {{- with .Values.objectStore.secretName }}
+          {{- if and .Values.objectStore.secretName (not $keyFileSecret) }}
           envFrom:
             - secretRef:
-                name: {{ . }}
+                name: {{ .Values.objectStore.secretName }}
           {{- end }}
           ports:
             - name: grpc
@@ -216,8 +221,20 @@ spec:
             - name: history
               mountPath: {{ .Values.objectStore.url | quote }}
             {{- end }}
-      {{- if or .Values.tls.secretName .Values.objectStore.claimName }}
+            {{- if $keyFileSecret }}
+            - name: store-key
+              mountPath: /etc/distlog/store
+              readOnly: true
+            {{- end }}
+      {{- if or .Values.tls.secretName .Values.objectStore.claimName $keyFileSecret }}
       volumes:
+        {{- with $keyFileSecret }}
+        - name: store-key
+          secret:
+            secretName: {{ . }}
+            items: [{key: key.json, path: key.json}]
+            defaultMode: 0400
+        {{- end }}
         {{- with .Values.objectStore.claimName }}
         - name: history
           persistentVolumeClaim:

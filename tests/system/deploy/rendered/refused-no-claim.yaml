@@ -1,1 +1,1 @@
-# Error: a directory in backup.url and backup.claimName belong together: give both, or an s3:// URL
+# Error: a directory in backup.url and backup.claimName belong together: give both, or the URL of a bucket

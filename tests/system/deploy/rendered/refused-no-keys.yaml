@@ -1,1 +1,1 @@
-# Error: give objectStore.secretName, a secret with the keys for S3, or add ?credentials=machine to the URL
+# Error: give objectStore.secretName, a secret with the credentials, or give the URL the option credentials=machine

@@ -1,0 +1,1 @@
+# Error: backup.url needs the storage account: az://CONTAINER/PREFIX?account=NAME
