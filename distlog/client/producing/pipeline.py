@@ -495,7 +495,7 @@ class Pipeline:
             elif self.failure is None or (is_own and index == 0):
                 outcome = error
             else:
-                outcome = ProducerStopped(cause=str(error))
+                outcome = stopped_by(error)
             block.contents.fail(outcome, receipts)
             if self.failure is not None:
                 self._tracebacks[outcome] = outcome.__traceback__
@@ -525,6 +525,13 @@ class Pipeline:
             receipts.note(caller)
         if self.failure is not None:
             self.stop_receipts.note(caller)
+
+
+def stopped_by(failure: DistlogError) -> ProducerStopped:
+    """Return the error for a record after a producer's failure, which is its `__cause__`."""
+    refusal = ProducerStopped(cause=str(failure))
+    refusal.__cause__ = failure
+    return refusal
 
 
 def _is_forgotten(error: DistlogError) -> bool:

@@ -42,7 +42,7 @@ from distlog.client.producing.callers import Caller, current_caller, tasks_await
 from distlog.client.producing.futures import RecordFuture, SyncRecordFuture, copy_outcome
 from distlog.client.producing.intake import INTAKE_SIZE_MAX, Given, Intake
 from distlog.client.producing.partitioning import Turns
-from distlog.client.producing.pipeline import FORM_SIZE_MAX, Pipeline
+from distlog.client.producing.pipeline import FORM_SIZE_MAX, Pipeline, stopped_by
 from distlog.client.producing.sender import Sender
 from distlog.client.producing.window import (
     BATCH_SIZE_MAX,
@@ -634,7 +634,7 @@ class Producer:
     def _stopped(self, error: DistlogError) -> None:
         if self.intake.items:
             self.intake.interrupt()
-            self._fail_intake(ProducerStopped(cause=str(error)), len(self.intake.items))
+            self._fail_intake(stopped_by(error), len(self.intake.items))
 
     def _fail_intake(self, error: DistlogError, count: int) -> None:
         """Fail the first `count` records of the intake."""
@@ -923,14 +923,16 @@ class Producer:
                 self.pipeline.stop_receipts.note(caller)
             if isinstance(self.pipeline.failure, ProducerStopped):
                 raise ProducerStopped(cause=self.pipeline.failure.cause)
-            raise ProducerStopped(cause=str(self.pipeline.failure))
+            raise stopped_by(self.pipeline.failure)
         if self.is_closed:
             raise ProducerStopped(cause="it is closed")
 
     def _check_running(self) -> None:
         """Raise ProducerStopped if nothing would send a record.  A closing producer still sends."""
-        if self.pipeline.failure is not None or self._task.done():
-            raise ProducerStopped(cause=str(self.pipeline.failure or "it is closed"))
+        if self.pipeline.failure is not None:
+            raise stopped_by(self.pipeline.failure)
+        if self._task.done():
+            raise ProducerStopped(cause="it is closed")
 
     def forked(self) -> None:
         """Refuse records in a forked child process: it has no task that sends them."""
