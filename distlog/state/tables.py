@@ -254,11 +254,12 @@ class Section(NamedTuple):
     restorer: Callable[[State], Callable[..., None]]
 
 
-# The kinds of the sections that offline commands and backups read, too.
+# The kinds of the sections.  Offline commands and backups read some of them, too.
 GROUPS = 1
 COMMITTED_OFFSETS = 2
 USERS = 4
 TOPIC_SETTINGS = 5
+OFFSET_LIFETIME = 6
 TOMBSTONES = 10
 ARCHIVES = 16
 QUEUES = 17
@@ -267,6 +268,7 @@ QUOTAS = 19
 GROUP_TIMINGS = 23
 SHARD_TABLE = 24
 METADATA_LOGS = 25
+QUEUE_TOPICS = 26
 OWNERSHIP = 27
 PARKED = 29
 MOVE_TABLE = 30
@@ -296,7 +298,7 @@ SECTIONS = (
         restorer=lambda state: state.topic_table.restore_settings,
     ),
     Section(
-        [6],
+        [OFFSET_LIFETIME],
         "lifetime of offsets",
         capture=lambda state: [state.groups.setting_rows()],
         restorer=lambda state: state.groups.restore_settings,
@@ -350,7 +352,7 @@ SECTIONS = (
         restorer=lambda state: state.shards.restore,
     ),
     Section(
-        [26],
+        [QUEUE_TOPICS],
         "topics of queues",
         capture=lambda state: [state.queues.start_rows()],
         restorer=lambda state: state.queues.restore_starts,

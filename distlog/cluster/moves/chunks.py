@@ -126,13 +126,16 @@ class _ChunkReader:
         self._count_left = CHUNK_BATCH_COUNT_MAX
 
     async def read(self) -> Chunk:
-        digest = self._state.moves.digest
+        table = self._state.moves
+        digest = table.digest
         for partition_id in self._move.partition_ids:
             if partition := self._find(partition_id):
                 await self._add_partition(partition)
         chunk = self._chunk
-        was_sealed = digest and digest == self._state.moves.digest
-        if was_sealed and chunk.is_last and (chunk.commands or digest != self._pull.digest):
+        was_sealed_throughout = table.has_seal and table.digest == digest
+        # Each command clears the target's digest, so the target then needs the handovers again.
+        is_target_finished = self._pull.digest == digest and not chunk.commands
+        if was_sealed_throughout and chunk.is_last and not is_target_finished:
             parked = parked_by(self._state, self._move)
             handovers = tuple(each.handover for each in parked if each.handover)
             chunk.commands.append(FinishCopy(self._move.move_id, digest, handovers))
@@ -221,8 +224,11 @@ def _is_prefix(cursor: Cursor, log: Log) -> bool:
     Retention may have passed the copy.  And a source with --durability os may have lost its last
     batches in a power cut, and have written later ones at the same offsets.
     """
-    if not cursor.start_offset <= log.start_offset < cursor.next_offset <= log.next_offset:
-        return cursor.next_offset == log.start_offset == log.next_offset
+    if log.start_offset == log.next_offset:
+        return cursor.next_offset == log.next_offset
+    has_first_record = cursor.start_offset <= log.start_offset < cursor.next_offset
+    if not has_first_record or cursor.next_offset > log.next_offset:
+        return False
     if cursor.next_offset == log.next_offset:
         return cursor.last_timestamp_ms == log.last_timestamp_ms
     last = log.batch_of(cursor.next_offset - 1)

@@ -157,7 +157,7 @@ class Reporter:
 
     def _obstacle_of_source(self, move: Move) -> str:
         state = self._attachment.state
-        if state.moves.digest:
+        if state.moves.has_seal:
             return ""
         if move.phase is MovePhase.SEALED:
             return seal_obstacle(state, move) or f"shard {move.source} could not seal in time"

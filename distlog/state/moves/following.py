@@ -61,14 +61,18 @@ def revive(state: State, record: Revive) -> None:
 
 def _serve(state: State, parked: list[Parked]) -> None:
     handover.serve(state, parked)
-    # A group that is rolled back to this moment uses no earlier offset again.
+    # After a rollback, `distlog shard replace` lowers committed offsets to these ends.  No rollback
+    # can change the records that a partition arrives with, so consumers need not repeat them.
     if (ends := state.shards.ends_at_no_op) is not None:
         for each in parked:
             ends[each.partition.partition_id] = each.partition.log.next_offset
 
 
 def _park_stale(state: State) -> None:
-    """Hide the partitions that have left in a history which this shard has lost."""
+    """Stop serving the partitions that have moved away without this shard's knowledge.
+
+    A shard that was restored to a time before a move still has their old logs.
+    """
     own = state.shards.number
     move = state.moves.running
     awaits_copy = move is not None and move.target == own and not state.moves.is_activated
@@ -95,7 +99,7 @@ def _follow_as_source(state: State, move: Move, *, is_image: bool) -> None:
 
 
 def _seal(state: State, move: Move) -> None:
-    if state.moves.digest or seal_obstacle(state, move):
+    if state.moves.has_seal or seal_obstacle(state, move):
         return
     partitions = [state.topic_table.partitions[each] for each in move.partition_ids]
     handovers = handover.park(state, partitions, Parking.SEALED, move.move_id)

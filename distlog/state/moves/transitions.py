@@ -109,7 +109,10 @@ def publish(state: State, move: Move) -> None:
 
 
 def _store_topics_of_queues(state: State) -> None:
-    """List the topics that the controller knows only by its positions, which the seal takes."""
+    """Record which queues read the moving topics.
+
+    For a topic on shard 0, only the queue's positions say so, and the seal removes the positions.
+    """
     for queue in state.queues.by_name.values():
         for topic in topics_of(state, queue):
             if is_moving(state, topic):

@@ -69,6 +69,11 @@ class MoveTable:
     def running(self) -> Move | None:
         return self.last if self.last is not None and self.last.is_running else None
 
+    @property
+    def has_seal(self) -> bool:
+        """Whether this shard has sealed as the source, or has copied a seal as the target."""
+        return self.digest != 0
+
     def put(self, move: Move | None) -> None:
         if move is None or self.last is None or self.last.move_id != move.move_id:
             self.digest = 0
