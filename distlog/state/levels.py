@@ -31,6 +31,8 @@ FENCING_LEVEL = 7
 KEEP_ALIVE_LEVEL = 7
 # From this level on, the idle windows of Kafka producers stay while their table has room.
 DORMANT_WINDOWS_LEVEL = 8
+# From this level on, deleting a topic removes it from a move, and does not cancel the move.
+SHRINKING_MOVES_LEVEL = 8
 
 
 class Need(NamedTuple):

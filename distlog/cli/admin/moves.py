@@ -32,7 +32,7 @@ from distlog.cli.common.terminal import (
     table,
 )
 from distlog.cli.common.units import kept_age_ms, size
-from distlog.errors import ConfigurationInvalid, DistlogError, InvalidRequest
+from distlog.errors import ConfigurationInvalid, DistlogError, InvalidRequest, TopicNotFound
 
 if TYPE_CHECKING:
     from distlog.client import Client, MovePlan, MoveStatus
@@ -221,14 +221,32 @@ class MoveCommand:
             self._moves.append(status)
             if status.phase == "waiting":
                 return f"the move waits for you: {status.problem}. {WAITING_REMEDY}"
-            if status.phase == "cancelled":
+            has_next_move = bool(plan.later_sources) and await self._skip_deleted_topics()
+            if status.phase == "done":
+                self._say(f"moved {_partition_count_text(status)} to shard {plan.target}")
+            elif not status.topics and (has_next_move or self._is_drain):
+                self._say("all topics of the move were deleted")
+            else:
                 return f"the move has ended early, because {status.problem}"
-            self._say(f"moved {_partition_count_text(plan)} to shard {plan.target}")
-            if not plan.later_sources:
+            if not has_next_move:
                 break
-        if self._moves:
+        if any(each.phase == "done" for each in self._moves):
             self._say(BACK_UP)
         return await self._end_drain() if self._is_drain else ""
+
+    async def _skip_deleted_topics(self) -> bool:
+        """Leave the deleted topics out of further requests, and tell whether any topic is left."""
+        while self._namespace.topics:
+            try:
+                await self._request(dry_run=True)
+            except TopicNotFound as error:
+                if error.topic not in self._namespace.topics:
+                    raise
+                self._namespace.topics.remove(error.topic)
+                self._request = _request_of(self._client, self._namespace)
+            else:
+                return True
+        return False
 
     async def _show_plan(self) -> MovePlan:
         plan = await self._request(dry_run=True)
@@ -367,7 +385,7 @@ def _paragraph(label: str, text: str) -> str:
     )
 
 
-def _partition_count_text(plan: MovePlan) -> str:
+def _partition_count_text(plan: MovePlan | MoveStatus) -> str:
     return count_text(sum(len(each.partitions) for each in plan.topics), "partition")
 
 

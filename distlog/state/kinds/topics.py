@@ -40,13 +40,14 @@ from distlog.state.levels import (
     ORPHANS_LEVEL,
     SEALING_LEVEL,
     SHARDING,
+    SHRINKING_MOVES_LEVEL,
     TOPIC_CONFIGS_LEVEL,
     Need,
 )
 from distlog.state.metadata.changes import announce_deletion, announce_topic
 from distlog.state.metadata.leader_epochs import begin_epochs, end_epochs
 from distlog.state.moves.refusals import check_not_moving, is_moving
-from distlog.state.moves.transitions import cancel
+from distlog.state.moves.transitions import delete_copies, remove_topic
 from distlog.state.results import Done, PartitionsAdded, TopicConfigured, TopicCreated, TopicTrimmed
 from distlog.state.settings import (
     NO_SETTINGS,
@@ -499,7 +500,10 @@ class DeleteTopic(Command):
     topic_id: int
 
 
-def better_for_delete(state: State, _command: DeleteTopic) -> int:
+def better_for_delete(state: State, command: DeleteTopic) -> int:
+    topic = state.topic_by_id(command.topic_id)
+    if topic is not None and is_moving(state, topic):
+        return SHRINKING_MOVES_LEVEL
     return ORPHANS_LEVEL if state.kafka_producers else 0
 
 
@@ -514,11 +518,14 @@ def check_delete(state: State, command: DeleteTopic) -> DistlogError | None:
 
 def apply_delete(state: State, command: DeleteTopic) -> Done:
     topic = state.topic_table.by_id[command.topic_id]
-    if is_moving(state, topic):
-        cancel(state, f"the topic {topic.name!r} was deleted")
+    was_moving = is_moving(state, topic)
+    if was_moving:
+        remove_topic(state, topic)
     end_epochs(state, topic)
     state.delete_topic(topic)
     announce_deletion(state, topic)
+    if was_moving:
+        delete_copies(state, topic)
     return Done()
 
 

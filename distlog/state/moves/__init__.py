@@ -22,6 +22,9 @@ The controller decides each phase, and publishes it in the metadata record `Move
 A *parked* partition has logs, which checkpoints, snapshots and backups keep like any others.  But
 all code that serves clients sees a `ForeignPartition`, so it needs no rule for moves.
 
+Deleting a topic before the commit is a step with fewer partitions.  It keeps the phase, but takes
+SEALED back to QUIESCING, without counting a failure.  Deleting the last topic cancels the move.
+
 Invariants:
 
 - At most one shard serves a partition.  The source never unseals by itself, and the controller

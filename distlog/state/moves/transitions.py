@@ -7,17 +7,19 @@ from typing import Any
 from msgspec.structs import replace
 
 from distlog.errors import DistlogError, InvalidRequest, ShardUnavailable
+from distlog.state.levels import SHRINKING_MOVES_LEVEL
 from distlog.state.metadata.changes import apply_change
 from distlog.state.metadata.queue_metadata import FROM_BEGINNING, topics_of
 from distlog.state.moves.following import follow
 from distlog.state.moves.refusals import TIERED, is_moving, refusal_text
-from distlog.state.shards.records import Move, MovePhase
+from distlog.state.shards.records import DropTopic, Move, MovePhase
 from distlog.state.shards.table import MOVES
 from distlog.state.tables import State
+from distlog.state.topics import Topic
 
 COPYING, QUIESCING, SEALED, COMMITTED, DONE, WAITING, CANCELLED = MovePhase
 
-# The phases that may follow each phase.  A phase follows itself when the settings change.
+# The phases that a leader may propose after each phase.  A phase repeats when the settings change.
 NEXT_PHASES = {
     COPYING: (COPYING, QUIESCING, CANCELLED),
     QUIESCING: (QUIESCING, SEALED, COPYING, WAITING, CANCELLED),
@@ -99,12 +101,16 @@ def _check_logs(state: State, move: Move) -> ShardUnavailable | None:
     return None
 
 
-def publish(state: State, move: Move) -> None:
-    """Make a step of a move take effect here, and tell the data shards."""
+def publish(state: State, move: Move, *, is_forced: bool = True) -> None:
+    """Make a step of a move take effect here, and tell the data shards.
+
+    Args:
+        is_forced: Source and target get the step even if their metadata logs are full.
+    """
     if move.phase is SEALED:
         _store_topics_of_queues(state)
     apply_change(state, move)
-    state.shards.announce(move, MOVES, awaited_by=(move.source, move.target), is_forced=True)
+    state.shards.announce(move, MOVES, awaited_by=(move.source, move.target), is_forced=is_forced)
     follow(state)
 
 
@@ -119,8 +125,33 @@ def _store_topics_of_queues(state: State) -> None:
                 queue.starts.setdefault(topic.topic_id, FROM_BEGINNING)
 
 
-def cancel(state: State, cause: str) -> None:
-    """Cancel the running move, unless it is committed."""
+def remove_topic(state: State, topic: Topic) -> None:
+    """Take a topic out of an uncommitted move.  Call it before the topic is deleted."""
     move = state.moves.running
-    if move is not None and CANCELLED in NEXT_PHASES[move.phase]:
-        publish(state, advanced(move, CANCELLED, problem=cause))
+    if move is None or move.phase is COMMITTED:
+        return
+    deleted_ids = {each.partition_id for each in topic.partitions}
+    kept_ids = tuple(each for each in move.partition_ids if each not in deleted_ids)
+    if not kept_ids or state.level < SHRINKING_MOVES_LEVEL:
+        publish(state, advanced(move, CANCELLED, problem=f"the topic {topic.name!r} was deleted"))
+    elif move.phase is SEALED:
+        # The source must seal again: the topic's handover may carry the fences of all producers.
+        publish(state, advanced(move, QUIESCING, partition_ids=kept_ids))
+    else:
+        # Each step lists all partitions, so many deletions would overfill an absent shard's log.
+        publish(state, advanced(move, move.phase, partition_ids=kept_ids), is_forced=False)
+
+
+def delete_copies(state: State, topic: Topic) -> None:
+    """Tell source and target of a topic's deletion, if their full metadata logs have left it out.
+
+    An image deletes no topic with parked logs.  These logs would stay, and their shard would
+    refuse a new topic of the same name.
+    """
+    move = state.moves.running
+    if move is None or state.level < SHRINKING_MOVES_LEVEL:
+        return
+    for shard in (move.source, move.target):
+        log = state.shards.metadata_logs.get(shard)
+        if log is not None and log.needs_image and shard not in topic.shards:
+            state.shards.send(shard, DropTopic(topic.topic_id), MOVES)

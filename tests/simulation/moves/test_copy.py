@@ -224,24 +224,6 @@ async def test_cancel_deletes_the_copy(shards, *, phase):
     assert await read(shards, "t") == [b"a", b"b"]
 
 
-@pytest.mark.parametrize("phase", [MovePhase.COPYING, MovePhase.SEALED, MovePhase.COMMITTED])
-@three_shards
-async def test_deletion_cancels_an_uncommitted_move(shards, *, phase):
-    await write(shards, "t", b"a")
-    await write(shards, "gone", b"b")
-    with held(phase):
-        await start(shards, "t", "gone", to=2)
-        await reach(shards, phase)
-        async with any_client(shards) as client:
-            await client.delete_topic("gone")
-    is_committed = phase is MovePhase.COMMITTED
-    await reach(shards, MovePhase.DONE if is_committed else MovePhase.CANCELLED)
-    await require_same_metadata(shards)
-    await asyncio.sleep(3)
-    assert len(logs_on_disk(shards[1])) + len(logs_on_disk(shards[2])) == 1
-    assert await read(shards, "t") == [b"a"]
-
-
 @pytest.mark.parametrize("absent", [1, 2])
 @pytest.mark.parametrize("phase", [MovePhase.COPYING, MovePhase.SEALED, MovePhase.COMMITTED])
 @three_shards

@@ -150,6 +150,31 @@ async def test_cancelled_move_fails_its_command(shards, *, capsys):
         assert await owners(client) == [1]
 
 
+@pytest.mark.parametrize(
+    ("command", "deleted", "exit_code", "words"),
+    [
+        ("shard drain 1 --to 0", "a", 0, "moved 1 partition to shard 0"),
+        ("shard drain 1 --to 0", "ab", 0, "were deleted\nshard 1 is empty"),
+        ("topic move a b c --to 0", "a", 0, "from shard 2 to shard 0"),
+        ("topic move a b c --to 0", "ab", 0, "from shard 2 to shard 0"),
+        ("topic move a b c --to 0", "c", 0, "nothing to move"),
+        ("topic move a b c --to 0", "cab", 1, "because the topic 'b' was deleted"),
+    ],
+)
+@run_by(sharded, 3, node_count=1)
+async def test_command_skips_deleted_topics(shards, *, capsys, command, deleted, exit_code, words):
+    async with any_client(shards) as client:
+        for name, number in ("a", 1), ("b", 1), ("c", 2):
+            await client.create_topic(name, shards=number)
+        with held(MovePhase.COPYING):
+            running = asyncio.create_task(typed(client, command))
+            await reach(shards, MovePhase.COPYING)
+            for name in deleted:
+                await client.delete_topic(name)
+        assert await running == exit_code
+    assert words in "".join(capsys.readouterr())
+
+
 @run_by(sharded, 2, node_count=1)
 async def test_stuck_move_shows_everywhere_until_resumed(shards, *, capsys):
     console = Console(shards[0], shards[0].leader(), local_names=())

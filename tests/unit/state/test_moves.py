@@ -6,12 +6,12 @@ from msgspec.structs import replace
 from distlog.errors import DistlogError, InvalidRequest, ProducerFenced, ShardUnavailable
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
-from distlog.state.commands import AddPartitions, Append, ChangeMove, ProducerStamp
+from distlog.state.commands import AddPartitions, Append, ChangeMove, DeleteTopic, ProducerStamp
 from distlog.state.kafka_producers import KafkaProducerLimits, KafkaProducerTable
 from distlog.state.moves.transitions import advanced
 from distlog.state.producers import ProducerLimits, ProducerTable
 from distlog.state.results import AppendResult
-from distlog.state.shards.records import MovePhase
+from distlog.state.shards.records import Move, MovePhase
 from tests.support.controller_states import append, controller_at, create, restarted
 from tests.support.moved_states import copy_commands, handover_of, steps_of
 
@@ -62,6 +62,18 @@ def test_steps_keep_their_order(target, partition_id):
         assert isinstance(*target.apply(command), DistlogError)
     assert target.machine.moves.last == committed
     assert isinstance(*target.apply(AddPartitions(partition_id, 2)), InvalidRequest)
+
+
+@pytest.mark.parametrize(("level", "phase"), [(7, MovePhase.CANCELLED), (8, MovePhase.COPYING)])
+def test_deletion_cancels_a_move_below_level_8(level, phase):
+    controller = controller_at(level)
+    deleted_id = create(controller, 0)
+    partition_ids = (controller.partition().partition_id, deleted_id)
+    controller.apply(ChangeMove(Move(1, 1, source=0, target=1, partition_ids=partition_ids)))
+    controller.apply(DeleteTopic(deleted_id))
+    moves = restarted(controller).machine.moves
+    assert moves.last.phase is phase
+    assert deleted_id not in moves.moving_ids
 
 
 def test_higher_epoch_of_a_producer_wins():
