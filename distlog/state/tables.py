@@ -2,17 +2,22 @@
 
 Commands read and change a `State`.
 To add a table, write its file, give `State` an attribute, and add a row to `SECTIONS`.
+That row also says what a move and a new history do to the table (docs/change/extending.md).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from distlog.base.listeners import Listeners
 from distlog.errors import ShardUnavailable, TopicNotFound, WrongShard
 from distlog.records.block import Block
+from distlog.records.kafka.header import leader_epoch
 from distlog.records.partitions import TopicPartition
 from distlog.security.policy import NO_POLICY, Policy
 from distlog.state.access import UserTable
@@ -27,7 +32,7 @@ from distlog.state.levels import (
     GROUP_LIFETIME_LEVEL,
     ORPHANS_LEVEL,
 )
-from distlog.state.producers import ProducerTable
+from distlog.state.producers import ProducerTable, fenced_window_row
 from distlog.state.queues.table import QueueTable
 from distlog.state.quotas import QuotaTable
 from distlog.state.schemas import SchemaTable
@@ -236,6 +241,24 @@ class State:
 # --- The sections of the checkpoint --------------------------------------------------------------
 
 
+class OnMove(Enum):
+    """What a move of partitions does to the rows of a section.
+
+    tests/simulation/moves/test_sections.py fills every section, and checks its declaration.
+    """
+
+    # The rows hold state of partitions, which travels in their handovers (moves/handover.py).
+    CARRIED = auto()
+    # A partition does not move while it has a row (moves/refusals.py).
+    BLOCKS = auto()
+    # The controller owns the rows, wherever the partitions are.
+    CENTRAL = auto()
+    # The rows are cluster metadata, which every shard has already.
+    EVERYWHERE = auto()
+    # The rows record the shards, the owners and the move itself.  No other table may declare this.
+    BOOKKEEPING = auto()
+
+
 class Section(NamedTuple):
     """How a checkpoint stores a table: as rows of bytes, in one section for each of `kinds`.
 
@@ -243,7 +266,8 @@ class Section(NamedTuple):
     So a table must stay empty until the cluster has the level that introduced the table.
     """
 
-    kinds: Sequence[int]
+    # The number of each kind, and what a move does to its rows.
+    kinds: Mapping[int, OnMove]
     # For error messages.
     name: str
     # Returns the rows of each kind.  The function runs on the event loop, and a worker then reads
@@ -252,6 +276,40 @@ class Section(NamedTuple):
     # Returns the method that fills the empty table.
     # That method takes the rows of each kind, and raises struct.error or ValueError.
     restorer: Callable[[State], Callable[..., None]]
+    # After a restore or a recovery: makes every id, epoch and lock invalid that clients may hold
+    # from the lost history (cluster/snapshot/new_history.py).  It also gets a random salt.
+    on_new_history: Callable[[State, int], None]
+
+
+def _keep_rows(_state: State, _salt: int) -> None:
+    """Change nothing: the rows are as valid in a new history as in the old one."""
+
+
+def _remove_members(state: State, _salt: int) -> None:
+    for name in state.groups.names():
+        state.groups.remove_members(name, state.now_ms)
+
+
+def _fence_transactional_ids(state: State, _salt: int) -> None:
+    if state.shards.is_controller:
+        state.transactions.fence_all()
+
+
+def _skip_lost_epochs(state: State, _salt: int) -> None:
+    """Let new topics begin above the leader epochs of the lost history's topics."""
+    table = state.ownership
+    if state.shards.is_controller and table.highest_epoch:
+        table.highest_epoch = leader_epoch(TERM_JUMP, table.highest_epoch)
+        # The next reports then count as first ones, and publish the highest epoch.
+        table.terms.clear()
+
+
+def _fence_parked(state: State, salt: int) -> None:
+    """Fence the producers whose windows a move has taken out of their table."""
+    for parked in state.topic_table.parked.values():
+        if parked.handover is not None:
+            windows = tuple(fenced_window_row(each, salt) for each in parked.handover.windows)
+            parked.handover = replace(parked.handover, windows=windows)
 
 
 # The kinds of the sections.  Offline commands and backups read some of them, too.
@@ -274,105 +332,131 @@ PARKED = 29
 MOVE_TABLE = 30
 SCHEMA_SECTIONS = range(20, 23)
 TRANSACTION_SECTIONS = range(11, 16)
-TRANSACTIONS, OPEN_RANGES, ABORTED_RANGES = TRANSACTION_SECTIONS[:3]
+TRANSACTIONS, OPEN_RANGES, ABORTED_RANGES, STAGED_OFFSETS, PARTICIPANT_LISTS = TRANSACTION_SECTIONS
 
 # In the order of the file, which is also the order of restoring.
 # Kinds 9 and 28, the hidden logs and the log ids, belong to checkpoint.py.
 SECTIONS = (
     Section(
-        [GROUPS, COMMITTED_OFFSETS],
+        {GROUPS: OnMove.CENTRAL, COMMITTED_OFFSETS: OnMove.CENTRAL},
         "consumer groups",
         capture=lambda state: state.groups.capture(),
         restorer=lambda state: state.groups.restore,
+        on_new_history=_remove_members,
     ),
     Section(
-        [USERS],
+        {USERS: OnMove.EVERYWHERE},
         "users",
         capture=lambda state: [state.users.rows()],
         restorer=lambda state: state.users.restore,
+        on_new_history=_keep_rows,
     ),
     Section(
-        [TOPIC_SETTINGS],
+        {TOPIC_SETTINGS: OnMove.EVERYWHERE},
         "settings of topics",
         capture=lambda state: [state.topic_table.settings_rows()],
         restorer=lambda state: state.topic_table.restore_settings,
+        on_new_history=_keep_rows,
     ),
     Section(
-        [OFFSET_LIFETIME],
+        {OFFSET_LIFETIME: OnMove.CENTRAL},
         "lifetime of offsets",
         capture=lambda state: [state.groups.setting_rows()],
         restorer=lambda state: state.groups.restore_settings,
+        on_new_history=_keep_rows,
     ),
     Section(
-        [TOMBSTONES],
+        {TOMBSTONES: OnMove.CARRIED},
         "tombstones",
         capture=lambda state: [state.topic_table.tombstone_rows()],
         restorer=lambda state: state.topic_table.restore_tombstones,
+        on_new_history=_keep_rows,
     ),
     Section(
-        [ARCHIVES],
+        {ARCHIVES: OnMove.BLOCKS},
         "archives",
         capture=lambda state: [encode_archives(state.topic_table.archives())],
         restorer=lambda state: state.topic_table.restore_archives,
+        on_new_history=_keep_rows,
     ),
     Section(
-        TRANSACTION_SECTIONS,
+        {
+            # A data shard copies an open transaction from the controller when it first needs it.
+            TRANSACTIONS: OnMove.CENTRAL,
+            OPEN_RANGES: OnMove.BLOCKS,
+            ABORTED_RANGES: OnMove.CARRIED,
+            STAGED_OFFSETS: OnMove.CENTRAL,
+            PARTICIPANT_LISTS: OnMove.CENTRAL,
+        },
         "transactions",
         capture=lambda state: state.transactions.capture(),
         restorer=lambda state: state.transactions.restore,
+        on_new_history=_fence_transactional_ids,
     ),
     Section(
-        [QUEUES, QUEUE_POSITIONS],
+        # Every shard has a queue's settings, but its row also lists the ranges of dead letters.
+        {QUEUES: OnMove.CARRIED, QUEUE_POSITIONS: OnMove.CARRIED},
         "queues",
         capture=lambda state: state.queues.capture(),
         restorer=lambda state: state.queues.restore,
+        on_new_history=_keep_rows,
     ),
     Section(
-        [QUOTAS],
+        {QUOTAS: OnMove.EVERYWHERE},
         "quotas",
         capture=lambda state: [state.quotas.rows()],
         restorer=lambda state: state.quotas.restore,
+        on_new_history=_keep_rows,
     ),
     Section(
-        SCHEMA_SECTIONS,
+        dict.fromkeys(SCHEMA_SECTIONS, OnMove.EVERYWHERE),
         "schemas",
         capture=lambda state: state.schemas.capture(),
         restorer=lambda state: state.schemas.restore,
+        # The registry skips ids when it sees the jump of the term.
+        on_new_history=_keep_rows,
     ),
     Section(
-        [GROUP_TIMINGS],
+        {GROUP_TIMINGS: OnMove.CENTRAL},
         "settings of consumer groups",
         capture=lambda state: [state.group_timings.rows()],
         restorer=lambda state: state.group_timings.restore,
+        on_new_history=_keep_rows,
     ),
     Section(
-        [SHARD_TABLE, METADATA_LOGS],
+        {SHARD_TABLE: OnMove.BOOKKEEPING, METADATA_LOGS: OnMove.BOOKKEEPING},
         "shards",
         capture=lambda state: state.shards.capture(),
         restorer=lambda state: state.shards.restore,
+        # `distlog shard replace` repairs this table, and that of moves.
+        on_new_history=_keep_rows,
     ),
     Section(
-        [QUEUE_TOPICS],
+        {QUEUE_TOPICS: OnMove.EVERYWHERE},
         "topics of queues",
         capture=lambda state: [state.queues.start_rows()],
         restorer=lambda state: state.queues.restore_starts,
+        on_new_history=_keep_rows,
     ),
     Section(
-        [OWNERSHIP],
+        {OWNERSHIP: OnMove.BOOKKEEPING},
         "owners of partitions",
         capture=lambda state: [state.ownership.capture()],
         restorer=lambda state: state.topic_table.restore_ownership,
+        on_new_history=_skip_lost_epochs,
     ),
     Section(
-        [PARKED],
+        {PARKED: OnMove.BOOKKEEPING},
         "parked partitions",
         capture=lambda state: [state.topic_table.parked_rows()],
         restorer=lambda state: state.topic_table.restore_parked,
+        on_new_history=_fence_parked,
     ),
     Section(
-        [MOVE_TABLE],
+        {MOVE_TABLE: OnMove.BOOKKEEPING},
         "moves",
         capture=lambda state: [state.moves.capture()],
         restorer=lambda state: state.moves.restore,
+        on_new_history=_keep_rows,
     ),
 )

@@ -10,6 +10,8 @@ Running clients may still hold ids and epochs from those entries, which must all
     epochs of producers           all are fenced: even an idle producer may have begun to write
     members of groups             all must join again, and then begin at the committed offsets
 
+Each table does its part in `Section.on_new_history` (state/tables.py).
+
 A data shard ends no transaction, because shard 0 may have committed it.  `distlog shard
 replace` does the rest for shards (cluster/shards/recovery.py).
 
@@ -22,8 +24,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from msgspec.structs import replace
-
 from distlog.base.disk import Disk
 from distlog.cluster.replica.checkpoints import recover
 from distlog.records.block import crc32c
@@ -31,9 +31,7 @@ from distlog.state.checkpoint import write_checkpoint
 from distlog.state.commands import NO_OP, Command, Entry
 from distlog.state.configuration import Configuration
 from distlog.state.machine import StateMachine
-from distlog.state.metadata.leader_epochs import skip_lost_epochs
-from distlog.state.producers import fenced_window_row
-from distlog.state.tables import TERM_JUMP
+from distlog.state.tables import SECTIONS, TERM_JUMP
 from distlog.state.transaction_commands import EndTransaction
 from distlog.storage.data_directory import DataDirectory
 from distlog.storage.journal.journal import JournalEntry
@@ -63,22 +61,17 @@ def begin_history(
     machine.last_applied_index += INDEX_JUMP + salt
     raft_index = machine.last_applied_index
     term = machine.last_applied_term + TERM_JUMP
-    is_controller = machine.shards.is_controller
     aborts = [
         EndTransaction(row.producer, is_commit=False, forced_number=row.number)
         for row in machine.transactions.open_rows()
-        if is_controller
+        if machine.shards.is_controller
     ]
     machine.apply(raft_index + 1, term, Entry(machine.now_ms, (*aborts, *commands)))
-    if is_controller:
-        machine.transactions.fence_all()
-        skip_lost_epochs(machine)
     # A client or another shard may know an epoch from an earlier jump from the same state.  If this
     # group gave out that epoch again, new blocks would be acknowledged as repeats, and not written.
     machine.producers.fence_all(salt)
-    _fence_parked(machine, salt)
-    for name in machine.groups.names():
-        machine.groups.remove_members(name, machine.now_ms)
+    for section in SECTIONS:
+        section.on_new_history(machine, salt)
     # The journal begins with two no-ops, because the old cluster's last entries might name its
     # members.
     previous = JournalEntry(NO_OP, raft_index + 2, term)
@@ -101,11 +94,3 @@ def begin_history(
     )
     recovered.state_machine.close()
     recovered.journal.close()
-
-
-def _fence_parked(machine: StateMachine, salt: int) -> None:
-    """Fence the producers whose windows a move has taken out of the table."""
-    for parked in machine.topic_table.parked.values():
-        if parked.handover is not None:
-            windows = tuple(fenced_window_row(each, salt) for each in parked.handover.windows)
-            parked.handover = replace(parked.handover, windows=windows)

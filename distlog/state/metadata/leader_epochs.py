@@ -71,15 +71,6 @@ def end_epochs(state: State, topic: Topic) -> None:
         _publish(state, (), epoch)
 
 
-def skip_lost_epochs(state: State) -> None:
-    """In a new history of the controller, allow for the topics that the lost history has had."""
-    table = state.ownership
-    if table.highest_epoch:
-        table.highest_epoch = leader_epoch(TERM_JUMP, table.highest_epoch)
-        # The next reports then count as first ones, and publish the highest epoch.
-        table.terms.clear()
-
-
 def _publish(state: State, rows: tuple[tuple[int, Ownership], ...], epoch: int) -> None:
     record = PutOwnership(rows, max(epoch, state.ownership.highest_epoch))
     state.topic_table.put_ownership(record)

@@ -8,6 +8,7 @@ from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
 from distlog.state.commands import AddPartitions, Append, ChangeMove, DeleteTopic, ProducerStamp
 from distlog.state.kafka_producers import KafkaProducerLimits, KafkaProducerTable
+from distlog.state.moves.handover import digest_of
 from distlog.state.moves.transitions import advanced
 from distlog.state.producers import ProducerLimits, ProducerTable
 from distlog.state.results import AppendResult
@@ -74,6 +75,11 @@ def test_deletion_cancels_a_move_below_level_8(level, phase):
     moves = restarted(controller).machine.moves
     assert moves.last.phase is phase
     assert deleted_id not in moves.moving_ids
+
+
+def test_handover_keeps_its_bytes():
+    """Nodes of all releases must compute the same digest from a seal, also in a replay."""
+    assert digest_of([handover_of(5)]) == 23063511352302144
 
 
 def test_higher_epoch_of_a_producer_wins():
