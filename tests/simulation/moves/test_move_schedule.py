@@ -4,11 +4,13 @@ import pytest
 
 from distlog.cluster.moves import chunks, reports
 from distlog.state.kafka_producers import KafkaProducerTable
-from distlog.state.moves import following, handover
+from distlog.state.levels import HIGHEST_LEVEL
+from distlog.state.moves import following, handover, transitions
 from distlog.state.producers import ProducerTable
 from distlog.state.transactions.partitions import PartitionTransactions
 from distlog.state.transactions.table import TransactionTable
 from tests.simulation.moves.move_schedule import run_schedule
+from tests.simulation.moves.moving import CONSENTS
 from tests.simulation.shards.worker_topics import SMALL
 
 
@@ -24,6 +26,13 @@ def test_seeded_schedule(seed):
     print(shards.counts)
     assert not shards.failures, "\n".join(shards.failures)
     assert shards.counts["moves"]
+
+
+@pytest.mark.seeds(20, sample=1)
+def test_schedule_without_faults(seed):
+    shards = run_schedule(seed, is_calm=True)
+    print(shards.counts)
+    assert not shards.failures, "\n".join(shards.failures)
 
 
 def source_serves_on(monkeypatch):
@@ -56,6 +65,14 @@ def seal_ignores_transactions(monkeypatch):
         monkeypatch.setattr(module, "seal_obstacle", lambda *_: "")
 
 
+def seal_ignores_jobs(monkeypatch):
+    monkeypatch.setitem(CONSENTS, "reruns_jobs", True)
+
+
+def deletion_cancels(monkeypatch):
+    monkeypatch.setattr(transitions, "SHRINKING_MOVES_LEVEL", HIGHEST_LEVEL + 1)
+
+
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     ("leave_out", "violation"),
@@ -65,6 +82,8 @@ def seal_ignores_transactions(monkeypatch):
         (kafka_windows_stay, "doubled"),
         (aborted_ranges_stay, "aborted read"),
         (seal_ignores_transactions, "not exactly once"),
+        (seal_ignores_jobs, "a job ran twice"),
+        (deletion_cancels, "a deletion has cancelled"),
     ],
 )
 def test_missing_rule_is_detected(monkeypatch, leave_out, violation):
