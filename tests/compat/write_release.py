@@ -64,11 +64,11 @@ from distlog.state.groups.timing import KEEP, GroupTiming
 from distlog.state.ids import PARTITION_ID_SHIFT
 from distlog.state.kafka_producers import new_producer_id
 from distlog.state.machine import FIRST_INDEX
-from distlog.state.moves.transitions import advanced
+from distlog.state.moves.transitions import advanced, next_step
 from distlog.state.queues.rows import Row
 from distlog.state.results import ProducerOpened, TopicCreated
 from distlog.state.settings import SettingsChange
-from distlog.state.shards.records import Move, MovePhase, ShardInfo
+from distlog.state.shards.records import Move, MovePhase, ShardInfo, with_wait
 from distlog.state.transaction_commands import (
     BeginTransaction,
     EndTransaction,
@@ -312,7 +312,7 @@ def write_level_7(writer: Writer, subject: str) -> None:
         writer.create("late")
     writer.append("late", [subject.encode()])
     # A move seals the topic, and is cancelled.
-    step = 1 if is_first else 5
+    step = next_step(writer.node.machine)
     move = Move(step, step, source=0, target=1, partition_ids=(writer.topics["late"]["topic_id"],))
     writer.commit(ChangeMove(move))
     for phase in MovePhase.QUIESCING, MovePhase.SEALED, MovePhase.CANCELLED:
@@ -332,6 +332,24 @@ def write_level_8(writer: Writer) -> None:
     writer.now_ms += 8 * 24 * 3600 * 1000
     writer.append_kafka("refunds", [b"other"], ProducerStamp(other_id, 0, 0, is_kafka=True))
     writer.append_kafka("refunds", [b"day 8"], ProducerStamp(quiet_id, 0, 1, is_kafka=True))
+
+
+def write_shrinking_move(writer: Writer) -> None:
+    """Let a move with a wait go on after the deletion of one of its sealed topics."""
+    step = next_step(writer.node.machine)
+    kept_id = writer.topics["late"]["topic_id"]
+    deleted_id = writer.create("scratch")
+    move = Move(step, step, source=0, target=1, partition_ids=(deleted_id, kept_id))
+    move = with_wait(move, 60_000)
+    writer.commit(ChangeMove(move))
+    for phase in MovePhase.QUIESCING, MovePhase.SEALED:
+        move = advanced(move, phase)
+        writer.commit(ChangeMove(move))
+    writer.commit(DeleteTopic(deleted_id))
+    del writer.topics["scratch"]
+    move = writer.node.machine.moves.running
+    assert move.partition_ids == (kept_id,)
+    writer.commit(ChangeMove(advanced(move, MovePhase.CANCELLED)))
 
 
 def write(path: Path, name: str) -> dict[str, Any]:
@@ -381,6 +399,8 @@ def write(path: Path, name: str) -> dict[str, Any]:
     if level >= 7:
         writer.commit(RaiseLevel(7))
         write_level_7(writer, "orders-value")
+    if level >= 8:
+        write_shrinking_move(writer)
     # Another leader wins, and two uncommitted entries are truncated.
     block = Block.from_records([b"never committed"])
     for _ in range(2):
