@@ -736,7 +736,13 @@ class Routing:
         if not self.has_answered:
             self.book.probe_wait_s = max(self.book.probe_wait_s, 2 * (now() - began_at))
         assert isinstance(response, log_pb2.GetServersResponse)
-        return self._own_view(address, response) if self.shard != CONTROLLER else response
+        if self.shard == CONTROLLER:
+            return response
+        if response.shard != CONTROLLER and self._is_foreign(response):
+            # Only shard 0 knows whether the earlier group was removed or replaced.
+            with contextlib.suppress(DistlogError):
+                await self.of_shard(CONTROLLER).ask_all()
+        return self._own_view(address, response)
 
     def _is_foreign(self, response: log_pb2.GetServersResponse) -> bool:
         """Return whether a node knows another group of nodes as this shard."""
@@ -790,6 +796,10 @@ class Routing:
             # That group lists itself, and would displace the real shard with its number.
             self.shards.at[address] = response.shard
             return
+        for routing in self.of_shard(CONTROLLER)._data_shards.values():
+            if routing.cluster_id in response.removed_cluster_ids:
+                routing._forget_nodes()
+                self.shards.placements.clear()
         earlier = set(self.shards.by_number)
         self.book.learn(response)
         self.shards.learn(address, response, self.book.name)

@@ -134,6 +134,11 @@ class Shards:
             raise no_leader(message_of(self.number, ShardState.REGISTERING))
         return first.cluster_id
 
+    def removed_cluster_ids(self) -> list[str]:
+        """Return the ids of the last groups whose removal this node has applied."""
+        replica = self._attachment.attached
+        return [] if replica is None else list(replica.state_machine.shards.removed_ids)
+
     def cluster_ids(self) -> dict[int, str]:
         """Return the id of each shard's group, by number; none before this node has a state."""
         replica = self._attachment.attached

@@ -117,6 +117,7 @@ class LogService:
         response.servers.extend(controller.servers)
         response.shard = shards.number
         response.shards.extend(listed[number] for number in sorted(listed))
+        response.removed_cluster_ids.extend(shards.removed_cluster_ids())
 
     async def offset_for_time(
         self, request: log_pb2.OffsetForTimeRequest, context: Any

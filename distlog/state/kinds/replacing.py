@@ -241,6 +241,7 @@ def apply_remove(state: State, command: RemoveShard) -> Done:
     table = state.shards
     if table.metadata_logs.pop(command.number, None) is not None:
         removed = table.by_number.pop(command.number)
+        table.removed_ids.append(removed.cluster_id)
         state.ownership.terms.pop(command.number, None)
         state.moves.draining.discard(command.number)
         table.identity = table.identity.retiring(

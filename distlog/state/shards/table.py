@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Collection, Sequence
 from typing import TypeVar
 
@@ -28,6 +29,8 @@ from distlog.state.shards.records import (
 PENDING_COUNT_MAX = 10_000
 PENDING_SIZE_MAX = 16 << 20
 PART_SIZE_MAX = 256 << 10
+# The most removed shards that a node names to clients.
+REMOVED_COUNT_MAX = 16
 # Stands for the number of the image that will replace the metadata records that a full log has
 # left out.
 NEXT_IMAGE = (1 << 63) - 1
@@ -155,6 +158,9 @@ class ShardTable:
         self.fenced_id = ""
         # The commands since this state was opened that only carried metadata.  Not replicated.
         self.upkeep_count = 0
+        # On shard 0: the groups that were last removed since this state was opened.  Not
+        # replicated.  It only lets idle clients tell a reused number from a replaced shard.
+        self.removed_ids: deque[str] = deque(maxlen=REMOVED_COUNT_MAX)
         # Notified whenever a log changes, or this shard applies a metadata record.
         self.progressed: Listeners[[]] = Listeners()
 

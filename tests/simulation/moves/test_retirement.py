@@ -6,6 +6,7 @@ from itertools import count
 
 import pytest
 
+from distlog.client.admin import routing_of
 from distlog.errors import InvalidRequest
 from distlog.server.kafka.wire.error_codes import Code
 from tests.simulation.celery.programs import Program
@@ -19,8 +20,9 @@ from tests.simulation.shards.python_clients import (
     released_client,
     values_in,
 )
-from tests.simulation.shards.recoveries import remove
+from tests.simulation.shards.recoveries import alone, remove, replace, roll_back, start_empty, write
 from tests.support.running import run_by
+from tests.support.simulated_disk import SimulatedDisk
 from tests.support.simulated_shards import sharded
 
 two_shards = run_by(sharded, 2, node_count=1)
@@ -92,6 +94,46 @@ async def test_python_clients_go_on(shards, *, target, idle_s, stops, version):
             await use_all()
             await (await unused_producer.produce(new_value(), key=b"k"))
             assert await values_in(admin) == written
+
+
+@pytest.mark.parametrize(("owner", "keeps_address"), [(0, False), (1, False), (1, True)])
+@two_shards
+async def test_idle_client_follows_a_reused_number(shards, *, owner, keeps_address):
+    async with any_client(shards, 1) as writer, any_client(shards, 1) as reader:
+        await writer.create_topic("t", shards=1)
+        producer = await writer.open_producer("t")
+        await (await producer.produce(b"before"))
+        assert await values_in(reader) == [b"before"]
+        for client in writer, reader:
+            await routing_of(client).pause_polling()
+        await retire(shards, 0)
+        if keeps_address:
+            await roll_back(shards[1], alone("s1n1", SimulatedDisk()))
+        else:
+            await start_empty(shards, 1)
+        await shards.ready()
+        if owner:
+            await moving.move(shards, "t", to=owner)
+        await (await producer.produce(b"after"))
+        assert await values_in(reader) == [b"before", b"after"]
+
+
+@two_shards
+async def test_removal_hides_no_earlier_replacement(shards):
+    async with any_client(shards, 0) as client:
+        await write(shards, "t", b"lost")
+        assert (await client.read("t", 0)).value == b"lost"
+        await routing_of(client).pause_polling()
+        shards[1].kill_all()
+        await start_empty(shards, 1)
+        await replace(shards, 1)
+        await retire(shards, 0)
+        await start_empty(shards, 1)
+        await shards.ready()
+        await moving.move(shards, "t", to=1)
+        await write(shards, "t", b"other")
+        with pytest.raises(InvalidRequest, match="shard 1 was replaced"):
+            await client.read("t", 0)
 
 
 @each_target

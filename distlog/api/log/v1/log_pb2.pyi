@@ -188,7 +188,7 @@ class GetServersRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class GetServersResponse(_message.Message):
-    __slots__ = ("servers", "cluster_id", "problem", "record_size_max", "level_max", "shards", "shard", "node_id")
+    __slots__ = ("servers", "cluster_id", "problem", "record_size_max", "level_max", "shards", "shard", "node_id", "removed_cluster_ids")
     SERVERS_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
@@ -197,6 +197,7 @@ class GetServersResponse(_message.Message):
     SHARDS_FIELD_NUMBER: _ClassVar[int]
     SHARD_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_CLUSTER_IDS_FIELD_NUMBER: _ClassVar[int]
     servers: _containers.RepeatedCompositeFieldContainer[Server]
     cluster_id: str
     problem: str
@@ -205,7 +206,8 @@ class GetServersResponse(_message.Message):
     shards: _containers.RepeatedCompositeFieldContainer[ShardServers]
     shard: int
     node_id: str
-    def __init__(self, servers: _Optional[_Iterable[_Union[Server, _Mapping]]] = ..., cluster_id: _Optional[str] = ..., problem: _Optional[str] = ..., record_size_max: _Optional[int] = ..., level_max: _Optional[int] = ..., shards: _Optional[_Iterable[_Union[ShardServers, _Mapping]]] = ..., shard: _Optional[int] = ..., node_id: _Optional[str] = ...) -> None: ...
+    removed_cluster_ids: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, servers: _Optional[_Iterable[_Union[Server, _Mapping]]] = ..., cluster_id: _Optional[str] = ..., problem: _Optional[str] = ..., record_size_max: _Optional[int] = ..., level_max: _Optional[int] = ..., shards: _Optional[_Iterable[_Union[ShardServers, _Mapping]]] = ..., shard: _Optional[int] = ..., node_id: _Optional[str] = ..., removed_cluster_ids: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ShardServers(_message.Message):
     __slots__ = ("shard", "cluster_id", "servers")
