@@ -384,9 +384,11 @@ class Archiver:
         disk = self._interfaces.disk
         path = partition.log.path
         frozen = segment.frozen()
-        # A cluster that already has history in the store goes on without listings, or its disks
-        # would fill.  Its inventory reports the problem.
-        await self._require_mark(replica, in_listing=state.archived_count == 0)
+        mark = await self._require_mark(replica)
+        # An older release may have marked a store that it cannot list.  Such a cluster goes on, or
+        # its disks would fill.  Its inventory reports the problem.
+        if state.archived_count == 0:
+            await mark.require_listing(replica, may_fail=True)
         try:
             archived = await self.workers.submit(describe_segment, disk, path, frozen, cluster_id)
             chunks = Chunks(lambda: object_chunks(disk, path, archived.listing))
@@ -402,12 +404,11 @@ class Archiver:
         await self._require_mark(replica)
         return archived
 
-    async def _require_mark(self, replica: Replica, *, in_listing: bool = False) -> None:
+    async def _require_mark(self, replica: Replica) -> StoreMark:
         if self._mark is None:
             raise no_store()
         await self._mark.require(replica)
-        if in_listing:
-            await self._mark.require_listing(replica)
+        return self._mark
 
     def _expired(self, state: StateMachine, partition: Partition) -> Sequence[ArchivedSegment]:
         """Return the archived segments whose local copies lie beyond the local retention."""
@@ -529,7 +530,8 @@ class Archiver:
             lost = await self.workers.submit(lost_segments, self._store(), rows) if rows else []
             await self._report(state, lost)
             if needs_store(state):
-                await self._require_mark(replica, in_listing=True)
+                mark = await self._require_mark(replica)
+                await mark.require_listing(replica)
             saved = {
                 each
                 async for each in paced(lost, SEGMENTS_PER_STEP)

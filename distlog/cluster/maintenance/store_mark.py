@@ -104,12 +104,22 @@ class StoreMark:
         if not await self._find(_key_of(replica)):
             await self._mark(replica)
 
-    async def require_listing(self, replica: Replica) -> None:
-        """Raise ObjectStoreFailed unless a listing shows the mark.  Call `require` first."""
+    async def require_listing(self, replica: Replica, *, may_fail: bool = False) -> None:
+        """Raise ObjectStoreFailed unless a listing shows the mark.  Call `require` first.
+
+        Args:
+            may_fail: Whether to raise only if a listing succeeds and lacks the mark.
+        """
         store = self._store
         if self._is_listed:
             return
-        if not await self._workers.submit(_has_any, store, {_key_of(replica)}, {}):
+        try:
+            has_mark = await self._workers.submit(_has_any, store, {_key_of(replica)}, {})
+        except ObjectStoreFailed:
+            if may_fail:
+                return
+            raise
+        if not has_mark:
             advice = store.endpoint_advice or "check that nothing caches or filters its listings"
             problem = f"its listing lacks this cluster's mark, although the mark exists: {advice}"
             raise ObjectStoreFailed(store.url, UNAVAILABLE, problem)

@@ -217,3 +217,22 @@ def test_cluster_with_history_goes_on_and_warns_in_each_term(listing):
         assert list(await times(log)) == list(range(10))
 
     simulated(story, store)
+
+
+def test_cluster_without_listings_goes_on_after_its_history_expired():
+    store = FaultyStore()
+
+    async def story(cluster):
+        log = await created(cluster, 4)
+        await asyncio.sleep(SETTLE_S)
+        store.list = refused_listing
+        await log.admin.trim_topic(EVENTS, 3)
+        await log.admin.transfer_leadership(followers(cluster)[0].name)
+        await asyncio.sleep(1)
+        log = await led(cluster)
+        await put(log, *range(4, 10))
+        await asyncio.sleep(SETTLE_S)
+        assert log.reads.extent(EVENTS).remote_end == 9
+        assert "listing" in log.archiver.problem
+
+    simulated(story, store)
