@@ -19,7 +19,6 @@ from distlog.base.object_store.interface import (
     short_object,
 )
 from distlog.base.object_store.provider import BUSY, Access, Action, Bucket, Provider
-from distlog.base.object_store.s3 import WRONG_REGION
 from distlog.errors import ObjectStoreFailed
 
 ERROR_CODE = re.compile(r"<Code>([A-Za-z][A-Za-z0-9.]{0,59})</Code>")
@@ -40,7 +39,7 @@ FINAL_PHRASES = {
         "the server's certificate is not trusted: check its name, or put its authority into "
         "{authorities}"
     ),
-    "received redirect": WRONG_REGION,
+    "received redirect": "{redirect}",
 }
 PASSING_PHRASES = {
     "connectionrefused": "the connection was refused: start the server, or correct the endpoint",
@@ -64,6 +63,7 @@ class RequestFailed(Exception):
         self.may_pass = False
         # Whether no table explains the failure.
         self.is_unknown = False
+        self._is_invalid_listing = "invalid list response" in text
         response = STATUS.search(text)
         own_words = text[: response.start()] if response else text
         # A 404 with a page comes from a web server or a proxy, and says nothing about the object.
@@ -148,6 +148,7 @@ class RequestFailed(Exception):
                 permission=provider.permissions[action],
                 server=provider.server,
                 authorities=provider.authorities_variable,
+                redirect=provider.redirect_remedy,
             )
         if self.is_answered:
             details = [str(each) for each in (self.status, self.code) if each]
@@ -157,7 +158,8 @@ class RequestFailed(Exception):
     def _blames_endpoint(self, bucket: Bucket, endpoint: str) -> bool:
         """Tell whether the server seems to have taken a listing for the download of an object."""
         if corrected_url(bucket, endpoint):
-            return self.cause == MISSING or self.is_unknown
+            # A host may rightly begin with the bucket's name, so an outage must not count.
+            return self.cause == MISSING or self._is_invalid_listing
         return bool(endpoint) and self.code == self._provider.missing_object_code
 
 

@@ -98,6 +98,8 @@ class Provider:
     usual_codes: Mapping[int, str]
     # The remedy if obstore gets no token for the machine.
     token_remedy: str
+    # The remedy for a redirect that names no address.
+    redirect_remedy: str = "the server redirects the request: check the endpoint and any proxy"
 
 
 def no_credentials(bucket: Bucket, problem: str) -> ObjectStoreFailed:

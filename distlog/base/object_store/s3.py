@@ -108,7 +108,9 @@ def _access(bucket: Bucket, environment: Environment) -> Access:
         config["endpoint"] = endpoint
         config["aws_endpoint_url_s3"] = endpoint
     if bucket.uses_machine:
-        override = KEY_VARIABLE if KEY_VARIABLE in variables else ""
+        # The warning names both variables, because obstore refuses one without the other.
+        key = f"the key in {KEY_VARIABLE} and AWS_SECRET_ACCESS_KEY"
+        override = key if KEY_VARIABLE in variables else ""
         return Access(config, endpoint, MACHINE, overridden_by=override)
     config |= _credentials(bucket, environment)
     return Access(config, endpoint, environment.prefix + KEY_VARIABLE, environment.prefix)
@@ -168,4 +170,5 @@ S3 = Provider(
         507: "QuotaExceeded",
     },
     token_remedy="check its IAM role, and that it reaches the metadata service or STS",
+    redirect_remedy=WRONG_REGION,
 )

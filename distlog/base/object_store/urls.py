@@ -33,8 +33,10 @@ OPTIONS = {
     "account": re.compile(r"[a-z0-9]{3,24}"),
     "credentials": re.compile("machine"),
 }
-# A mistyped URL or a connection string of Azure must not become the name of a directory.
-NO_PATH = re.compile(r"\0|://|^(s3:|az:/|gs:/|file:)|AccountKey=|SharedAccessSignature=", re.I)
+# A mistyped URL, a connection string or a SAS token must not become the name of a directory.
+NO_PATH = re.compile(
+    r"\0|://|^(s3:|az:/|gs:/|file:)|AccountKey=|SharedAccessSignature=|[?&]sig=", re.I
+)
 # If a provider's variables are set with this prefix, they hold the credentials for the backups.
 # The plain variables then remain for the nodes' object store.
 BACKUP_PREFIX = "BACKUP_"

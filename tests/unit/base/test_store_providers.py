@@ -97,16 +97,20 @@ def test_options_for_a_machine():
 
 
 @pytest.mark.parametrize(
-    ("scheme", "variable"),
-    [("s3", "AWS_ACCESS_KEY_ID"), ("gs", FILE_VARIABLE), ("gs", "SERVICE_ACCOUNT")],
+    ("scheme", "variable", "named"),
+    [
+        ("s3", "AWS_ACCESS_KEY_ID", "the key in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
+        ("gs", FILE_VARIABLE, FILE_VARIABLE),
+        ("gs", "SERVICE_ACCOUNT", "SERVICE_ACCOUNT"),
+    ],
 )
-def test_keys_that_override_the_machine_get_a_warning(scheme, variable):
+def test_keys_that_override_the_machine_get_a_warning(scheme, variable, named):
     warnings = []
     url = f"{scheme}://logs?credentials=machine"
     for value in ("", SECRET):
         with pytest.raises(InvalidRequest, match="pip install obstore"):
             open_store(url, RealDisk(), {variable: value}, warn=warnings.append)
-    assert warnings == [f"{variable} overrides {MACHINE} for {scheme}://logs: remove it"]
+    assert warnings == [f"{named} overrides {MACHINE} for {scheme}://logs: remove it"]
 
 
 def test_login_of_gcloud_overrides_the_machine(tmp_path):
@@ -142,6 +146,34 @@ def test_backup_variables_count_for_their_own_provider():
 )
 def test_corrected_url(url, endpoint, corrected):
     assert corrected_url(parse_url(url), endpoint) == corrected
+
+
+@pytest.mark.parametrize(
+    ("text", "is_doubled"),
+    [
+        (RESPONSE.format(404, "<Code>NoSuchKey</Code>"), True),
+        ("Got invalid list response: unexpected end", True),
+        (RESPONSE.format(404, "default backend"), False),
+        ("HTTP error: error sending request: ConnectionReset", False),
+    ],
+)
+def test_outage_is_not_blamed_on_a_doubled_path(text, is_doubled):
+    failure = RequestFailed(OSError(text), PROVIDERS["s3"])
+    server = Access({}, "https://logs.example.com", MACHINE)
+    error = failure.translated(parse_url("s3://logs"), server, "list", "", 0)
+    assert ("doubled path" in str(error)) == is_doubled
+
+
+@pytest.mark.parametrize("scheme", PROVIDERS)
+def test_redirect_means_another_region_only_on_s3(scheme):
+    error = error_of(scheme, "Received redirect without LOCATION")
+    assert ("AWS_REGION" in str(error)) == (scheme == "s3")
+
+
+def test_sas_token_is_no_directory():
+    with pytest.raises(InvalidRequest, match=TOKEN_VARIABLE) as raised:
+        parse_url(f"host/logs?sv=1&sig={SECRET}")
+    assert SECRET not in str(raised.value)
 
 
 # These texts follow the source of obstore's library, object_store.
