@@ -16,7 +16,7 @@ from tests.support.partitions import DEFAULT
 from tests.support.process_cluster import ProcessCluster
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
-from tests.support.stories import block, followers, led, simulated
+from tests.support.stories import block, followers, simulated, wait_for_leader
 
 MAJORITY = 2
 JOURNAL = "groups/0/journal"
@@ -40,7 +40,7 @@ async def test_acknowledged_record_is_synced_on_two_disks(
     cluster: SimulatedCluster, *, stopped_count: int
 ) -> None:
     """Syncs take random times, so sometimes the leader's is the last, and sometimes not."""
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     for machine in followers(cluster)[:stopped_count]:
         await machine.stop()
     for number in range(100):
@@ -77,7 +77,7 @@ async def test_no_majority_no_acknowledgement(cluster: ProcessCluster) -> None:
 
 @run_by(simulated)
 async def test_no_majority_acks_nothing_and_leader_quits(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     leader = cluster.leader()
     assert leader is not None
     for machine in followers(cluster):
@@ -88,4 +88,4 @@ async def test_no_majority_acks_nothing_and_leader_quits(cluster: SimulatedClust
     with pytest.raises(NoLeader):
         log.writes.propose_append(DEFAULT, block(b"later"))
     await cluster.restart_all()
-    await led(cluster)
+    await wait_for_leader(cluster)

@@ -13,7 +13,7 @@ from tests.support.partitions import DEFAULT
 from tests.support.process_cluster import ProcessCluster
 from tests.support.running import run_by
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import block, followers, led, log_of, simulated
+from tests.support.stories import block, followers, log_of, simulated, wait_for_leader
 
 
 async def test_follower_refuses_append_and_names_leader(cluster: ProcessCluster) -> None:
@@ -45,7 +45,7 @@ async def test_restarted_follower_catches_up(cluster: ProcessCluster) -> None:
 
 @run_by(simulated)
 async def test_acked_record_is_soon_readable_everywhere(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.writes.propose_append(DEFAULT, block(b"x"))
     async with asyncio.timeout(0.5):
         for machine in followers(cluster):

@@ -24,7 +24,7 @@ from distlog.server.http.limits import ConsoleLimits
 from tests.support.partitions import DEFAULT
 from tests.support.secured_server import RecordedAudit
 from tests.support.simulated_cluster import Machine, SimulatedCluster
-from tests.support.stories import block, followers, led, log_of
+from tests.support.stories import block, followers, log_of, wait_for_leader
 from tests.support.tokens import tokens_of
 from tests.support.users import user_with
 from tests.support.virtual_loop import VirtualClock
@@ -137,7 +137,7 @@ class Console:
 
 async def consoles_of(cluster: SimulatedCluster) -> tuple[dict[str, Console], Machine]:
     """Add users and rules; return the consoles, and a follower at which alice has logged in."""
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.policy.change(RULES, ())
     for name in ("alice", "bob"):
         await log.users.set(user_with(name, "a password"))
@@ -152,6 +152,6 @@ async def consoles_of(cluster: SimulatedCluster) -> tuple[dict[str, Console], Ma
 async def fill(cluster: SimulatedCluster, machine: Machine) -> None:
     """Fill a follower's disk, and return when it has stopped applying entries."""
     machine.disk.capacity = machine.disk.used
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     while log.status().applied_index - log_of(machine).status().applied_index < 20:
         await log.writes.propose_append(DEFAULT, block(bytes(20_000)))

@@ -7,7 +7,7 @@ from typing import Any
 from distlog.errors import NotLeader
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import (
-    led,
+    wait_for_leader,
 )
 
 SPARES = ("n4", "n5", "n6")
@@ -31,12 +31,12 @@ async def join(cluster: SimulatedCluster, name: str) -> Machine:
 
 async def remove(cluster: SimulatedCluster, name: str) -> None:
     """Remove a member as an operator does: at the leader, or at a removed leader's successor."""
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     try:
         await log.admin.remove_member(name)
     except NotLeader:
         assert await cluster.wait_until(lambda: cluster.leader() is not None, "a leader")
-        await (await led(cluster)).admin.remove_member(name)
+        await (await wait_for_leader(cluster)).admin.remove_member(name)
 
 
 async def upgrade(cluster: SimulatedCluster, name: str) -> None:

@@ -13,7 +13,7 @@ from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.schedule import file_differences, settled, whole_log
 from tests.support.partitions import partition_named
 from tests.support.simulated_cluster import Machine, SimulatedCluster
-from tests.support.stories import block, followers, led
+from tests.support.stories import block, followers, wait_for_leader
 from tests.support.virtual_loop import VirtualLoop
 
 SETTINGS = ReplicatedLogSettings(journal_size_max=256 << 10, retention_interval_s=0.5)
@@ -71,7 +71,7 @@ async def left_behind(cluster: SimulatedCluster, count: int = 120) -> tuple[Repl
 
     Return the leader's log and the stopped node.
     """
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic("events", LIMITS)
     await append_many(log, "", 5)
     away = followers(cluster)[0]

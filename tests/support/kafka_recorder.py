@@ -21,7 +21,7 @@ from distlog.server.kafka.wire.error_codes import Code
 from tests.support.kafka_protocol import SIZE, read_response, request
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_machine import SimulatedWorker
-from tests.support.stories import led, log_of, simulated
+from tests.support.stories import log_of, simulated, wait_for_leader
 
 PORT = 9092
 # A client of the leader.
@@ -195,7 +195,7 @@ def recorded(key: int, versions: range, scenario: Callable[[Recorder], Awaitable
     lines: list[str] = []
 
     async def story(cluster: SimulatedCluster) -> None:
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         await cluster.wait_until(
             lambda: sum(each.is_voter for each in log.status().members) == 3, "three voters"
         )

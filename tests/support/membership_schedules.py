@@ -68,13 +68,13 @@ def restart_forgets_voters(rules: RulesMaker) -> str | None:
     for name in "ab":
         cluster.restart(name, cluster[name].disk)
     cluster.lose(*"abcde")
-    lead = [led(cluster, "a", "b"), led(cluster, "c", "d", "e")]
+    lead = [wins_election(cluster, "a", "b"), wins_election(cluster, "c", "d", "e")]
     if all(lead):
         return "one leader at a time: a leads by two of five, and c by the other three"
     return None
 
 
-def led(cluster: Voters, candidate: str, *helpers: str) -> bool:
+def wins_election(cluster: Voters, candidate: str, *helpers: str) -> bool:
     """Tell whether a candidate wins with only these helpers."""
     try:
         cluster.elect(candidate, *helpers)
@@ -90,7 +90,7 @@ def learner_misses_leader(rules: RulesMaker) -> str | None:
     cluster.add_learner("a", "d")
     cluster.settle("a", "b", "d")
     cluster.lose("a", "b", "d")
-    if led(cluster, "d", "b"):
+    if wins_election(cluster, "d", "b"):
         return "voters lead: d leads, which is a learner"
     return None
 
@@ -104,7 +104,7 @@ def wiped_voter_votes(rules: RulesMaker) -> str | None:
     assert cluster.acknowledged() == [b"kept"]
     cluster.start_empty("b", "a-new-disk")
     cluster.lose(*"abc")
-    if led(cluster, "c", "b"):
+    if wins_election(cluster, "c", "b"):
         return (
             "leader completeness: c leads by the vote of a wiped b, and lacks what was acknowledged"
         )

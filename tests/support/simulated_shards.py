@@ -2,7 +2,7 @@
 
     @run_by(sharded, 2)
     async def test_something(shards):
-        first = await led(shards[0])
+        first = await wait_for_leader(shards[0])
         client = client_of(shards[1])
 
 Shard 0 has the machines n1, n2 and n3, shard 1 has s1n1, s1n2 and s1n3, and so on.  Each shard is

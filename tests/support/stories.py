@@ -39,7 +39,7 @@ def simulated(
         runner.run(run())
 
 
-async def led(cluster: SimulatedCluster) -> ReplicatedLog:
+async def wait_for_leader(cluster: SimulatedCluster) -> ReplicatedLog:
     """Wait for a leader, and return its log."""
     assert await cluster.wait_until(lambda: cluster.leader() is not None, "a leader")
     machine = cluster.leader()

@@ -24,7 +24,7 @@ from tests.compat.kafka_parity.scenarios import SCENARIOS, VERSIONS, converse, v
 from tests.support.kafka_recorder import Connection, Port
 from tests.support.paths import ROOT
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import led, simulated
+from tests.support.stories import simulated, wait_for_leader
 
 
 class Distlog(Port):
@@ -39,7 +39,7 @@ def answers_of_distlog(name: str) -> Rows:
     rows: Rows = {}
 
     async def story(cluster: SimulatedCluster) -> None:
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         # As Kafka's `super.users`.
         await log.policy.change([Permission("*", "*", "*")], ())
         node = Distlog(cluster.machines["n1"], Authorizer.open_to_all())

@@ -29,7 +29,7 @@ from tests.support.kafka_recorder import Connection, Port
 from tests.support.partitions import DEFAULT
 from tests.support.running import run_by
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import block, followers, led, simulated
+from tests.support.stories import block, followers, simulated, wait_for_leader
 
 TOPIC = "t"
 PRODUCER_COUNT = 3
@@ -87,7 +87,7 @@ class Producer:
 
 
 async def started(cluster: SimulatedCluster, timeout_ms: int) -> list[Producer]:
-    await (await led(cluster)).admin.create_topic(
+    await (await wait_for_leader(cluster)).admin.create_topic(
         TOPIC, SegmentLimits(), partition_count=PRODUCER_COUNT
     )
     port = Port(cluster.leader(), Authorizer.open_to_all())
@@ -113,7 +113,7 @@ def codes_of(producers: list[Producer]) -> set[int]:
 def test_busy_node_slows_producers_down(seed: int) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         producers = await started(cluster, 30_000)
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         flood = asyncio.gather(*(each.run() for each in producers))
         refusals = 0
         while not flood.done():
@@ -137,7 +137,7 @@ def test_no_batch_overtakes_a_refused_one(seed: int, code: Code) -> None:
 
     async def story(cluster: SimulatedCluster) -> None:
         producers = await started(cluster, 4000)
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         machine = cluster.machines["n1"]
         flood = asyncio.gather(*(each.run() for each in producers))
         await cluster.loop.until(lambda: producers[0].codes[Code.NONE] > 5)
@@ -158,7 +158,7 @@ def test_no_batch_overtakes_a_refused_one(seed: int, code: Code) -> None:
 @run_by(simulated, ("n1",))
 async def test_requests_behind_a_refusal_do_not_wait_again(cluster: SimulatedCluster) -> None:
     """The client would drop the connection, and repeat batches that the node may still store."""
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     port = Port(cluster.leader(), Authorizer.open_to_all())
     await log.admin.create_topic(TOPIC, SegmentLimits(), partition_count=PRODUCER_COUNT)
     await port.start()
@@ -177,7 +177,7 @@ async def test_requests_behind_a_refusal_do_not_wait_again(cluster: SimulatedClu
 
 @run_by(simulated)
 async def test_batches_wait_until_a_new_leader_is_ready(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic(TOPIC, SegmentLimits(), partition_count=PRODUCER_COUNT)
     successor = followers(cluster)[0]
     port = Port(successor, Authorizer.open_to_all())

@@ -42,7 +42,7 @@ from tests.support.faulty_store import TIERED, FaultyStore
 from tests.support.released import RELEASES
 from tests.support.single_fault import SingleFault
 from tests.support.stores import store_at
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 
 # Three values fill a segment.  The earlier instant has 8 records, and the later one 14.  So the
 # segment at 6 has grown between them, and the one at 12 is active.
@@ -86,7 +86,7 @@ def instants(damage, *, restarts=True, configs=None, start_offset=0):
     events = TopicPartition("events", 0)
 
     async def story(cluster):
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         machine = cluster.machines["n1"]
         options = {}
         if configs is not None:
@@ -110,7 +110,7 @@ def instants(damage, *, restarts=True, configs=None, start_offset=0):
             cluster.failures[:] = [
                 each for each in cluster.failures if "lacks a segment" not in each
             ]
-        found.append(await Instant.of_node(await led(cluster)))
+        found.append(await Instant.of_node(await wait_for_leader(cluster)))
 
     stories.simulated(story, names=("n1",), replicated_log=SETTINGS, stores={"n1": store})
     return found

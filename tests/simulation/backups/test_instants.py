@@ -25,7 +25,7 @@ from tests.simulation.short_journals import LIMITS, simulated
 from tests.support.running import run_by
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.simulated_machine import Machine
-from tests.support.stories import followers, led
+from tests.support.stories import followers, wait_for_leader
 
 EVENTS = TopicPartition("events", 0)
 Story = Callable[[ReplicatedLog, Machine, str], Awaitable[None]]
@@ -38,7 +38,7 @@ def with_events(story: Story) -> None:
     """
 
     async def run(cluster: SimulatedCluster) -> None:
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         created = await log.admin.create_topic(EVENTS.topic, LIMITS)
         for _ in range(7):
             await log.writes.propose_append(EVENTS, Block.from_records([bytes(5000)]))

@@ -32,7 +32,7 @@ from tests.simulation.short_journals import LIMITS
 from tests.support.compacted import compacted, kafka_block, keyed
 from tests.support.faulty_store import TIERED, FaultyStore
 from tests.support.stores import store_at
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 
 PADDING = bytes(2000)
 TOPICS = {
@@ -62,7 +62,7 @@ class Source:
         await asyncio.sleep(0.01)
 
     async def _story(self, cluster):
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         for name, settings in TOPICS.items():
             self.ids[name] = (
                 await log.admin.create_topic(name, LIMITS, settings=settings)

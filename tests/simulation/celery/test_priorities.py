@@ -11,7 +11,7 @@ from distlog.celery.protocol import Action, DeleteQueue, Purge, Revoke
 from tests.simulation.celery.programs import SETTINGS, Program
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
-from tests.support.stories import led, simulated
+from tests.support.stories import simulated, wait_for_leader
 
 ONE = ("n1",)
 QUEUE = "app.queue.q"
@@ -56,7 +56,7 @@ async def test_new_leader_begins_with_the_highest_priority(cluster):
     for step in range(5):
         cluster.kill_all()
         await cluster.restart_all()
-        queues = (await led(cluster)).queues
+        queues = (await wait_for_leader(cluster)).queues
         # On a real clock, too, the leader first looks at each partition at another moment.
         for topics in [QUEUE], list(priorities):
             member = await queues.join(QUEUE, "m", topics, subject="")

@@ -12,7 +12,7 @@ from tests.simulation.celery.programs import Program, Refused
 from tests.simulation.shards.python_clients import values_in
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
-from tests.support.stories import led, simulated
+from tests.support.stories import simulated, wait_for_leader
 
 SPREAD = BrokerSettings("app", 3, 30.0, 2, (("distlog.shards", "all"),))
 QUEUES = ("a", "b")
@@ -54,7 +54,7 @@ def test_each_task_is_stored_once(seed):
             await asyncio.sleep(random.choice([2, 20]))
             for machine in machines:
                 machine.resume()
-            await led(shard)
+            await wait_for_leader(shard)
 
     async def story(shards):
         async with Program(shards[0]) as program:

@@ -9,7 +9,7 @@ from distlog.client.transport import retries
 from distlog.errors import OutcomeUnknown
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
-from tests.support.stories import THREE, led, simulated
+from tests.support.stories import THREE, simulated, wait_for_leader
 
 
 @pytest.fixture(autouse=True)
@@ -41,7 +41,7 @@ def lose_first_responses(monkeypatch):
 )
 @run_by(simulated)
 async def test_refused_partitions_are_not_reported(cluster, *, policy, count, problem):
-    await led(cluster)
+    await wait_for_leader(cluster)
     async with client_of(cluster) as client:
         await client.create_topic("t", partition_count=3, configs={"cleanup.policy": policy})
         with pytest.raises(OutcomeUnknown, match=problem):
@@ -52,7 +52,7 @@ async def test_refused_partitions_are_not_reported(cluster, *, policy, count, pr
 @pytest.mark.parametrize("released", [(), THREE], ids=["current", "0.5.0"])
 def test_only_added_partitions_are_reported(released):
     async def story(cluster):
-        await led(cluster)
+        await wait_for_leader(cluster)
         async with client_of(cluster) as client:
             assert await client.add_partitions(partition_count=5) == 5
             with pytest.raises(OutcomeUnknown, match="at most"):
@@ -65,7 +65,7 @@ def test_only_added_partitions_are_reported(released):
 @pytest.mark.parametrize("version", [0, 1])
 @run_by(simulated)
 async def test_refused_schema_deletion_is_not_reported(cluster, *, version):
-    await led(cluster)
+    await wait_for_leader(cluster)
     async with client_of(cluster) as client:
         await client.register_schema("s", '"string"')
         with pytest.raises(OutcomeUnknown, match="not deleted first"):

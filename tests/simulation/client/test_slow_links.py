@@ -12,7 +12,7 @@ from distlog.client.producing.single_records import IDLE_S
 from tests.support.running import run_by
 from tests.support.simulated_calls import SimulatedNode
 from tests.support.simulated_client import client_of
-from tests.support.stories import led, simulated
+from tests.support.stories import simulated, wait_for_leader
 
 ROUND_TRIP_S = 0.03
 RATE = 150
@@ -20,7 +20,7 @@ RATE = 150
 
 async def far_client(cluster, partition_count) -> Client:
     """Create the topic `t`, and return a client whose blocks take the simulated network."""
-    await led(cluster)
+    await wait_for_leader(cluster)
     client = client_of(cluster)
     await client.create_topic("t", partition_count=partition_count)
     host = cluster.network.host("client")

@@ -22,7 +22,7 @@ from tests.simulation.steady_writer import SteadyWriter
 from tests.support.partitions import DEFAULT, partition_named
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_machine import DISKS, RESERVE_SIZE
-from tests.support.stories import block, led, log_of
+from tests.support.stories import block, log_of, wait_for_leader
 
 PAUSE_MAX_S = 10.0
 FAULT_S = 16.0
@@ -37,7 +37,7 @@ async def hang_disks(cluster: SimulatedCluster) -> None:
     """Let the disks of a minority hang or crawl, first those of the leader."""
     random = cluster.random
     machines = list(cluster.machines.values())
-    await led(cluster)
+    await wait_for_leader(cluster)
     async with SteadyWriter(cluster) as writer:
         for is_first in (True, False):
             await asyncio.sleep(1 + random.random())
@@ -70,7 +70,7 @@ def _break_disk(machine: Machine) -> None:
 async def fill_disks(cluster: SimulatedCluster) -> None:
     """Fill disks of different sizes with one topic, and then free them with a command."""
     random = cluster.random
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic(LARGE.topic, SegmentLimits(store_size_max=256 << 10))
     spread = random.choice((0.1, 1.0, 3.0))
     for machine in cluster.machines.values():

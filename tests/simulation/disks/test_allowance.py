@@ -16,7 +16,7 @@ from tests.support.partitions import partition_named
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_machine import RESERVE_SIZE
-from tests.support.stories import block, followers, led, simulated
+from tests.support.stories import block, followers, simulated, wait_for_leader
 
 LARGE = partition_named("large")
 RECORD = bytes(20_000)
@@ -26,19 +26,19 @@ FILE_SIZE = RESERVE_SIZE * 5 // 4
 
 async def fill_with_records(cluster: SimulatedCluster, left: int = 1 << 20) -> ReplicatedLog:
     """Write records until no checkpoint makes room for another.  Return the leader's log."""
-    await (await led(cluster)).admin.create_topic("large", SegmentLimits())
+    await (await wait_for_leader(cluster)).admin.create_topic("large", SegmentLimits())
     for machine in cluster.machines.values():
         if machine.disk.capacity is None:
             machine.fill_disk(left)
     refusal_count = 0
     while refusal_count < 4 * RELIEF_INTERVAL_S:
         try:
-            await (await led(cluster)).writes.propose_append(LARGE, block(RECORD))
+            await (await wait_for_leader(cluster)).writes.propose_append(LARGE, block(RECORD))
             refusal_count = 0
         except (StorageFull, NotLeader, NoLeader):
             refusal_count += 1
             await asyncio.sleep(1)
-    return await led(cluster)
+    return await wait_for_leader(cluster)
 
 
 async def commit(log: ReplicatedLog, group: str, metadata: str = "") -> None:
@@ -113,7 +113,7 @@ async def test_restarted_full_cluster_takes_commits(cluster: SimulatedCluster) -
     await fill_with_records(cluster)
     cluster.kill_all()
     await cluster.start()
-    await commit_more_than_the_reserve(await led(cluster))
+    await commit_more_than_the_reserve(await wait_for_leader(cluster))
 
 
 @pytest.mark.parametrize("has_leader_space", [False, True])
@@ -123,7 +123,7 @@ async def test_growing_groups_leave_room_for_a_deletion(
 ) -> None:
     """No checkpoint gives back the space of new groups, and each checkpoint must still fit."""
     if has_leader_space:
-        await led(cluster)
+        await wait_for_leader(cluster)
         cluster.leader().fill_disk(1 << 30)
     log = await fill_with_records(cluster, left=4 << 20)
     refusals = []
@@ -138,12 +138,12 @@ async def test_growing_groups_leave_room_for_a_deletion(
     assert "the full cluster refuses commits" in caplog.text
     await log.admin.delete_topic("large")
     await asyncio.sleep(3 * RELIEF_INTERVAL_S)
-    await (await led(cluster)).admin.create_topic("next", SegmentLimits())
+    await (await wait_for_leader(cluster)).admin.create_topic("next", SegmentLimits())
 
 
 @run_by(simulated)
 async def test_commits_need_a_majority_with_allowance(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic("large", SegmentLimits())
     first, second = followers(cluster)
     take_reserve(first, FILE_SIZE - RESERVE_SIZE // 2)
@@ -161,7 +161,7 @@ async def test_commits_need_a_majority_with_allowance(cluster: SimulatedCluster)
 
 @run_by(simulated, names=("n1",))
 async def test_large_command_must_not_overdraw_the_allowance(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic("large", SegmentLimits(), partition_count=20)
     take_reserve(cluster.machines["n1"], 1)
     offsets = [NewOffset("large", each, 0, metadata="m" * 4000) for each in range(20)]
@@ -173,10 +173,10 @@ async def test_large_command_must_not_overdraw_the_allowance(cluster: SimulatedC
 @run_by(simulated, released=("n2", "n3"), version="0.5.0")
 async def test_older_followers_have_no_allowance(cluster: SimulatedCluster) -> None:
     first = cluster.machines["n1"]
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     if cluster.leader() is not first:
         await log.admin.transfer_leadership("n1")
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic("large", SegmentLimits())
     await commit(log, "workers")
     for machine in followers(cluster):

@@ -21,7 +21,7 @@ from tests.simulation.short_journals import LIMITS, simulated
 from tests.support.faulty_store import FaultyStore
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
-from tests.support.stories import block, led, log_of
+from tests.support.stories import block, log_of, wait_for_leader
 
 PARTITIONS = [TopicPartition("busy", number) for number in range(40)]
 
@@ -48,7 +48,7 @@ def is_buffering(machine: Machine) -> bool:
 async def test_buffered_records_survive_loss_of_all_nodes(
     cluster: SimulatedCluster, *, fault: Callable[[Machine], None]
 ) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     machines = list(cluster.machines.values())
     await log.admin.create_topic("busy", LIMITS, partition_count=len(PARTITIONS))
     records = await write_until(
@@ -59,7 +59,7 @@ async def test_buffered_records_survive_loss_of_all_nodes(
         fault(machine)
     for machine in machines:
         await machine.start()
-    await led(cluster)
+    await wait_for_leader(cluster)
     for machine in machines:
         await log_of(machine).reads.confirm()
         for name in PARTITIONS:
@@ -69,7 +69,7 @@ async def test_buffered_records_survive_loss_of_all_nodes(
 
 @run_by(simulated, scrub=ScrubSettings(interval_s=0.5, rate_max=64 << 20))
 async def test_scrub_finds_no_damage_on_busy_node(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     leader = cluster.leader()
     assert leader is not None
     scrub = leader.node.files.scrub
@@ -85,7 +85,7 @@ def test_backup_has_buffered_records_and_no_later_ones(tmp_path: Path) -> None:
     records = []
 
     async def story(cluster: SimulatedCluster) -> None:
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         leader = cluster.leader()
         assert leader is not None
         await log.admin.create_topic("busy", LIMITS, partition_count=len(PARTITIONS))

@@ -26,11 +26,11 @@ from tests.support.stories import (
     THREE,
     block,
     followers,
-    led,
     log_of,
     records_of,
     settled,
     simulated,
+    wait_for_leader,
 )
 from tests.support.virtual_loop import VirtualLoop
 
@@ -128,7 +128,7 @@ def story(
 async def append(cluster: SimulatedCluster, *records: bytes) -> None:
     """Append records one by one, each acknowledged."""
     for record in records:
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         await log.writes.propose_append(DEFAULT, block(record))
 
 

@@ -11,7 +11,15 @@ from distlog.errors import DescriptorsExhausted, DiskFailed, DistlogError
 from tests.support.partitions import DEFAULT
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
-from tests.support.stories import block, followers, led, log_of, records_of, settled, simulated
+from tests.support.stories import (
+    block,
+    followers,
+    log_of,
+    records_of,
+    settled,
+    simulated,
+    wait_for_leader,
+)
 
 # The operations that need a descriptor, and those that a read-only file system refuses.
 OPENING = ("open", "map", "sync directory", "make directory")
@@ -96,7 +104,8 @@ class Load:
         self._is_ending = True
         await self._task
         await settled(
-            self._cluster, (await led(self._cluster)).reads.extent(DEFAULT).high_watermark
+            self._cluster,
+            (await wait_for_leader(self._cluster)).reads.extent(DEFAULT).high_watermark,
         )
         machines = self._cluster.machines.values()
         found, *others = [await records_of(log_of(machine)) for machine in machines]
@@ -112,7 +121,7 @@ class Load:
 async def test_disk_failure_stops_node_and_it_recovers(
     cluster: SimulatedCluster, *, breaks: Callable[[Machine], None], power: str, role: str
 ) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     load = Load(cluster)
     await load.more()
     victim = victim_of(cluster, role)
@@ -138,7 +147,7 @@ async def test_disk_failure_stops_node_and_it_recovers(
 @pytest.mark.parametrize("role", ["leader", "follower", "all"])
 @run_by(simulated)
 async def test_node_survives_descriptor_shortage(cluster: SimulatedCluster, *, role: str) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     load = Load(cluster)
     await load.more()
     victims = list(cluster.machines.values()) if role == "all" else [victim_of(cluster, role)]

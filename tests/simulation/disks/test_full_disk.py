@@ -21,7 +21,15 @@ from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_machine import RESERVE_SIZE
 from tests.support.sparse_disk import SparseDisk
-from tests.support.stories import block, followers, led, log_of, records_of, settled, simulated
+from tests.support.stories import (
+    block,
+    followers,
+    log_of,
+    records_of,
+    settled,
+    simulated,
+    wait_for_leader,
+)
 
 RECORD = b"x" * 20_000
 # Errors that guarantee that nothing was written.
@@ -69,7 +77,7 @@ async def until_refused(log: ReplicatedLog, count_max: int = 2000) -> int:
 
 @run_by(simulated, names=("n1",))
 async def test_single_node_refuses_writes_while_full(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     machine = cluster.machines["n1"]
     await log.writes.propose_append(DEFAULT, block(b"first"))
     fill(machine, left=100_000)
@@ -83,7 +91,7 @@ async def test_single_node_refuses_writes_while_full(cluster: SimulatedCluster) 
 
 @run_by(simulated)
 async def test_filling_disk_leaves_no_unknown_outcome(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     leader = cluster.leader()
     assert leader is not None
     fill(leader, left=50_000)
@@ -105,7 +113,7 @@ async def test_filling_disk_leaves_no_unknown_outcome(cluster: SimulatedCluster)
     assert all(isinstance(result, REFUSALS) for result in refusals), refusals
     free(leader)
     await settled(cluster, len(acknowledged))
-    assert len(await records_of(await led(cluster))) == len(acknowledged)
+    assert len(await records_of(await wait_for_leader(cluster))) == len(acknowledged)
 
 
 def test_no_unknown_outcome_without_preallocation(
@@ -115,7 +123,7 @@ def test_no_unknown_outcome_without_preallocation(
     monkeypatch.setattr(tests.support.simulated_machine, "SimulatedDisk", SparseDisk)
 
     async def story(cluster: SimulatedCluster) -> None:
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         machine = cluster.machines["n1"]
         fill(machine, left=3 << 20)
         count = await until_refused(log)
@@ -130,7 +138,7 @@ def test_no_unknown_outcome_without_preallocation(
 
 @run_by(simulated)
 async def test_full_leader_hands_over_and_serves_reads(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     first = cluster.leader()
     assert first is not None
     await log.writes.propose_append(DEFAULT, block(b"before"))
@@ -146,7 +154,7 @@ async def test_full_leader_hands_over_and_serves_reads(cluster: SimulatedCluster
 
 @run_by(simulated)
 async def test_full_follower_reports_and_catches_up(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     full = followers(cluster)[0]
     fill(full)
     end = [await append(cluster, RECORD) for _ in range(60)][-1] + 1
@@ -166,7 +174,7 @@ async def test_full_follower_reports_and_catches_up(cluster: SimulatedCluster) -
 
 @run_by(simulated)
 async def test_full_cluster_reads_and_later_resumes_writes(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     offset = (await log.writes.propose_append(DEFAULT, block(b"kept"))).base_offset
     for machine in cluster.machines.values():
         fill(machine, left=30_000)
@@ -188,7 +196,7 @@ async def test_full_cluster_reads_and_later_resumes_writes(cluster: SimulatedClu
 @run_by(simulated)
 async def test_full_leader_stays_until_a_node_has_space(cluster: SimulatedCluster) -> None:
     """A full follower that has refused nothing has space for entries, but not enough to lead."""
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.writes.propose_append(DEFAULT, block(RECORD))
     await asyncio.sleep(1)
     for machine in cluster.machines.values():
@@ -198,7 +206,7 @@ async def test_full_leader_stays_until_a_node_has_space(cluster: SimulatedCluste
         machine.node.reserve.give_up(1)
         fill(machine)
     await asyncio.sleep(5)
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     leader = cluster.leader()
     before = log.status()
     assert all(member.is_storage_full for member in before.members)
@@ -224,7 +232,7 @@ def use_reserve(machine: Machine, size: int = 1) -> None:
 async def test_leader_with_space_refuses_writes_without_a_majority(
     cluster: SimulatedCluster, *, caplog
 ) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     first, second = followers(cluster)
     use_reserve(first)
     await asyncio.sleep(1)
@@ -244,7 +252,7 @@ async def test_leader_with_space_refuses_writes_without_a_majority(
 @pytest.mark.parametrize("leave", [Machine.kill, Machine.pause])
 @run_by(simulated)
 async def test_absent_voter_counts_as_without_space(cluster: SimulatedCluster, *, leave) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic("large", SegmentLimits())
     full, absent = followers(cluster)
     # It takes no ordinary entry any more.
@@ -259,7 +267,7 @@ async def test_absent_voter_counts_as_without_space(cluster: SimulatedCluster, *
 
 @run_by(simulated)
 async def test_write_in_flight_blocks_no_deletion(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic("large", SegmentLimits())
     for machine in followers(cluster):
         use_reserve(machine, RESERVE_SIZE // 2)
@@ -272,7 +280,7 @@ async def test_write_in_flight_blocks_no_deletion(cluster: SimulatedCluster) -> 
 
 @run_by(simulated, names=("n1",))
 async def test_trim_frees_the_active_segment_of_a_full_cluster(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     fill(cluster.machines["n1"], left=2 << 20)
     count = await until_refused(log)
     await log.admin.trim_topic(DEFAULT, count)
@@ -281,14 +289,14 @@ async def test_trim_frees_the_active_segment_of_a_full_cluster(cluster: Simulate
 
 @run_by(simulated)
 async def test_last_inodes_are_a_reserve(cluster: SimulatedCluster, *, caplog) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     for machine in cluster.machines.values():
         machine.disk.inode_count = 400
     names = []
 
     async def create_topics() -> None:
         for number in range(400):
-            leader = await led(cluster)
+            leader = await wait_for_leader(cluster)
             with suppress(NotLeader, NoLeader):
                 await leader.admin.create_topic(f"t{number}", SegmentLimits())
                 names.append(f"t{number}")
@@ -298,7 +306,7 @@ async def test_last_inodes_are_a_reserve(cluster: SimulatedCluster, *, caplog) -
         await create_topics()
     await asyncio.sleep(5)
     assert "this node refuses writes problem=no inodes left" in caplog.text
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     assert "inodes" in {each.storage_cause for each in log.status().members}
     for name in names[:20]:
         await log.admin.delete_topic(name)
@@ -311,7 +319,7 @@ async def test_burst_of_new_logs_leaves_inodes_for_deletions(
     cluster: SimulatedCluster, *, are_topics
 ) -> None:
     """One checkpoint syncs all these logs, and must not need an inode for each."""
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     cluster.machines["n1"].disk.inode_count = 400
     await log.admin.create_topic("wide", SegmentLimits(), partition_count=400)
     names = ["wide"]
@@ -334,7 +342,7 @@ async def test_burst_of_new_logs_leaves_inodes_for_deletions(
 
 @run_by(simulated, names=("n1",))
 async def test_start_on_full_disk_keeps_acked_records(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     machine = cluster.machines["n1"]
     count = 0
     for _ in range(30):
@@ -346,7 +354,7 @@ async def test_start_on_full_disk_keeps_acked_records(cluster: SimulatedCluster)
     # Another program has taken the space that truncation freed.
     fill(machine)
     await machine.start()
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await asyncio.sleep(5)
     free(machine)
     await settled(cluster, count)
@@ -356,7 +364,7 @@ async def test_start_on_full_disk_keeps_acked_records(cluster: SimulatedCluster)
 
 @run_by(simulated, names=("n1",))
 async def test_full_disk_allows_checkpoint_and_compaction(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     machine = cluster.machines["n1"]
     await log.writes.propose_append(DEFAULT, block(RECORD))
     fill(machine, left=200_000)
@@ -373,7 +381,7 @@ async def test_files_held_by_reader_go_without_new_writes(cluster: SimulatedClus
 
     Freeing space must not wait for one.
     """
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     machine = cluster.machines["n1"]
     limits = SegmentLimits(store_size_max=4 << 10, row_count_max=16)
     for name in ("trimmed", "deleted"):
@@ -402,7 +410,7 @@ async def test_files_held_by_reader_go_without_new_writes(cluster: SimulatedClus
 @run_by(simulated, names=("n1",))
 async def test_deleting_reserve_loses_nothing(cluster: SimulatedCluster, *, way: str) -> None:
     """An operator who needs space on a full disk may well delete the large file `reserve`."""
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     machine = cluster.machines["n1"]
     await log.writes.propose_append(DEFAULT, block(RECORD))
     if way == "emptied":
@@ -419,14 +427,14 @@ async def test_deleting_reserve_loses_nothing(cluster: SimulatedCluster, *, way:
     # Without space to write its vote, the node may not be able to lead, but it stays up.
     assert log_of(machine).status().is_storage_full
     free(machine)
-    await led(cluster)
+    await wait_for_leader(cluster)
     await settled(cluster, acknowledged)
     assert await append(cluster, b"again") == acknowledged
 
 
 @run_by(simulated)
 async def test_only_a_lasting_refusal_advises_rejoin(cluster: SimulatedCluster, *, caplog) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     fill(followers(cluster)[0])
     for _ in range(100):
         await append(cluster, RECORD)

@@ -14,7 +14,7 @@ from tests.support.damage import files_of
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_machine import RESERVE_SIZE
-from tests.support.stories import followers, led, log_of
+from tests.support.stories import followers, log_of, wait_for_leader
 from tests.support.virtual_loop import VirtualLoop
 
 NOW = "20260131T120000Z"
@@ -22,7 +22,7 @@ NOW = "20260131T120000Z"
 
 async def full_of_deleted_records(cluster: SimulatedCluster) -> Machine:
     """Return a stopped node with half a reserve and no free space, which has missed a deletion."""
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await append_many(log, "", 1)
     await log.admin.create_topic("large", LIMITS)
     await append_many(log, "large", 200)
@@ -69,7 +69,7 @@ def test_cluster_forms_on_disks_smaller_than_the_reserve(expect: int) -> None:
         for machine in cluster.machines.values():
             machine.fill_disk(RESERVE_SIZE * 3 // 4)
         await cluster.start()
-        assert (await led(cluster)).status().is_storage_full
+        assert (await wait_for_leader(cluster)).status().is_storage_full
         assert not cluster.failures
 
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:

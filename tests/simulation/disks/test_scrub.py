@@ -16,7 +16,7 @@ from tests.simulation.short_journals import simulated as simulated_with_copies
 from tests.support.partitions import partition_named
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
-from tests.support.stories import followers, led, log_of, records_of
+from tests.support.stories import followers, log_of, records_of, wait_for_leader
 
 OFTEN = ScrubSettings(interval_s=5.0, rate_max=64 << 20)
 NEVER = ScrubSettings(interval_s=0)
@@ -50,7 +50,7 @@ async def with_events(
 
     Return the leader's log, the topic's id, and the followers.
     """
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     created = await log.admin.create_topic("events", LIMITS)
     await append_many(log, "events", count)
     for machine in followers(cluster):

@@ -14,7 +14,7 @@ from tests.simulation.steady_writer import SteadyWriter
 from tests.support.partitions import DEFAULT
 from tests.support.running import run_by
 from tests.support.simulated_machine import DISKS
-from tests.support.stories import THREE, block, followers, led, log_of, simulated
+from tests.support.stories import THREE, block, followers, log_of, simulated, wait_for_leader
 
 FIVE = ("n1", "n2", "n3", "n4", "n5")
 # The writes of a few seconds fill it, unless checkpoints free it.
@@ -31,7 +31,7 @@ def term_of(cluster):
 @pytest.mark.parametrize("disks", [("journal",), ("data",), DISKS], ids="+".join)
 def test_leader_with_hanging_disk_hands_over(disks, durability, names):
     async def story(cluster):
-        await led(cluster)
+        await wait_for_leader(cluster)
         async with SteadyWriter(cluster) as writer:
             await asyncio.sleep(1)
             first = cluster.leader()
@@ -52,7 +52,7 @@ def test_leader_with_hanging_disk_hands_over(disks, durability, names):
 )
 @run_by(simulated, replicated_log=SHORT_JOURNAL)
 async def test_leader_with_very_slow_disk_hands_over(cluster, *, disk, sync_s):
-    await led(cluster)
+    await wait_for_leader(cluster)
     async with SteadyWriter(cluster) as writer:
         first = cluster.leader()
         term = term_of(cluster)
@@ -65,7 +65,7 @@ async def test_leader_with_very_slow_disk_hands_over(cluster, *, disk, sync_s):
 
 @run_by(simulated)
 async def test_one_short_stall_keeps_the_leader(cluster):
-    await led(cluster)
+    await wait_for_leader(cluster)
     async with SteadyWriter(cluster):
         first = cluster.leader()
         for _ in range(4):
@@ -78,7 +78,7 @@ async def test_one_short_stall_keeps_the_leader(cluster):
 
 @run_by(simulated)
 async def test_each_leader_in_turn_may_hang(cluster):
-    await led(cluster)
+    await wait_for_leader(cluster)
     async with SteadyWriter(cluster) as writer:
         for _ in range(4):
             leader = cluster.leader()
@@ -95,7 +95,7 @@ async def test_each_leader_in_turn_may_hang(cluster):
 @pytest.mark.parametrize("disks", [DISKS, ("data",)], ids="+".join)
 def test_leadership_does_not_circle_among_slow_disks(disks, times_s, seed):
     async def story(cluster):
-        await led(cluster)
+        await wait_for_leader(cluster)
         async with SteadyWriter(cluster, interval_s=0.5) as writer:
             term = term_of(cluster)
             for machine in cluster.machines.values():
@@ -110,7 +110,7 @@ def test_leadership_does_not_circle_among_slow_disks(disks, times_s, seed):
 
 @run_by(simulated)
 async def test_all_nodes_stay_ready_while_all_disks_hang(cluster):
-    await led(cluster)
+    await wait_for_leader(cluster)
     async with SteadyWriter(cluster) as writer:
         await asyncio.sleep(1)
         term = term_of(cluster)
@@ -135,7 +135,7 @@ def test_slow_voters_elect_a_leader(slow_count, seed):
     """A vote then takes longer than the election timeout."""
 
     async def story(cluster):
-        await led(cluster)
+        await wait_for_leader(cluster)
         for machine in followers(cluster)[:slow_count]:
             machine.sync_times_s["journal"] = (3, 6)
         cluster.leader().kill()
@@ -150,7 +150,7 @@ def test_slow_voters_elect_a_leader(slow_count, seed):
 @pytest.mark.seeds(10, sample=2)
 def test_hanging_voter_delays_no_election(seed):
     async def story(cluster):
-        await led(cluster)
+        await wait_for_leader(cluster)
         async with SteadyWriter(cluster) as writer:
             # The lowest id goes first in a pre-vote.
             followers(cluster)[0].hanging_disks.update(DISKS)
@@ -165,7 +165,7 @@ def test_hanging_voter_delays_no_election(seed):
 @pytest.mark.parametrize("disk", DISKS)
 @run_by(simulated)
 async def test_waiting_sync_shows_while_it_waits(cluster, *, disk, caplog):
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     machine = followers(cluster)[0]
     changes = []
     log_of(machine).on_role_change(lambda: changes.append(log_of(machine).readiness().is_ready))
@@ -193,7 +193,7 @@ async def test_waiting_sync_shows_while_it_waits(cluster, *, disk, caplog):
 
 def test_paused_process_does_not_blame_its_disk(caplog):
     async def story(cluster):
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         machine = cluster.machines["n1"]
         machine.sync_times_s["journal"] = (0.4, 0.4)
         appended = asyncio.ensure_future(
@@ -212,7 +212,7 @@ def test_paused_process_does_not_blame_its_disk(caplog):
 
 @run_by(simulated)
 async def test_hanging_follower_holds_few_replies(cluster):
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     machine = followers(cluster)[0]
     machine.hanging_disks.add("journal")
     for _ in range(MERGED_FROM + 100):
@@ -225,7 +225,7 @@ async def test_hanging_follower_holds_few_replies(cluster):
 
 @run_by(simulated)
 async def test_full_leader_hands_over_to_no_hanging_voter(cluster):
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     first = cluster.leader()
     hanging, healthy = followers(cluster)
     async with SteadyWriter(cluster):
@@ -241,7 +241,7 @@ async def test_full_leader_hands_over_to_no_hanging_voter(cluster):
 @pytest.mark.parametrize("version", ["0.4.0", "0.3.0", "0.1.0"])
 def test_hanging_leader_hands_over_to_a_release(version):
     async def story(cluster):
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         first = cluster.machines["n1"]
         await asyncio.sleep(1)
         await log.admin.transfer_leadership("n1")

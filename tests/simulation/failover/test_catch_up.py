@@ -25,7 +25,7 @@ from tests.simulation.short_journals import (
 from tests.support.partitions import DEFAULT, partition_named
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
-from tests.support.stories import block, followers, led
+from tests.support.stories import block, followers, wait_for_leader
 
 
 @run_by(simulated)
@@ -39,7 +39,7 @@ async def test_far_behind_node_installs_snapshot(cluster: SimulatedCluster) -> N
 
 @run_by(simulated)
 async def test_snapshot_has_all_partitions_no_empty_files(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     away = followers(cluster)[0]
     # Every member must support partitions before any are created.
     await log.admin.create_topic("orders", LIMITS, partition_count=2)
@@ -112,7 +112,7 @@ async def test_transfer_fails_over_when_source_crashes(cluster: SimulatedCluster
     # none.
     await asyncio.sleep(3.0)
     await cluster.restart_all()
-    await caught_up(cluster, await led(cluster), away)
+    await caught_up(cluster, await wait_for_leader(cluster), away)
 
 
 @run_by(simulated, copy_rate_max=1 << 20)
@@ -121,7 +121,7 @@ async def test_transfer_survives_leader_change(cluster: SimulatedCluster) -> Non
     await away.start()
     await wait_for_copy(cluster, away)
     await log.admin.transfer_leadership()
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await append_many(log, "events", 5)
     await caught_up(cluster, log, away)
 
@@ -168,7 +168,7 @@ async def test_receiver_serves_reads_and_shows_progress(cluster: SimulatedCluste
 
 @run_by(simulated)
 async def test_missed_topic_changes_are_transferred(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic("gone", LIMITS)
     await log.admin.create_topic("trimmed", LIMITS)
     await append_many(log, "gone", 3)
@@ -238,7 +238,7 @@ def test_nodes_converge_despite_transfer_crashes(seed: int) -> None:
             if machine.process is not None:
                 machine.process.cancel_interruption()
         await cluster.restart_all()
-        await caught_up(cluster, await led(cluster), away)
+        await caught_up(cluster, await wait_for_leader(cluster), away)
 
     simulated(story, seed=seed, copy_rate_max=4 << 20)
 
@@ -246,7 +246,7 @@ def test_nodes_converge_despite_transfer_crashes(seed: int) -> None:
 @run_by(simulated)
 async def test_unneeded_checkpoint_changes_nothing(cluster: SimulatedCluster) -> None:
     """The journal's entries after such a checkpoint may be acknowledged, so they must stay."""
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await append_many(log, "", 5)
     leader = cluster.leader()
     follower = followers(cluster)[0]
@@ -322,7 +322,7 @@ async def test_events_of_replaced_state_are_ignored(cluster: SimulatedCluster) -
 @run_by(simulated)
 async def test_slow_read_of_replaced_state_is_refused(cluster, *, is_search):
     """The snapshot lacks the files that the read needs."""
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic("deleted", LIMITS)
     await append_many(log, "deleted", 10)
     await settled(cluster)
@@ -355,7 +355,7 @@ async def test_slow_read_of_replaced_state_is_refused(cluster, *, is_search):
 
 @run_by(simulated, copy_rate_max=100 << 10)
 async def test_segment_copy_survives_lost_connection(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await append_many(log, "", 5)
     away = followers(cluster)[0]
     await away.stop()
@@ -376,7 +376,7 @@ async def test_segment_copy_survives_lost_connection(cluster: SimulatedCluster) 
 
 @run_by(simulated)
 async def test_segment_copy_keeps_reporting_full_disk(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await append_many(log, "", 5)
     away = followers(cluster)[0]
     await away.stop()
@@ -397,7 +397,7 @@ async def test_segment_copy_keeps_reporting_full_disk(cluster: SimulatedCluster)
 
 @run_by(simulated, spares=("n4",))
 async def test_late_joiner_installs_snapshot_and_votes(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic("events", LIMITS)
     await append_many(log, "", 20)
     await append_many(log, "events", 120)
@@ -421,7 +421,7 @@ async def test_failed_install_keeps_known_members(cluster: SimulatedCluster) -> 
     joined = await join(cluster, "n4")
     joined.kill()
     joined.disk.remove("data/groups/0/checkpoint")
-    await append_many(await led(cluster), "", 120)
+    await append_many(await wait_for_leader(cluster), "", 120)
     refusals: list[str] = []
 
     def hook(operation: str, path: str) -> None:

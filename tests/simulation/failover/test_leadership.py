@@ -20,7 +20,15 @@ from tests.support.missing_rules import without
 from tests.support.partitions import DEFAULT
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
-from tests.support.stories import THREE, block, followers, led, log_of, records_of, simulated
+from tests.support.stories import (
+    THREE,
+    block,
+    followers,
+    log_of,
+    records_of,
+    simulated,
+    wait_for_leader,
+)
 
 # The default of RaftSettings, which the simulation does not change.
 ELECTION_MAX_S = 1.2
@@ -43,7 +51,7 @@ def unchanged(cluster: SimulatedCluster) -> Iterator[None]:
 
 async def settled_leader(cluster: SimulatedCluster) -> Machine:
     """Wait until all nodes know the leader; return it."""
-    await led(cluster)
+    await wait_for_leader(cluster)
 
     def agreed() -> bool:
         statuses = [log_of(machine).status() for machine in cluster.machines.values()]
@@ -266,7 +274,7 @@ async def test_waiting_appends_fail_naming_new_leader(cluster: SimulatedCluster)
 
 @run_by(simulated, names=("n1",), rules=complete_rules)
 async def test_single_node_cannot_transfer(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     with pytest.raises(LeadershipNotTransferred, match="no other voter"):
         await log.admin.transfer_leadership()
     assert await log.admin.transfer_leadership("n1") == "n1"

@@ -22,7 +22,7 @@ from tests.support.partitions import partition_named
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_machine import RESERVE_SIZE
-from tests.support.stories import followers, led, log_of
+from tests.support.stories import followers, log_of, wait_for_leader
 
 HISTORY = partition_named("history")
 
@@ -35,7 +35,7 @@ def files_of(machine: Machine) -> FileChannel:
 
 async def with_history(cluster: SimulatedCluster, count: int) -> tuple[ReplicatedLog, str]:
     """Write records whose times are their offsets, two in a segment.  Return their path too."""
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     created = await log.admin.create_topic("history", LIMITS)
     for time_ms in range(count):
         await log.writes.propose_append(HISTORY, kafka_block([keyed(b"k", bytes(8000), time_ms)]))

@@ -28,7 +28,7 @@ from tests.support.partitions import partition_named
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_disk import SimulatedDisk
-from tests.support.stories import followers, led, log_of, records_of
+from tests.support.stories import followers, log_of, records_of, wait_for_leader
 from tests.support.stories import simulated as simulated_plainly
 
 NOW = "20260131T120000Z"
@@ -46,7 +46,7 @@ def again(
 
 async def with_a_lost_journal(cluster: SimulatedCluster) -> Machine:
     """Prepare a stopped node whose journal has lost durable entries."""
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     created = await log.admin.create_topic("events", LIMITS)
     await append_many(log, "events", 30)
     victim = followers(cluster)[0]
@@ -67,7 +67,7 @@ async def test_new_node_that_lost_its_journal_keeps_its_records(cluster: Simulat
     Without one, the node would take its journal for new, and empty its logs.
     """
     node = cluster.machines["n1"]
-    await append_many(await led(cluster), "", 3)
+    await append_many(await wait_for_leader(cluster), "", 3)
     await asyncio.sleep(0.2)
     node.kill()
     journal = f"{PATH}/groups/0/journal"
@@ -98,7 +98,7 @@ async def test_lost_journal_names_command_and_node_rejoins(cluster: SimulatedClu
     await remove(cluster, victim.name)
     cluster.watch.add(victim.name)
     # Make the other nodes compact the entries that it would need.
-    await append_many(await led(cluster), "", 60)
+    await append_many(await wait_for_leader(cluster), "", 60)
     await join(cluster, victim.name)
     assert copies_of(victim) == 1
     assert victim.node is not None
@@ -130,7 +130,7 @@ async def test_rejoin_leaves_the_last_inodes_alone(cluster: SimulatedCluster) ->
 
 @run_by(simulated, checkpoint_interval_s=1000.0)
 async def test_unneeded_staged_segments_are_removed(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic("events", LIMITS)
     await append_many(log, "events", 8, size=5000)
     victim = followers(cluster)[0]
@@ -156,7 +156,7 @@ async def test_unneeded_staged_segments_are_removed(cluster: SimulatedCluster) -
 
 @run_by(simulated)
 async def test_lost_active_segment_needs_only_rejoin(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     created = await log.admin.create_topic("events", LIMITS)
     await append_many(log, "events", 31)
     victim = followers(cluster)[0]
@@ -240,7 +240,7 @@ async def test_interrupted_rejoin_blocks_start_and_resumes(
 
 def one_left(check: Callable[[SimulatedCluster, Machine, list[bytes]], Awaitable[None]]) -> None:
     async def story(cluster: SimulatedCluster) -> None:
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         await log.admin.create_topic("events", LIMITS)
         await append_many(log, "events", 30)
         await append_many(log, "", 3)

@@ -33,11 +33,11 @@ from tests.support.stories import (
     THREE,
     block,
     followers,
-    led,
     log_of,
     records_of,
     settled,
     simulated,
+    wait_for_leader,
 )
 from tests.support.virtual_loop import VirtualLoop
 
@@ -49,7 +49,7 @@ LIMITS = SegmentLimits(store_size_max=4096, row_count_max=64)
 
 @run_by(simulated)
 async def test_appends_of_one_step_share_entry_in_order(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     before = log.status().last_index
     futures = [log.writes.propose_append(DEFAULT, block(b"r%d" % number)) for number in range(50)]
     offsets = [(await future).base_offset for future in futures]
@@ -60,7 +60,7 @@ async def test_appends_of_one_step_share_entry_in_order(cluster: SimulatedCluste
 
 @run_by(simulated)
 async def test_follower_names_leader_and_address(cluster: SimulatedCluster) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     leader = cluster.leader()
     assert leader is not None
     follower = followers(cluster)[0]
@@ -84,7 +84,7 @@ def test_unformed_node_names_missing_nodes() -> None:
                 log_of(cluster.machines[name]).writes.propose_append(DEFAULT, block(b"x"))
             assert log_of(cluster.machines[name]).status().role == "forming"
         await cluster.machines["n3"].start()
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         assert (await log.writes.propose_append(DEFAULT, block(b"x"))).base_offset == 0
 
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
@@ -93,7 +93,7 @@ def test_unformed_node_names_missing_nodes() -> None:
 
 @run_by(simulated, replicated_log=ReplicatedLogSettings(proposals_size_max=100 << 10))
 async def test_excess_proposals_are_refused_at_once(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     futures: list[asyncio.Future[Any]] = []
 
     def propose_many() -> None:
@@ -127,7 +127,7 @@ def test_journal_stays_bounded_while_voter_is_away() -> None:
     limit = 2 << 20
 
     async def story(cluster: SimulatedCluster) -> None:
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         await log.writes.propose_append(DEFAULT, block(b"first"))
         missing = followers(cluster)[0]
         await missing.stop()
@@ -150,7 +150,7 @@ def test_journal_stays_bounded_while_voter_is_away() -> None:
 
 @run_by(simulated, replicated_log=ReplicatedLogSettings(journal_size_max=1 << 20))
 async def test_uncompactable_journal_refuses_writes(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     leader = cluster.leader()
     assert leader is not None
     assert leader.node is not None
@@ -180,7 +180,7 @@ async def test_uncompactable_journal_refuses_writes(cluster: SimulatedCluster) -
 
 @run_by(simulated, replicated_log=ReplicatedLogSettings(journal_size_max=200 << 10))
 async def test_entry_above_journal_limit_blocks_no_others(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     missing = followers(cluster)[0]
     await missing.stop()
     await log.writes.propose_append(DEFAULT, block(b"x" * (300 << 10)))
@@ -198,7 +198,7 @@ async def test_entry_above_journal_limit_blocks_no_others(cluster: SimulatedClus
     checkpoint_interval_s=60.0,
 )
 async def test_full_journal_does_not_wait_for_the_timer(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     for size in [300 << 10, 10, 10, 10] * 3:
         await append_in_the_end(log, block(b"x" * size))
 
@@ -208,7 +208,7 @@ async def test_full_journal_does_not_wait_for_the_timer(cluster: SimulatedCluste
 
 @run_by(simulated)
 async def test_retry_always_gets_first_result(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     opened = await log.writes.open_producer()
     stamps = [ProducerStamp(opened.producer_id, opened.epoch, n) for n in range(3)]
     first = log.writes.propose_append(DEFAULT, block(b"a"), stamps[0])
@@ -220,7 +220,7 @@ async def test_retry_always_gets_first_result(cluster: SimulatedCluster) -> None
     for machine in cluster.machines.values():
         machine.crash()
     await cluster.restart_all()
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     after = await log.writes.propose_append(DEFAULT, block(b"b"), stamps[1])
     assert (after.base_offset, after.duplicate) == (1, True)
     assert (await log.writes.propose_append(DEFAULT, block(b"c"), stamps[2])).base_offset == 2
@@ -229,7 +229,7 @@ async def test_retry_always_gets_first_result(cluster: SimulatedCluster) -> None
 
 @run_by(simulated)
 async def test_a_gap_and_an_unknown_producer_are_refused(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     opened = await log.writes.open_producer()
     with pytest.raises(OutOfSequence) as gap:
         log.writes.propose_append(
@@ -243,7 +243,7 @@ async def test_a_gap_and_an_unknown_producer_are_refused(cluster: SimulatedClust
 
 @run_by(simulated)
 async def test_isolated_leader_never_contradicts_successor(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic("old", LIMITS)
     await told(log, "old", None, expected_offset=0)
     deposed = cluster.leader()
@@ -277,7 +277,7 @@ async def test_isolated_leader_never_contradicts_successor(cluster: SimulatedClu
 
 @run_by(simulated)
 async def test_leader_confirms_its_refusals(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     with pytest.raises(ProducerUnknown):
         await told(log, "", ProducerStamp(12345, 0, 0))
     with pytest.raises(TopicNotFound):
@@ -307,7 +307,7 @@ async def told(
 
 @run_by(simulated)
 async def test_out_of_range_needs_proven_end(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.writes.propose_append(DEFAULT, block(b"x"))
     for machine in cluster.machines.values():
         with pytest.raises(OffsetOutOfRange) as refusal:
@@ -317,7 +317,7 @@ async def test_out_of_range_needs_proven_end(cluster: SimulatedCluster) -> None:
 
 @run_by(simulated, checkpoint_interval_s=1000.0)
 async def test_restarted_follower_never_denies_acked_record(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     for number in range(20):
         await log.writes.propose_append(DEFAULT, block(b"r%d" % number))
     follower = followers(cluster)[0]
@@ -339,7 +339,7 @@ async def test_restarted_follower_never_denies_acked_record(cluster: SimulatedCl
 
 @run_by(simulated)
 async def test_isolated_node_serves_only_local_reads(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.writes.propose_append(DEFAULT, block(b"x"))
     await settled(cluster, 1)
     follower = followers(cluster)[0]
@@ -356,7 +356,7 @@ async def test_isolated_node_serves_only_local_reads(cluster: SimulatedCluster) 
 
 @run_by(simulated)
 async def test_idle_readers_cost_nothing_and_all_wake(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     readers = [asyncio.ensure_future(log.reads.wait_for(DEFAULT, 0)) for _ in range(1000)]
     await asyncio.sleep(1)
     assert not any(reader.done() for reader in readers)
@@ -377,7 +377,7 @@ def test_append_checks_only_readers_of_its_topic(
     monkeypatch.setattr(StateMachine, "partition_by_id", counted)
 
     async def story(cluster: SimulatedCluster) -> None:
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         for number in range(20):
             await log.admin.create_topic(f"idle{number}", LIMITS)
         idle = [
@@ -401,7 +401,7 @@ def test_append_checks_only_readers_of_its_topic(
 
 @run_by(simulated)
 async def test_stop_notifies_waiting_readers(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     reader = asyncio.ensure_future(log.reads.wait_for(DEFAULT, 0))
     await asyncio.sleep(0.1)
     log.refuse_new()
@@ -416,7 +416,7 @@ async def test_stop_notifies_waiting_readers(cluster: SimulatedCluster) -> None:
 
 @run_by(simulated, checkpoint_interval_s=0.5)
 async def test_topic_lifecycle_reaches_every_node(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     first = await log.admin.create_topic("events", LIMITS)
     for number in range(200):
         await log.writes.propose_append(partition_named("events"), block(b"e%d" % number))
@@ -435,13 +435,13 @@ async def test_topic_lifecycle_reaches_every_node(cluster: SimulatedCluster) -> 
     for machine in cluster.machines.values():
         machine.crash()
     await cluster.restart_all()
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     assert await records_of(log, "events") == [b"new"]
 
 
 @run_by(simulated, names=("n1",))
 async def test_waiter_on_deleted_topic_gets_its_name(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic("events", LIMITS)
     waiting = asyncio.ensure_future(log.reads.wait_for(partition_named("events"), 0))
     await asyncio.sleep(0.01)
@@ -456,21 +456,23 @@ async def test_waiter_on_deleted_topic_gets_its_name(cluster: SimulatedCluster) 
 @run_by(simulated, names=("n1",))
 async def test_single_node_survives_power_cuts(cluster: SimulatedCluster) -> None:
     for number in range(5):
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         assert (
             await log.writes.propose_append(DEFAULT, block(b"r%d" % number))
         ).base_offset == number
         cluster.machines["n1"].crash()
         await cluster.restart_all()
-    assert await records_of(await led(cluster)) == [b"r%d" % number for number in range(5)]
+    assert await records_of(await wait_for_leader(cluster)) == [
+        b"r%d" % number for number in range(5)
+    ]
 
 
 @run_by(simulated)
 async def test_wiped_and_late_node_wait_for_node_with_data(cluster: SimulatedCluster) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     n1, n2, n3 = (cluster.machines[name] for name in THREE)
     await n3.stop()
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     for number in range(10):
         await log.writes.propose_append(DEFAULT, block(b"r%d" % number))
     await n1.stop()
@@ -481,7 +483,7 @@ async def test_wiped_and_late_node_wait_for_node_with_data(cluster: SimulatedClu
     await asyncio.sleep(30)
     assert cluster.leader() is None
     await n1.start()
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     assert cluster.leader() in (n1, n3)
     await log.reads.confirmed_topic("")
     assert await records_of(log) == [b"r%d" % number for number in range(10)]
@@ -490,13 +492,13 @@ async def test_wiped_and_late_node_wait_for_node_with_data(cluster: SimulatedClu
 
 def test_elections_and_new_leaders_are_logged(caplog: pytest.LogCaptureFixture) -> None:
     async def story(cluster: SimulatedCluster) -> None:
-        await led(cluster)
+        await wait_for_leader(cluster)
         await asyncio.sleep(1.0)
         old = cluster.leader()
         term = log_of(cluster.leader()).status().term
         caplog.clear()
         old.crash()
-        status = (await led(cluster)).status()
+        status = (await wait_for_leader(cluster)).status()
         await asyncio.sleep(1.0)
         assert caplog.messages.count(f"leader lost leader={old.name} term={term}") == 2
         assert f"election started term={status.term} reason=no_leader" in caplog.messages

@@ -24,7 +24,7 @@ from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.faults import Faults
 from tests.simulation.groups.group_members import GROUP, SESSION_S, TOPIC, Member, Progress
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import block, led
+from tests.support.stories import block, wait_for_leader
 from tests.support.virtual_loop import VirtualLoop
 
 PARTITION_COUNT = 6
@@ -125,7 +125,7 @@ async def confirmed_heartbeat(log: ReplicatedLog, request: ConsumerHeartbeat) ->
 
 
 async def work(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic(TOPIC, SegmentLimits(4096, 16), partition_count=PARTITION_COUNT)
     for number in range(PARTITION_COUNT):
         await log.writes.propose_append(

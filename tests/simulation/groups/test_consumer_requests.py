@@ -26,7 +26,7 @@ from tests.compat.kafka_parity.wire import Values
 from tests.support.kafka_recorder import Connection, Port
 from tests.support.running import run_by
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import led, simulated
+from tests.support.stories import simulated, wait_for_leader
 
 ROOT = Permission("root", "*", "*")
 # The leader notices changed topics within this time.
@@ -99,7 +99,7 @@ def run(body: Callable[[Node], Awaitable[None]]) -> None:
     """Run `body` on a node that has the topic t with two partitions."""
 
     async def story(cluster: SimulatedCluster) -> None:
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         authorizer = Authorizer()
         await follow_policy(log.policy, authorizer, is_strict=False)
         node = Node(cluster, authorizer)

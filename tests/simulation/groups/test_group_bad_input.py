@@ -24,7 +24,7 @@ from distlog.storage.segment_files import SegmentLimits
 from tests.support.partitions import DEFAULT, partition_named
 from tests.support.running import run_by
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import block, led, simulated
+from tests.support.stories import block, simulated, wait_for_leader
 
 JOINING = JoinRequest("", "", "test", "/::1", 5.0, 5.0, "consumer", (("range", b"jobs"),))
 LONG = "x" * 70_000
@@ -32,7 +32,7 @@ LONG = "x" * 70_000
 
 @run_by(simulated)
 async def test_unencodable_names_are_refused(cluster: SimulatedCluster) -> None:
-    groups = (await led(cluster)).groups
+    groups = (await wait_for_leader(cluster)).groups
     for strange in (
         replace(JOINING, protocol_type=LONG),
         replace(JOINING, protocols=((LONG, b""),)),
@@ -44,7 +44,7 @@ async def test_unencodable_names_are_refused(cluster: SimulatedCluster) -> None:
 
 @run_by(simulated)
 async def test_commits_of_non_members_delay_nobody(cluster: SimulatedCluster) -> None:
-    groups = (await led(cluster)).groups
+    groups = (await wait_for_leader(cluster)).groups
     offsets = [NewOffset("default", 0, 0)]
     stranger = groups.offsets.commit("others", offsets, member_id=LONG, generation=1 << 31)
     beginner = groups.offsets.begin_at_end("third", ["default"], member_id=LONG, generation=1 << 31)
@@ -64,7 +64,7 @@ async def test_commits_of_non_members_delay_nobody(cluster: SimulatedCluster) ->
 
 @run_by(simulated)
 async def test_oversized_commits_are_refused_or_split(cluster: SimulatedCluster) -> None:
-    groups = (await led(cluster)).groups
+    groups = (await wait_for_leader(cluster)).groups
     full = NewOffset("default", 0, 0, metadata="x" * 4096)
     with pytest.raises(InvalidRequest, match="metadata"):
         await groups.offsets.commit("workers", [full] * 3000)
@@ -80,7 +80,7 @@ async def test_oversized_commits_are_refused_or_split(cluster: SimulatedCluster)
 
 @run_by(simulated, names=("n1",))
 async def test_concurrent_large_commits_use_small_entries(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic("wide", SegmentLimits(), partition_count=4000)
     offsets = [NewOffset("wide", number, 0) for number in range(4000)]
     await log.groups.offsets.commit("workers", offsets)
@@ -95,7 +95,7 @@ async def test_concurrent_large_commits_use_small_entries(cluster: SimulatedClus
 
 def test_large_commits_wait_for_room_in_queue() -> None:
     async def story(cluster: SimulatedCluster) -> None:
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         await log.admin.create_topic("wide", SegmentLimits(), partition_count=250)
         offsets = [NewOffset("wide", number, 0, metadata="x" * 4096) for number in range(250)]
         answers = await asyncio.gather(
@@ -109,7 +109,7 @@ def test_large_commits_wait_for_room_in_queue() -> None:
 
 @run_by(simulated, names=("n1",))
 async def test_last_offset_of_repeated_partition_wins(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.writes.propose_append(DEFAULT, block(b"x"))
     offsets = [NewOffset("default", 0, 1)] * 50_000 + [NewOffset("default", 0, 0)]
     assert await log.groups.offsets.commit("workers", offsets) == [None] * len(offsets)
@@ -119,7 +119,7 @@ async def test_last_offset_of_repeated_partition_wins(cluster: SimulatedCluster)
 
 @run_by(simulated, names=("n1",))
 async def test_long_foreign_member_id_delays_nobody(cluster: SimulatedCluster) -> None:
-    groups = (await led(cluster)).groups
+    groups = (await wait_for_leader(cluster)).groups
     offsets = [NewOffset("default", 0, 0)]
     commits = (
         groups.offsets.commit("others", offsets, member_id=LONG),
@@ -132,7 +132,7 @@ async def test_long_foreign_member_id_delays_nobody(cluster: SimulatedCluster) -
 
 @run_by(simulated, names=("n1",))
 async def test_commands_that_fit_no_entry_are_refused(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     with pytest.raises(RecordTooLarge):
         await log.writes.propose_append(DEFAULT, block(bytes(9 << 20)))
     for command in (DeleteOffsets(LONG), CreateTopic("x" * (9 << 20), SegmentLimits())):
@@ -143,7 +143,7 @@ async def test_commands_that_fit_no_entry_are_refused(cluster: SimulatedCluster)
 
 @run_by(simulated, names=("n1",))
 async def test_appends_sharing_entries_all_succeed(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     # Together they exceed an entry, a batch and a segment.
     await log.admin.create_topic("small", SegmentLimits(4096, 16))
     blocks = [block(bytes(size)) for size in (1, 500_000, 1, 7 << 20, 600_000, 0, 600_000)]
@@ -157,7 +157,7 @@ async def test_appends_sharing_entries_all_succeed(cluster: SimulatedCluster) ->
 
 @run_by(simulated)
 async def test_members_that_never_sync_use_bounded_memory(cluster: SimulatedCluster) -> None:
-    groups = (await led(cluster)).groups
+    groups = (await wait_for_leader(cluster)).groups
     large = replace(JOINING, protocols=(("range", bytes(3 << 20)),))
     joins = [groups.join(f"group-{number}", large) for number in range(30)]
     results = await asyncio.gather(*joins, return_exceptions=True)

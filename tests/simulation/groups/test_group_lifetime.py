@@ -21,7 +21,7 @@ from tests.simulation.groups.group_members import LOST
 from tests.simulation.member_changes import upgrade
 from tests.support.running import run_by
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import led, simulated
+from tests.support.stories import simulated, wait_for_leader
 
 JOINING = JoinRequest("", "", "test", "/::1", 5.0, 5.0, "consumer", (("range", b"jobs"),))
 OFFSETS = [NewOffset("default", 0, 0)]
@@ -41,7 +41,7 @@ async def restart_later(cluster: SimulatedCluster, duration_ms: int) -> Replicat
         # A start resets `wall_start_ms`.
         machine.clock.wall_ms = lambda earlier=machine.clock.wall_ms: earlier() + duration_ms
         await machine.start()
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await asyncio.sleep(3 * SWEEP_S)
     return log
 
@@ -50,7 +50,7 @@ def test_offsets_last_45_days_and_expiry_is_logged(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def story(cluster: SimulatedCluster) -> None:
-        await (await led(cluster)).groups.offsets.commit("monthly", OFFSETS)
+        await (await wait_for_leader(cluster)).groups.offsets.commit("monthly", OFFSETS)
         log = await restart_later(cluster, 44 * DAY_MS)
         await log.groups.offsets.commit("other", OFFSETS)
         assert log.groups.names() == ["monthly", "other"]
@@ -65,7 +65,7 @@ def test_offsets_last_45_days_and_expiry_is_logged(
 
 @run_by(simulated)
 async def test_lifetime_persists_and_covers_old_groups(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.groups.offsets.commit("yearly", OFFSETS)
     await log.groups.lifetime.set(0)
     log = await restart_later(cluster, 400 * DAY_MS)
@@ -77,7 +77,7 @@ async def test_lifetime_persists_and_covers_old_groups(cluster: SimulatedCluster
 
 @run_by(simulated, names=("n1",))
 async def test_empty_group_expires_within_ten_minutes(cluster: SimulatedCluster) -> None:
-    groups = (await led(cluster)).groups
+    groups = (await wait_for_leader(cluster)).groups
     joined = await groups.join("probe", JOINING)
     groups.leave("probe", [(joined.member_id, "")])
     await asyncio.sleep(2 * SWEEP_S)
@@ -90,7 +90,7 @@ def test_pending_member_ids_block_no_group(monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr(group_coordinator, "STORED", replace(STORED, group_count_max=2))
 
     async def story(cluster: SimulatedCluster) -> None:
-        groups = (await led(cluster)).groups
+        groups = (await wait_for_leader(cluster)).groups
         for number in range(5):
             asked = await groups.join(f"probe {number}", replace(JOINING, needs_id_first=True))
             assert asked.problem is GroupProblem.MEMBER_ID_REQUIRED
@@ -104,12 +104,12 @@ def test_pending_member_ids_block_no_group(monkeypatch: pytest.MonkeyPatch) -> N
 
 @run_by(simulated, released=("n3",), version="0.2.0")
 async def test_groups_work_at_level_3_during_upgrade(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await asyncio.sleep(1.0)
     if cluster.machines["n3"] is cluster.leader():
         await log.admin.transfer_leadership("n1")
         await asyncio.sleep(1.0)
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
     assert await log.groups.offsets.commit("workers", OFFSETS) == [None]
     with pytest.raises(UpgradeNeeded, match="n3"):
         await log.groups.lifetime.set(0)
@@ -138,7 +138,7 @@ def test_nodes_agree_on_expired_groups_through_faults(
 
     async def story(cluster: SimulatedCluster) -> None:
         cluster.loop.set_exception_handler(lambda _loop, _context: None)
-        await use(await led(cluster), 1)
+        await use(await wait_for_leader(cluster), 1)
         await asyncio.sleep(3 * SWEEP_S)
         faults = Faults(cluster)
         running = asyncio.ensure_future(faults.run(cluster.loop.time() + 6.0))

@@ -25,7 +25,7 @@ from tests.simulation.groups.group_members import GROUP, TOPIC, Member, Progress
 from tests.support.partitions import DEFAULT, partition_named
 from tests.support.running import run_by
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import block, led, simulated
+from tests.support.stories import block, simulated, wait_for_leader
 from tests.support.virtual_loop import VirtualLoop
 
 
@@ -40,7 +40,7 @@ def classic(member_id: str = "") -> JoinRequest:
 
 @run_by(simulated)
 async def test_a_new_leader_knows_members_and_offsets(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic("jobs", SegmentLimits(4096, 16), partition_count=2)
     await log.writes.propose_append(partition_named("jobs"), block(b"0", b"1", b"2"))
     first = await log.groups.member_heartbeat("workers", attendance(0, 1, frozenset()))
@@ -60,7 +60,7 @@ async def test_a_new_leader_knows_members_and_offsets(cluster: SimulatedCluster)
     await log.admin.transfer_leadership(None)
     with pytest.raises(NotLeader):
         await parked
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     assert log.groups.heartbeat("readers", member, "", joined.generation) is GroupProblem.NONE
     synced = await log.groups.sync("readers", member, "", joined.generation, {})
     assert synced.assignment == b"everything"
@@ -75,7 +75,7 @@ async def test_a_new_leader_knows_members_and_offsets(cluster: SimulatedCluster)
 
 @run_by(simulated)
 async def test_kafka_members_share_and_silent_one_expires(cluster: SimulatedCluster) -> None:
-    groups = (await led(cluster)).groups
+    groups = (await wait_for_leader(cluster)).groups
     one, two = await asyncio.gather(
         groups.join("readers", classic()), groups.join("readers", classic())
     )
@@ -100,7 +100,7 @@ async def test_kafka_members_share_and_silent_one_expires(cluster: SimulatedClus
 
 @run_by(simulated)
 async def test_leave_takes_effect_once_stored(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic("jobs", SegmentLimits(4096, 16))
     await log.groups.member_heartbeat("workers", attendance(0, 1, frozenset()))
     log.groups.leave_cooperative("workers", "a")
@@ -115,7 +115,7 @@ async def test_leave_takes_effect_once_stored(cluster: SimulatedCluster) -> None
 
 @run_by(simulated)
 async def test_concurrent_commits_share_entries(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.writes.propose_append(DEFAULT, block(*[b"x"] * 100))
     before = log.status().last_index
     commits = (
@@ -132,7 +132,7 @@ async def test_concurrent_commits_share_entries(cluster: SimulatedCluster) -> No
 async def test_members_that_wait_for_commits_get_the_short_delay(
     cluster: SimulatedCluster, *, member_count: int
 ) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     now = asyncio.get_running_loop().time
 
     async def member(number: int) -> None:
@@ -148,7 +148,7 @@ async def test_members_that_wait_for_commits_get_the_short_delay(
 
 @run_by(simulated, ("n1",))
 async def test_steady_commits_share_fewer_entries(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     commits = []
     before = log.status().last_index
     for number in range(1000):
@@ -165,7 +165,7 @@ async def test_steady_commits_share_fewer_entries(cluster: SimulatedCluster) -> 
 async def test_joined_commits_end_as_they_would_alone(
     cluster: SimulatedCluster, *, fence: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     groups = log.groups
     queue = log.groups.commits
     await log.admin.create_topic("jobs", SegmentLimits(4096, 16), partition_count=2)
@@ -207,7 +207,7 @@ def test_batched_commit_fails_fast_on_leader_change(
     monkeypatch.setattr(group_commits, "GATHER_COMMITS_S", 30.0)
 
     async def story(cluster: SimulatedCluster) -> None:
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         await log.groups.offsets.commit("workers", [NewOffset("default", 0, 0)])
         waiting = asyncio.ensure_future(
             log.groups.offsets.commit("workers", [NewOffset("default", 0, 0)])
@@ -233,12 +233,12 @@ def test_fault_in_one_group_is_contained(
     monkeypatch.setattr(ClassicGroup, "tick", faulty)
 
     async def story(cluster: SimulatedCluster) -> None:
-        groups = (await led(cluster)).groups
+        groups = (await wait_for_leader(cluster)).groups
         found = await asyncio.gather(
             *(groups.join(name, classic()) for name in ("faulty", "sound"))
         )
         assert [each.problem for each in found] == [GroupProblem.NOT_COORDINATOR, GroupProblem.NONE]
-        assert (await led(cluster)).groups is groups
+        assert (await wait_for_leader(cluster)).groups is groups
 
     simulated(story)
     assert "consumer group was reset" in caplog.text
@@ -246,7 +246,7 @@ def test_fault_in_one_group_is_contained(
 
 @run_by(simulated)
 async def test_refused_commit_fails_no_other_in_batch(cluster: SimulatedCluster) -> None:
-    groups = (await led(cluster)).groups
+    groups = (await wait_for_leader(cluster)).groups
     static = replace(classic(), instance_id="one")
     one, two = await asyncio.gather(
         groups.join("readers", static), groups.join("readers", classic())
@@ -272,7 +272,7 @@ async def test_refused_commit_fails_no_other_in_batch(cluster: SimulatedCluster)
 
 @run_by(simulated)
 async def test_invalid_commit_is_named(cluster: SimulatedCluster) -> None:
-    groups = (await led(cluster)).groups
+    groups = (await wait_for_leader(cluster)).groups
     refused = await groups.offsets.commit(
         "workers",
         [
@@ -293,7 +293,7 @@ async def test_invalid_commit_is_named(cluster: SimulatedCluster) -> None:
 
 @run_by(simulated)
 async def test_only_empty_group_changes_protocol(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic("jobs", SegmentLimits(4096, 16))
     groups = log.groups
     await groups.offsets.commit("workers", [NewOffset("jobs", 0, 0)])
@@ -332,7 +332,7 @@ def simulate_members(seed: int) -> SimulatedCluster:
 
 
 async def _work(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic(TOPIC, SegmentLimits(4096, 16), partition_count=4)
     progress = Progress(cluster)
     for partition in range(4):
@@ -354,7 +354,7 @@ async def _work(cluster: SimulatedCluster) -> None:
         member.is_stopping = True
     _, pending = await asyncio.wait([each.task for each in members], timeout=60.0)
     assert not pending, "a member cannot leave after everything was healed"
-    groups = (await led(cluster)).groups
+    groups = (await wait_for_leader(cluster)).groups
     found = await groups.offsets.committed(GROUP)
     if any(offset.offset != 200 for offset in found.values()):
         cluster.failures.append(f"acknowledged commits are lost: {found}")

@@ -3,11 +3,11 @@
 import asyncio
 
 from tests.support.partitions import DEFAULT
-from tests.support.stories import block, led, simulated
+from tests.support.stories import block, simulated, wait_for_leader
 
 
 async def begin_checkpoint(cluster):
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     checkpoints = cluster.leader().replica.checkpoints
     await checkpoints.write_last()
     await log.writes.propose_append(DEFAULT, block(b"a"))

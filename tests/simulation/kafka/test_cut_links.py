@@ -23,7 +23,7 @@ from tests.support import simulated_machine
 from tests.support.kafka_protocol import read_response, request
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
-from tests.support.stories import cut_off, followers, led, simulated
+from tests.support.stories import cut_off, followers, simulated, wait_for_leader
 
 # A node closes its Kafka connections within this time after a cut.
 NOTICED_S = 8
@@ -45,7 +45,7 @@ async def listing_at(machine, topic="default"):
 
 async def spread_topic(shards):
     """Create a topic with a partition on each shard, and return their leaders."""
-    admin = (await led(shards[0])).admin
+    admin = (await wait_for_leader(shards[0])).admin
     numbers = tuple(range(len(shards)))
     await admin.create_topic("t", SegmentLimits(), partition_count=len(numbers), shards=numbers)
     await asyncio.sleep(1)
@@ -55,7 +55,7 @@ async def spread_topic(shards):
 @pytest.mark.parametrize("fault", ["leader", "follower", "one link"])
 @run_by(simulated)
 async def test_cut_off_node_names_all_members_and_closes(cluster, *, fault):
-    await led(cluster)
+    await wait_for_leader(cluster)
     await asyncio.sleep(1)
     lost = cluster.leader() if fault == "leader" else followers(cluster)[0]
     port = await port_of(lost)
@@ -88,7 +88,7 @@ async def test_cut_off_node_names_all_members_and_closes(cluster, *, fault):
 
 @run_by(simulated)
 async def test_cut_off_node_does_not_deny_the_coordinator(cluster):
-    await led(cluster)
+    await wait_for_leader(cluster)
     lost = cluster.leader()
     port = await port_of(lost)
     asking = request(FIND_COORDINATOR.key, 1, {"key": "g"})
@@ -107,7 +107,7 @@ async def connect_as(port, name, version):
 
 @run_by(simulated)
 async def test_only_members_of_kafka_python_stay_without_a_majority(cluster):
-    await led(cluster)
+    await wait_for_leader(cluster)
     await asyncio.sleep(1)
     last = cluster.leader()
     port = await port_of(last)
@@ -132,7 +132,7 @@ async def test_only_members_of_kafka_python_stay_without_a_majority(cluster):
 
 @run_by(simulated)
 async def test_node_that_starts_cut_off_gives_no_list(cluster):
-    await led(cluster)
+    await wait_for_leader(cluster)
     lost = followers(cluster)[0]
     lost.kill()
     cut_off(cluster, lost)
@@ -144,7 +144,7 @@ async def test_node_that_starts_cut_off_gives_no_list(cluster):
 @pytest.mark.parametrize("fault", ["kill", "pause", "cut"])
 @run_by(simulated)
 async def test_election_closes_no_connection_of_the_other_nodes(cluster, *, fault):
-    await led(cluster)
+    await wait_for_leader(cluster)
     old = cluster.leader()
     connections = [await (await port_of(each)).connect() for each in followers(cluster)]
     for each in connections:

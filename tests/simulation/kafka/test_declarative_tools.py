@@ -26,7 +26,7 @@ from tests.simulation.member_changes import join, remove, upgrade
 from tests.support.kafka_protocol import Key
 from tests.support.kafka_recorder import Port
 from tests.support.running import run_by
-from tests.support.stories import followers, led, simulated
+from tests.support.stories import followers, simulated, wait_for_leader
 
 TOPIC_SOURCE = 1
 # With a default, and with values outside distlog's own ranges.
@@ -186,7 +186,7 @@ async def tool_at(machine, authorizer=None):
 
 async def connected(cluster):
     """Wait until all nodes know the leader and each other."""
-    await led(cluster)
+    await wait_for_leader(cluster)
     await asyncio.sleep(2.0)
 
 
@@ -373,7 +373,7 @@ def test_new_acls_and_group_settings_wait_for_the_upgrade(leader):
     async def story(cluster):
         await connected(cluster)
         if cluster.leader().name != leader:
-            await (await led(cluster)).admin.transfer_leadership(leader)
+            await (await wait_for_leader(cluster)).admin.transfer_leadership(leader)
             await connected(cluster)
         async with tool_at(cluster.machines["n2"]) as tool:
             await tool.port.log.policy.change_by_leader([ROOT], ())

@@ -18,7 +18,7 @@ from tests.simulation.kafka.kafka_producers import KafkaProducer, values_of
 from tests.simulation.schedule import HEAL_S, THREE, file_differences, settled, whole_log
 from tests.support.history import History
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 from tests.support.virtual_loop import VirtualLoop
 
 LOGS = ("red", "red:1")
@@ -42,7 +42,7 @@ def simulate_producers(seed: int) -> SimulatedCluster:
 
 
 async def _load(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic("red", SegmentLimits(4096, 16), partition_count=len(LOGS))
     histories = {name: History() for name in LOGS}
     producers = [KafkaProducer(cluster, number, histories) for number in range(3)]

@@ -13,7 +13,7 @@ from distlog.cluster.peers import LOST_LISTED_S
 from distlog.node.membership.known_peers import MEETING_S
 from tests.simulation.kafka.broker_lists import announce_kafka_addresses, listing, port_of
 from tests.support.running import run_by
-from tests.support.stories import followers, led, simulated
+from tests.support.stories import followers, simulated, wait_for_leader
 
 
 @pytest.fixture(autouse=True)
@@ -23,10 +23,10 @@ def kafka_addresses(monkeypatch):
 
 @run_by(simulated)
 async def test_dead_leader_stays_listed_only_briefly_and_with_topics(cluster):
-    await led(cluster)
+    await wait_for_leader(cluster)
     dead = cluster.leader()
     dead.kill()
-    await led(cluster)
+    await wait_for_leader(cluster)
     hosts = await asker(cluster.leader())
     living = set(cluster.machines) - {dead.name}
     assert await hosts("default") == living | {dead.name}
@@ -38,7 +38,7 @@ async def test_dead_leader_stays_listed_only_briefly_and_with_topics(cluster):
 @pytest.mark.parametrize("late_s", [3, 3 * MEETING_S])
 @run_by(simulated)
 async def test_metadata_waits_for_voters_after_restart_of_all(cluster, *, late_s):
-    await led(cluster)
+    await wait_for_leader(cluster)
     late = cluster.leader()
     (first, second) = followers(cluster)
     for machine in cluster.machines.values():
@@ -55,7 +55,7 @@ async def test_metadata_waits_for_voters_after_restart_of_all(cluster, *, late_s
 
 @run_by(simulated, names=("n1", "n2", "n3", "n4", "n5"))
 async def test_metadata_does_not_wait_if_the_leader_stayed(cluster):
-    await led(cluster)
+    await wait_for_leader(cluster)
     await asyncio.sleep(1)
     restarted, dead, *_ = followers(cluster)
     dead.kill()

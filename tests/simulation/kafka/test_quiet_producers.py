@@ -22,7 +22,7 @@ from tests.support.kafka_batches import kafka_batch
 from tests.support.released import RELEASES
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
-from tests.support.stories import followers, led, simulated
+from tests.support.stories import followers, simulated, wait_for_leader
 
 DAY_MS = 24 * 3600 * 1000
 PARTITION = TopicPartition("t", 0)
@@ -43,13 +43,13 @@ async def pass_days(cluster, day_count):
 async def write(group, sequence, producer_id=QUIET):
     block = Block.from_kafka(kafka_batch([b"x"], producer=(producer_id, 0, sequence)))
     stamp = ProducerStamp(producer_id, 0, sequence, is_kafka=True)
-    log = await led(group)
+    log = await wait_for_leader(group)
     result = await log.writes.propose_append(PARTITION, block, stamp)
     return result.base_offset
 
 
 async def create(group, **options):
-    log = await led(group)
+    log = await wait_for_leader(group)
     await log.admin.create_topic("t", SegmentLimits(), **options)
     return log
 

@@ -29,7 +29,7 @@ from tests.support.kafka_batches import kafka_batch
 from tests.support.partitions import partition_named
 from tests.support.running import run_by
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import led, simulated
+from tests.support.stories import simulated, wait_for_leader
 from tests.support.virtual_loop import VirtualLoop
 
 LOGS = ("red", "red:1")
@@ -105,7 +105,7 @@ def simulate(seed: int) -> tuple[list[str], Logs]:
         loop.set_exception_handler(lambda _loop, _context: None)
         cluster = SimulatedCluster(loop, seed, names=THREE)
         await cluster.start()
-        await create(await led(cluster))
+        await create(await wait_for_leader(cluster))
         histories: dict[str, History] = {name: Appends() for name in LOGS}
         producers = [KafkaProducer(cluster, number, histories) for number in range(3)]
         faults = Faults(cluster)
@@ -113,7 +113,7 @@ def simulate(seed: int) -> tuple[list[str], Logs]:
         await asyncio.gather(faults.run(until_s), recreate(cluster, until_s))
         await faults.heal()
         await settled(cluster)
-        if "red" not in (log := await led(cluster)).reads.partition_counts():
+        if "red" not in (log := await wait_for_leader(cluster)).reads.partition_counts():
             await create(log)
         for producer in producers:
             producer.stop()
@@ -166,7 +166,7 @@ async def test_client_that_begins_again_at_zero_keeps_its_order(cluster: Simulat
 
     Its second batch then looks like the next one of the deleted topic.
     """
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
 
     async def write(sequence: int) -> int:
         header = (1 << 62, 0, sequence)

@@ -15,7 +15,7 @@ from tests.support.partitions import DEFAULT
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_machine import CLIENT_PORT
 from tests.support.simulated_serf import GOSSIP_PORT, RPC_PORT, SimulatedSerf, ip_of
-from tests.support.stories import block, led, records_of
+from tests.support.stories import block, records_of, wait_for_leader
 from tests.support.virtual_loop import VirtualLoop
 
 FIVE = ("n1", "n2", "n3", "n4", "n5")
@@ -65,7 +65,7 @@ async def found_alone(cluster: SimulatedCluster, name: str) -> str:
     way = machine.way
     machine.way = "bootstrap"
     await start(cluster, machine)
-    await (await led(cluster)).writes.propose_append(DEFAULT, block(b"restored"))
+    await (await wait_for_leader(cluster)).writes.propose_append(DEFAULT, block(b"restored"))
     machine.way = way
     (cluster_id,) = cluster_ids(cluster) - {""}
     return cluster_id
@@ -87,7 +87,7 @@ async def only_restored_cluster(cluster: SimulatedCluster, cluster_id: str) -> N
     await end_faults(cluster)
     await all_belong(cluster)
     assert cluster_ids(cluster) == {cluster_id}
-    assert await records_of(await led(cluster)) == [b"restored"]
+    assert await records_of(await wait_for_leader(cluster)) == [b"restored"]
 
 
 async def end_faults(cluster: SimulatedCluster) -> None:

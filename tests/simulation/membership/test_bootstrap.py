@@ -29,12 +29,12 @@ from tests.support.partitions import DEFAULT
 from tests.support.running import run_by
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.simulated_disk import SimulatedDisk
-from tests.support.stories import block, led, records_of, simulated
+from tests.support.stories import block, records_of, simulated, wait_for_leader
 
 
 @run_by(simulated, expect=3)
 async def test_three_identical_machines_form_cluster(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.writes.propose_append(DEFAULT, block(b"first"))
     await all_belong(cluster)
     await cluster.wait_until(lambda: log.status().target == 3, "the target is written down")
@@ -46,7 +46,7 @@ async def test_three_identical_machines_form_cluster(cluster: SimulatedCluster) 
         machine.crash()
     for machine in cluster.machines.values():
         await machine.start()
-    again = await led(cluster)
+    again = await wait_for_leader(cluster)
     await again.reads.confirm()
     assert await records_of(again) == [b"first"]
 
@@ -68,7 +68,7 @@ def test_any_starts_and_crashes_form_one_cluster(seed: int) -> None:
         for machine in machines:
             await start(cluster, machine)
         await all_belong(cluster)
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         await log.writes.propose_append(DEFAULT, block(b"first"))
         configuration = cluster.configuration()
         assert configuration is not None
@@ -79,7 +79,7 @@ def test_any_starts_and_crashes_form_one_cluster(seed: int) -> None:
 
 @run_by(simulated, expect=3, spares=("n0", "n4"))
 async def test_late_machine_joins_as_learner(cluster: SimulatedCluster) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     for name in ("n0", "n4"):
         await start(cluster, cluster.machines[name])
     await all_belong(cluster)
@@ -87,7 +87,7 @@ async def test_late_machine_joins_as_learner(cluster: SimulatedCluster) -> None:
     configuration = cluster.configuration()
     assert configuration is not None
     assert list(configuration.learners) == ["n0", "n4"]
-    planned = {each.node_id: each for each in (await led(cluster)).status().planned}
+    planned = {each.node_id: each for each in (await wait_for_leader(cluster)).status().planned}
     assert planned["n4"].waits_for == "a place: 3 of 3 voters are there"
 
 
@@ -107,7 +107,7 @@ def test_second_wave_joins_and_forms_no_cluster(
         assert await cluster.wait_until(
             lambda: len(cluster_ids(cluster) - {""}) == 1, "the first three form a cluster"
         )
-        await led(cluster)
+        await wait_for_leader(cluster)
         for name in SIX:
             await start(cluster, cluster.machines[name])
             await asyncio.sleep(random.random() / 20)
@@ -199,7 +199,7 @@ async def test_unlisted_machine_completes_a_short_list(
 async def test_wiped_majority_of_fixed_set_forms_nothing(
     cluster: SimulatedCluster, *, fault: str
 ) -> None:
-    await (await led(cluster)).writes.propose_append(DEFAULT, block(b"first"))
+    await (await wait_for_leader(cluster)).writes.propose_append(DEFAULT, block(b"first"))
     await all_belong(cluster)
     kept, *wiped = cluster.machines.values()
     if fault == "late":
@@ -223,7 +223,7 @@ def test_longer_list_forms_after_a_wait_and_warns(caplog: pytest.LogCaptureFixtu
             await start(cluster, cluster.machines[name])
         await asyncio.sleep(SPARES_WAIT_S - 1)
         assert cluster_ids(cluster) == {""}
-        await led(cluster)
+        await wait_for_leader(cluster)
 
     unstarted(story, 1, FIVE)
     assert caplog.text.count("second cluster addresses=n4:8400,n5:8400") == 3

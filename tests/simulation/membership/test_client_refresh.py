@@ -7,7 +7,7 @@ from distlog.client.transport.routing import POLL_INTERVAL_MAX_S, Routing
 from tests.simulation.member_changes import GROWING, join
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
-from tests.support.stories import led, simulated
+from tests.support.stories import simulated, wait_for_leader
 
 
 @run_by(simulated, ("n1",))
@@ -19,7 +19,7 @@ async def test_idle_client_refreshes_with_backoff(cluster, *, monkeypatch):
         asked_at.append(asyncio.get_running_loop().time())
         return get_servers(*arguments, **options)
 
-    await led(cluster)
+    await wait_for_leader(cluster)
     async with client_of(cluster) as client:
         await client.produce(b"a")
         monkeypatch.setattr(Routing, "_get_servers", watched)
@@ -35,7 +35,7 @@ async def test_idle_client_refreshes_with_backoff(cluster, *, monkeypatch):
 
 @run_by(simulated, **GROWING)
 async def test_active_client_learns_new_node_in_a_second(cluster):
-    await led(cluster)
+    await wait_for_leader(cluster)
     async with client_of(cluster) as client:
         await client.produce(b"a")
         new = await join(cluster, "n2")

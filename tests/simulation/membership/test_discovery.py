@@ -18,7 +18,7 @@ from tests.support.partitions import DEFAULT
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_machine import CLIENT_PORT
-from tests.support.stories import block, led, log_of, simulated
+from tests.support.stories import block, log_of, simulated, wait_for_leader
 
 ALIVE = Liveness.ALIVE
 FAILED = Liveness.FAILED
@@ -74,7 +74,7 @@ def lose_gossip(machine: Machine, share: float) -> None:
 
 @run_by(simulated, **GROWING)
 async def test_members_see_joins_leaves_and_kills(cluster: SimulatedCluster) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     await all_see(cluster, "n1")
     for name in ("n2", "n3"):
         await join(cluster, name)
@@ -99,7 +99,7 @@ async def test_members_see_joins_leaves_and_kills(cluster: SimulatedCluster) -> 
 
 @run_by(simulated)
 async def test_losing_a_third_of_gossip_is_harmless(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await all_see(cluster, *cluster.names)
     term = log.status().term
     load = Load(cluster, pause_s=0.05)
@@ -120,7 +120,7 @@ async def test_losing_a_third_of_gossip_is_harmless(cluster: SimulatedCluster) -
 
 @run_by(simulated, spares=SPARES)
 async def test_cluster_works_without_any_gossip(cluster: SimulatedCluster) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     for machine in cluster.machines.values():
         if machine.node is not None:
             lose_gossip(machine, 1.0)
@@ -131,13 +131,13 @@ async def test_cluster_works_without_any_gossip(cluster: SimulatedCluster) -> No
     await join(cluster, "n4")
     await remove(cluster, next(name for name in cluster.names if name != leader.name))
     leader.crash()
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.writes.propose_append(DEFAULT, block(b"after"))
 
 
 @run_by(simulated)
 async def test_flapping_node_stays_a_member(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     flapping = next(each for each in cluster.machines.values() if each is not cluster.leader())
     term = log.status().term
     group = cluster.leader().replica  # type: ignore[union-attr]
@@ -157,7 +157,7 @@ def test_node_with_taken_id_is_not_in_view(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def story(cluster: SimulatedCluster) -> None:
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         original = next(each for each in cluster.machines.values() if each is not cluster.leader())
         await all_see(cluster, *cluster.names)
         term = log.status().term
@@ -184,7 +184,7 @@ def test_node_with_taken_id_is_not_in_view(
 
 @run_by(simulated, discovery=BY_NAME, **GROWING)
 async def test_empty_node_finds_members_by_dns_and_joins(cluster: SimulatedCluster) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     for name in ("n2", "n3"):
         machine = cluster.machines[name]
         machine.way = "found"
@@ -200,7 +200,7 @@ async def test_empty_node_finds_members_by_dns_and_joins(cluster: SimulatedClust
 @run_by(simulated, discovery=BY_NAME, **GROWING)
 async def test_lonely_node_waits_and_forms_no_cluster(cluster: SimulatedCluster) -> None:
     cluster.lacks_name_server = True
-    await led(cluster)
+    await wait_for_leader(cluster)
     machine = cluster.machines["n2"]
     machine.way = "found"
     cluster.unused.discard("n2")
@@ -213,7 +213,7 @@ async def test_lonely_node_waits_and_forms_no_cluster(cluster: SimulatedCluster)
 
 @run_by(simulated)
 async def test_gossip_goes_only_to_nodes_that_support_it(cluster: SimulatedCluster) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     silent = cluster.machines["n3"]
     silent.kill()
     cluster.discovery = DiscoverySettings(Backend.STATIC)
@@ -257,7 +257,7 @@ async def moved(cluster: SimulatedCluster, name: str, to: str) -> Machine:
 @pytest.mark.seeds(5)
 def test_member_change_spreads_within_a_second(seed: int) -> None:
     async def story(cluster: SimulatedCluster) -> None:
-        await led(cluster)
+        await wait_for_leader(cluster)
         await all_see(cluster, *cluster.names)
 
         async def known(expected: dict[str, str]) -> None:
@@ -288,7 +288,7 @@ def test_member_change_spreads_within_a_second(seed: int) -> None:
 
 @run_by(simulated)
 async def test_gossip_locates_unreachable_moved_member(cluster: SimulatedCluster) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     await all_see(cluster, *cluster.names)
     leader = cluster.leader()
     assert leader is not None
@@ -315,7 +315,7 @@ async def test_gossip_locates_unreachable_moved_member(cluster: SimulatedCluster
 
 @run_by(simulated, discovery=BY_NAME, **GROWING)
 async def test_moved_cluster_is_found_by_dns(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     for name in ("n2", "n3"):
         await join(cluster, name)
     await log.writes.propose_append(DEFAULT, block(b"kept"))
@@ -323,6 +323,6 @@ async def test_moved_cluster_is_found_by_dns(cluster: SimulatedCluster) -> None:
         cluster.machines[name].kill()
     for name in ("n1", "n2", "n3"):
         await moved(cluster, name, f"{name}-elsewhere")
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.writes.propose_append(DEFAULT, block(b"more"))
     assert log.reads.extent(DEFAULT).high_watermark == 2

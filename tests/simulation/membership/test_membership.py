@@ -12,12 +12,12 @@ from tests.simulation.member_changes import GROWING, SPARES, join, remove, voter
 from tests.support.partitions import DEFAULT
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
-from tests.support.stories import block, led, log_of, records_of, simulated
+from tests.support.stories import block, log_of, records_of, simulated, wait_for_leader
 
 
 @run_by(simulated, **GROWING)
 async def test_grows_to_five_and_shrinks_under_load(cluster: SimulatedCluster) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     load = Load(cluster, pause_s=0.005)
     working = asyncio.ensure_future(load.run())
     for name in ("n2", "n3", "n4", "n5"):
@@ -38,19 +38,19 @@ async def test_grows_to_five_and_shrinks_under_load(cluster: SimulatedCluster) -
 
 @run_by(simulated, spares=SPARES)
 async def test_fixed_set_gains_and_loses_a_node(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.writes.propose_append(DEFAULT, block(b"before"))
     await join(cluster, "n4")
     gone = next(name for name in cluster.names if cluster.machines[name] is not cluster.leader())
     cluster.machines[gone].crash()
     await remove(cluster, gone)
     assert gone not in voters(cluster)
-    await (await led(cluster)).writes.propose_append(DEFAULT, block(b"after"))
+    await (await wait_for_leader(cluster)).writes.propose_append(DEFAULT, block(b"after"))
     for machine in cluster.members():
         machine.crash()
     for machine in cluster.members():
         await machine.start()
-    again = await led(cluster)
+    again = await wait_for_leader(cluster)
     assert len(voters(cluster)) == 3
     await again.reads.confirm()
     assert await records_of(again) == [b"before", b"after"]
@@ -58,7 +58,7 @@ async def test_fixed_set_gains_and_loses_a_node(cluster: SimulatedCluster) -> No
 
 def test_removed_node_is_told_and_harmless(caplog: pytest.LogCaptureFixture) -> None:
     async def story(cluster: SimulatedCluster) -> None:
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         leader = cluster.leader()
         gone = next(name for name in cluster.names if cluster.machines[name] is not leader)
         await remove(cluster, gone)
@@ -80,7 +80,7 @@ def test_removed_node_is_told_and_harmless(caplog: pytest.LogCaptureFixture) -> 
 
 @run_by(simulated, spares=SPARES)
 async def test_removed_identity_rejoins_only_when_wiped(cluster: SimulatedCluster) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     machine = await join(cluster, "n4")
     await remove(cluster, "n4")
     machine.crash()
@@ -94,7 +94,7 @@ async def test_removed_identity_rejoins_only_when_wiped(cluster: SimulatedCluste
 
 @run_by(simulated, spares=SPARES)
 async def test_wiped_voter_is_refused_until_removed(cluster: SimulatedCluster) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     name = next(each for each in cluster.names if cluster.machines[each] is not cluster.leader())
     configuration = cluster.configuration()
     assert configuration is not None
@@ -120,7 +120,7 @@ def test_restored_old_backup_does_not_vote(caplog: pytest.LogCaptureFixture) -> 
     """
 
     async def story(cluster: SimulatedCluster) -> None:
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         leader = cluster.leader()
         others = [machine for machine in cluster.machines.values() if machine is not leader]
         victim, other = others
@@ -149,7 +149,7 @@ def test_cloned_directory_is_detected(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def story(cluster: SimulatedCluster) -> None:
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         original = next(each for each in cluster.machines.values() if each is not cluster.leader())
         copy = Machine(cluster, "copy", node_id=original.name)
         copy.disk = original.disk.kill()
@@ -169,7 +169,7 @@ def test_cloned_directory_is_detected(
 
 @run_by(simulated)
 async def test_removal_that_loses_quorum_is_refused(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     first, second = [m for m in cluster.machines.values() if m is not cluster.leader()]
     first.crash()
     await asyncio.sleep(3.0)
@@ -180,7 +180,7 @@ async def test_removal_that_loses_quorum_is_refused(cluster: SimulatedCluster) -
 
 @run_by(simulated)
 async def test_removal_targets_exact_identity(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     second = next(m for m in cluster.machines.values() if m is not cluster.leader())
     with pytest.raises(MembershipChangeRefused, match="and not another"):
         await log.admin.remove_member(second.name, cluster_id="another")

@@ -14,7 +14,7 @@ from tests.simulation.member_changes import voters
 from tests.support.partitions import DEFAULT
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
-from tests.support.stories import block, followers, led, records_of, simulated
+from tests.support.stories import block, followers, records_of, simulated, wait_for_leader
 
 ALIKE: dict[str, Any] = {"expect": 3, "spares": ("n4",), "dead_after_s": 10.0}
 GROWN: dict[str, Any] = {
@@ -63,7 +63,7 @@ def test_dead_node_is_replaced_by_joiner(options: dict[str, Any]) -> None:
         await complete(cluster, *left)
         await load.stop(working)
         assert len(load.acknowledged) > 50
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         await log.reads.confirm()
         kept = await records_of(log)
         assert [record for record in kept if record not in load.unknown] == load.acknowledged
@@ -78,12 +78,12 @@ async def test_unreplaced_dead_node_stays_with_reason(cluster: SimulatedCluster)
     dead.crash()
     await asyncio.sleep(60.0)
     assert voters(cluster) == ["n1", "n2", "n3"]
-    (planned,) = (await led(cluster)).status().planned
+    (planned,) = (await wait_for_leader(cluster)).status().planned
     assert (planned.change, planned.node_id) == ("keep", dead.name)
     assert planned.waits_for == "it to come back: there is no spare"
     await dead.start()
     await asyncio.sleep(10.0)
-    assert (await led(cluster)).status().planned == ()
+    assert (await wait_for_leader(cluster)).status().planned == ()
 
 
 @run_by(simulated, **ALIKE)
@@ -99,7 +99,7 @@ async def test_rolling_crash_with_lossy_gossip_keeps_voters(cluster: SimulatedCl
         await asyncio.sleep(30.0)
         await machine.start()
         _lose_gossip(machine, losses)
-        await led(cluster)
+        await wait_for_leader(cluster)
         await asyncio.sleep(5.0)
     assert voters(cluster) == ["n1", "n2", "n3"]
     assert _index(cluster) == index, "no configuration was written"
@@ -139,7 +139,7 @@ def test_minority_acknowledges_and_removes_nothing() -> None:
 
     async def story(cluster: SimulatedCluster) -> None:
         await complete(cluster, *five)
-        old = await led(cluster)
+        old = await wait_for_leader(cluster)
         leader = cluster.leader()
         assert leader is not None
         minority = {leader.name, next(name for name in five if name != leader.name)}
@@ -156,7 +156,7 @@ def test_minority_acknowledges_and_removes_nothing() -> None:
         assert not lost.done() or lost.exception() is not None
         assert voters(cluster) == list(five)
         cluster.network.heal()
-        again = await led(cluster)
+        again = await wait_for_leader(cluster)
         await again.writes.propose_append(DEFAULT, block(b"of all"))
         assert b"of the minority" not in await records_of(again)
 
@@ -183,7 +183,7 @@ async def test_leave_under_load_loses_no_write(cluster: SimulatedCluster, *, lea
     cluster.unused.add(leaving.name)
     await asyncio.sleep(20.0)
     await load.stop(working)
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.reads.confirm()
     kept = await records_of(log)
     assert [record for record in kept if record not in load.unknown] == load.acknowledged
@@ -246,7 +246,7 @@ async def test_leave_result_is_true_despite_crashes(
         cluster.unused.add(leaving.name)
         await complete(cluster, *sorted({"n1", "n2", "n3"} - {leaving.name}))
     await load.stop(working)
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.reads.confirm()
     kept = await records_of(log)
     assert [record for record in kept if record not in load.unknown] == load.acknowledged
@@ -295,7 +295,7 @@ def test_leave_is_refused_if_quorum_would_be_lost() -> None:
     simulated(story, **ALIKE)
 
     async def alone(cluster: SimulatedCluster) -> None:
-        await led(cluster)
+        await wait_for_leader(cluster)
         node = cluster.machines["n1"].node
         assert node is not None
         with pytest.raises(MembershipChangeRefused, match="only voter: stop it"):
@@ -390,10 +390,10 @@ def test_random_faults_end_with_three_voters_no_loss(seed: int) -> None:
                 await machine.start()
             if cluster.configuration() is not None:
                 await _empty_the_removed(cluster)
-        await led(cluster)
+        await wait_for_leader(cluster)
         assert await cluster.wait_until(lambda: len(voters(cluster)) >= 3, "three vote")
         await trickle.stop(working)
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         await log.reads.confirm()
         kept = await records_of(log)
         assert [each for each in kept if each in set(trickle.acknowledged)] == trickle.acknowledged

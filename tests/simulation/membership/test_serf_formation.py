@@ -26,7 +26,7 @@ from tests.support.partitions import DEFAULT
 from tests.support.released import RELEASES
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.simulated_serf import FAILED_AFTER_S
-from tests.support.stories import block, led
+from tests.support.stories import block, wait_for_leader
 
 
 @pytest.mark.seeds(12, sample=1)
@@ -43,7 +43,7 @@ def test_any_starts_form_one_cluster(agents: str, seed_count: int, seed: int) ->
         use_serf(cluster, agents, FIVE[:seed_count])
         await start_in_disorder(cluster, list(names), random)
         await all_belong(cluster)
-        await (await led(cluster)).writes.propose_append(DEFAULT, block(b"first"))
+        await (await wait_for_leader(cluster)).writes.propose_append(DEFAULT, block(b"first"))
         configuration = cluster.configuration()
         assert configuration is not None
         assert len(configuration.voters) == 3

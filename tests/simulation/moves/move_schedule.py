@@ -53,7 +53,7 @@ from tests.support.simulated_client import client_of
 from tests.support.simulated_cluster import PowerCut
 from tests.support.simulated_machine import RESERVE_SIZE
 from tests.support.simulated_shards import SimulatedShards
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 from tests.support.virtual_loop import VirtualLoop
 
 PLAIN = "plain"
@@ -406,7 +406,7 @@ def run_schedule(seed, *, is_calm=False):
         await shards.start(2 + seed % 2)
         await shards.ready()
         await create_topics(shards, (0, 1))
-        admin = (await led(shards[0])).admin
+        admin = (await wait_for_leader(shards[0])).admin
         await admin.create_topic(PLAIN, SegmentLimits(4096, 64), partition_count=2)
         await admin.create_topic(JOBS, SegmentLimits(4096, 64), partition_count=2)
         shards.call_delay_s = shards.random.choice((0.002, 0.01, 0.03))

@@ -8,14 +8,14 @@ import pytest
 from distlog.cluster.moves.mover import Mover
 from distlog.cluster.moves.values import MoveRequest
 from distlog.state.shards.records import MovePhase
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 
 CONSENTS = {"allows_split": True, "allows_leaving_first_shard": True}
 
 
 async def operate(shards, call):
     """Run `call(moves)` on the controller's leader."""
-    await led(shards[0])
+    await wait_for_leader(shards[0])
     return await shards[0].leader().ask(lambda log: call(log.moves))
 
 

@@ -26,7 +26,7 @@ from tests.simulation.shards.recoveries import (
 from tests.support.running import run_by
 from tests.support.simulated_machine import RESERVE_SIZE
 from tests.support.simulated_shards import sharded
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 
 three_shards = run_by(sharded, 3, node_count=1)
 
@@ -128,7 +128,7 @@ async def test_late_reply_gives_the_operator_no_advice_for_producers(shards):
 async def test_start_within_or_after_a_batch_stays(shards, *, start_offset):
     await write(shards, "t")
     values = [b"%d" % each for each in range(5)]
-    log = await led(shards[1])
+    log = await wait_for_leader(shards[1])
     await log.writes.propose_append(TopicPartition("t", 0), Block.from_records(values))
     async with any_client(shards) as client:
         await client.trim_topic("t", start_offset=start_offset)

@@ -14,7 +14,7 @@ from tests.simulation.shards.recoveries import read, require_same_metadata, writ
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.simulated_shards import sharded
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 
 PHASES = (MovePhase.COPYING, MovePhase.QUIESCING, MovePhase.SEALED, MovePhase.COMMITTED)
 each_phase = pytest.mark.parametrize("phase", PHASES, ids=lambda phase: phase.name)
@@ -55,7 +55,7 @@ async def require_logs(shards, **owners):
 async def test_other_topic_keeps_its_copy(shards, *, source, target, phase):
     await write(shards, "gone", b"old", on=source)
     await write(shards, "t", b"a", on=source)
-    await (await led(shards[source])).writes.open_producer(7, epoch=1)
+    await (await wait_for_leader(shards[source])).writes.open_producer(7, epoch=1)
     with held(phase):
         await enter(shards, phase, "gone", "t", to=target)
         copied_ids = log_ids(shards[target], "t")
@@ -73,7 +73,7 @@ async def test_other_topic_keeps_its_copy(shards, *, source, target, phase):
     assert await read(shards, "t") == [b"a"]
     assert await read(shards, "gone") == [b"new"]
     with pytest.raises(ProducerFenced):
-        await (await led(shards[target])).writes.open_producer(7, epoch=0)
+        await (await wait_for_leader(shards[target])).writes.open_producer(7, epoch=0)
 
 
 @each_phase

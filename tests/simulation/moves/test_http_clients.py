@@ -11,7 +11,7 @@ from distlog.state.shards.records import MovePhase
 from tests.simulation.moves import moving
 from tests.simulation.shards.http_site import MOVING_KEY, ONCE, events, on_site, values
 from tests.support.running import run_by
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 
 
 def batch(*keys):
@@ -91,7 +91,7 @@ async def test_export_outlasts_moves(site, *, monkeypatch):
     await site.write(0, *["x" * 1000] * 20)
     whole = await site.get("topics/t/export")
     quota = ChangeQuota(QuotaEntity("*", ""), (None, 1024, None))
-    await (await led(site.shards[0])).admin.by_leader(quota)
+    await (await wait_for_leader(site.shards[0])).admin.by_leader(quota)
     download = asyncio.create_task(site.get("topics/t/export"))
     for target in (1, 0, 1):
         await asyncio.sleep(2)

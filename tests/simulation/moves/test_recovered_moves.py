@@ -21,7 +21,7 @@ from tests.support.faulty_store import TIERED, FaultyStore
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.simulated_shards import sharded
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 
 COPYING, QUIESCING, SEALED, COMMITTED, DONE, _, CANCELLED = MovePhase
 VALUES = [b"a", b"b", b"c"]
@@ -359,16 +359,16 @@ def test_moved_topic_keeps_its_objects(source, target):
     store = FaultyStore()
 
     async def story(shards):
-        admin = (await led(shards[0])).admin
+        admin = (await wait_for_leader(shards[0])).admin
         await admin.create_topic("events", LIMITS, shards=(source,))
-        await tiered.put(await led(shards[source]), *range(20))
+        await tiered.put(await wait_for_leader(shards[source]), *range(20))
         await moving.move(shards, "events", to=target)
         await admin.change_settings("events", SettingsChange(configs=TIERED.configs.pairs))
         await asyncio.sleep(3 * tiered.SETTLE_S)
         partition = state_of(shards[target]).partition_by_name(tiered.EVENTS)
         assert partition.log.start_offset > 0
         assert len(tiered.keys(store)) == len(partition.archive.segments)
-        assert list(await tiered.times(await led(shards[target]))) == list(range(20))
+        assert list(await tiered.times(await wait_for_leader(shards[target]))) == list(range(20))
         await admin.delete_topic("events")
         await shards.wait_until(lambda: not tiered.keys(store), "an empty store")
 

@@ -22,7 +22,7 @@ from tests.simulation.short_journals import LIMITS
 from tests.support.faulty_store import TIERED, FaultyStore
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 
 two_shards = run_by(sharded, 2, node_count=1)
 TAKES_DEAD = [(TAKES_DEAD_LETTERS, "true")]
@@ -108,9 +108,9 @@ async def test_cancelled_drain_is_repeated_or_undone(shards):
 
 def test_tiered_topic_gets_new_nodes(capsys):
     async def story(shards):
-        admin = (await led(shards[0])).admin
+        admin = (await wait_for_leader(shards[0])).admin
         await admin.create_topic("events", LIMITS, settings=TIERED, shards=(1,))
-        await tiered.put(await led(shards[1]), *range(20))
+        await tiered.put(await wait_for_leader(shards[1]), *range(20))
         await asyncio.sleep(tiered.SETTLE_S)
         assert state_of(shards[1]).partition_by_name(tiered.EVENTS).log.start_offset > 0
         async with any_client(shards, 0) as client:

@@ -36,7 +36,7 @@ from tests.support.registry import add_schema
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.simulated_shards import sharded
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 from tests.support.users import user_with
 
 DECLARED = {kind: on_move for section in SECTIONS for kind, on_move in section.kinds.items()}
@@ -63,7 +63,7 @@ async def fill(shards):
         await fill_queues(shards, client)
         await fill_tombstones(shards, client)
         await client.set_quota(client_id="idle", producer_byte_rate=1_000_000)
-    controller = await led(shards[0])
+    controller = await wait_for_leader(shards[0])
     await add_schema(controller, "s", '"string"')
     await controller.users.set(user_with("jane", "a password"))
 
@@ -79,7 +79,7 @@ async def open_transaction(shards):
 async def fill_groups(shards, producer):
     offsets = (CommittedOffset(state_of(shards[0]).topic_by_name("t").topic_id, 0, 1),)
     transactional = TransactionalProducer(*producer.fields.values())
-    writes = (await led(shards[0])).writes
+    writes = (await wait_for_leader(shards[0])).writes
     for command in (
         StoreGroup(StoredGroup("g", 1, "consumer")),
         CommitOffsets("g", "", -1, offsets),
@@ -105,9 +105,9 @@ async def fill_tombstones(shards, client):
 
 
 async def archive_segments(shards):
-    admin = (await led(shards[0])).admin
+    admin = (await wait_for_leader(shards[0])).admin
     await admin.create_topic("events", SegmentLimits(4096, 16), settings=TIERED, shards=(1,))
-    await tiered.put(await led(shards[1]), *range(20))
+    await tiered.put(await wait_for_leader(shards[1]), *range(20))
     await asyncio.sleep(3 * tiered.SETTLE_S)
 
 

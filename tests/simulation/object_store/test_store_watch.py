@@ -22,7 +22,7 @@ from tests.simulation.object_store.tiered import (
 )
 from tests.support import stories
 from tests.support.faulty_store import FaultyStore
-from tests.support.stories import followers, led
+from tests.support.stories import followers, wait_for_leader
 
 # No round, sweep or inventory is due by its interval.
 SLOW = ReplicatedLogSettings(retention_interval_s=3600, sweep_interval_s=3600)
@@ -50,9 +50,9 @@ def test_first_segment_avoids_an_empty_mount_point(is_follower):
             machine.crash()
         store.inner = FaultyStore().inner
         await cluster.restart_all()
-        await (await led(cluster)).admin.transfer_leadership(chosen.name)
+        await (await wait_for_leader(cluster)).admin.transfer_leadership(chosen.name)
         await asyncio.sleep(1)
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         assert "lacks this cluster's mark" in log.archiver.problem
         await put(log, *range(10))
         await asyncio.sleep(SETTLE_S)
@@ -68,7 +68,7 @@ def test_store_is_marked_at_once_and_only_if_needed():
     store = FaultyStore()
 
     async def story(cluster):
-        await led(cluster)
+        await wait_for_leader(cluster)
         await asyncio.sleep(SETTLE_S)
         assert not store.counts
         await created(cluster)
@@ -87,7 +87,7 @@ def test_store_of_an_earlier_version_gets_the_mark():
     volume = store.inner
 
     async def story(cluster):
-        await (await led(cluster)).admin.transfer_leadership("n1")
+        await (await wait_for_leader(cluster)).admin.transfer_leadership("n1")
         await asyncio.sleep(1)
         log = await created(cluster, 7)
         await asyncio.sleep(SETTLE_S)
@@ -99,7 +99,7 @@ def test_store_of_an_earlier_version_gets_the_mark():
         store.inner = volume
         await asyncio.sleep(SETTLE_S)
         assert len(marks(store)) == 1
-        assert not (await led(cluster)).archiver.problem
+        assert not (await wait_for_leader(cluster)).archiver.problem
 
     with_settings(story, store, SETTINGS, released=("n1",), version="0.4.0")
 
@@ -118,7 +118,7 @@ def test_loss_outlasts_its_leader_and_ends_with_the_repair():
         store.delete(*marks(store))
         await log.admin.transfer_leadership(followers(cluster)[0].name)
         await asyncio.sleep(1)
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         assert (log.archiver.lost_count, log.archiver.problem) == (2, "")
         assert "offsets 0 to 2 of topic events, partition 0" in log.archiver.loss
         assert len(marks(store)) == 1
@@ -164,7 +164,7 @@ def test_one_short_listing_raises_no_alarm(monkeypatch):
         await log.admin.transfer_leadership(followers(cluster)[0].name)
         for _ in range(20):
             await asyncio.sleep(0.1)
-            counts.add((await led(cluster)).archiver.lost_count)
+            counts.add((await wait_for_leader(cluster)).archiver.lost_count)
         assert (counts, next(answers, None)) == ({0}, None)
 
     settings = ReplicatedLogSettings(retention_interval_s=0.2, sweep_interval_s=3600)
@@ -207,10 +207,10 @@ def test_cluster_with_history_goes_on_and_warns_in_each_term(listing):
         await asyncio.sleep(SETTLE_S)
         store.list = listing
         for machine in (followers(cluster)[0], cluster.leader()):
-            await (await led(cluster)).admin.transfer_leadership(machine.name)
+            await (await wait_for_leader(cluster)).admin.transfer_leadership(machine.name)
             await asyncio.sleep(1)
-            assert "listing" in (await led(cluster)).archiver.problem
-        log = await led(cluster)
+            assert "listing" in (await wait_for_leader(cluster)).archiver.problem
+        log = await wait_for_leader(cluster)
         await put(log, *range(4, 10))
         await asyncio.sleep(SETTLE_S)
         assert log.reads.extent(EVENTS).remote_end == 9
@@ -229,7 +229,7 @@ def test_cluster_without_listings_goes_on_after_its_history_expired():
         await log.admin.trim_topic(EVENTS, 3)
         await log.admin.transfer_leadership(followers(cluster)[0].name)
         await asyncio.sleep(1)
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         await put(log, *range(4, 10))
         await asyncio.sleep(SETTLE_S)
         assert log.reads.extent(EVENTS).remote_end == 9

@@ -58,7 +58,7 @@ from tests.support.faulty_store import FaultyStore
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.single_fault import SingleFault
 from tests.support.stores import store_at
-from tests.support.stories import followers, led, log_of
+from tests.support.stories import followers, log_of, wait_for_leader
 
 
 async def configure(log: ReplicatedLog, configs: dict[str, str]) -> None:
@@ -104,7 +104,7 @@ def run_schedule(seed: int) -> None:
                 await asyncio.sleep(random.random())
                 await cluster.restart_all()
             await cluster.wait_until(lambda: cluster.leader() is not None, "a leader")
-            log = await led(cluster)
+            log = await wait_for_leader(cluster)
             with contextlib.suppress(DistlogError):
                 result = await log.writes.propose_append(
                     EVENTS, kafka_block([keyed(b"k", VALUE, step)])
@@ -528,7 +528,7 @@ def test_trim_within_the_archive_is_exact_and_survives_a_restart() -> None:
         for machine in cluster.machines.values():
             machine.crash()
         await cluster.restart_all()
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         assert (list(await times(log)), len(keys(store))) == (list(range(4, 10)), 2)
         with pytest.raises(OffsetOutOfRange):
             await log.reads.read(EVENTS, 3, size_max=1)
@@ -578,7 +578,7 @@ def test_records_stay_local_while_a_node_has_no_store() -> None:
         log = await created(cluster, 10)
         for target in ("n1", "n3"):
             await log.admin.transfer_leadership(target)
-            log = await led(cluster)
+            log = await wait_for_leader(cluster)
             await put(log, 1, 2, 3)
             await asyncio.sleep(SETTLE_S)
             assert log.reads.extent(EVENTS).remote_end == 0
@@ -590,7 +590,7 @@ def test_records_stay_local_while_a_node_has_no_store() -> None:
 
 def test_tiering_waits_for_the_last_old_member() -> None:
     async def story(cluster: SimulatedCluster) -> None:
-        await (await led(cluster)).admin.transfer_leadership("n1")
+        await (await wait_for_leader(cluster)).admin.transfer_leadership("n1")
         await asyncio.sleep(1)
         with pytest.raises(UpgradeNeeded, match="n3"):
             await created(cluster)

@@ -13,7 +13,7 @@ from tests.simulation.short_journals import LIMITS
 from tests.support.compacted import kafka_block, keyed, records_in
 from tests.support.faulty_store import TIERED, FaultyStore
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 
 EVENTS = TopicPartition("events", 0)
 SETTINGS = ReplicatedLogSettings(
@@ -37,7 +37,7 @@ def keys(store: FaultyStore) -> list[str]:
 
 
 async def created(cluster: SimulatedCluster, count: int = 0) -> ReplicatedLog:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic(EVENTS.topic, LIMITS, settings=TIERED)
     await put(log, *range(count))
     return log

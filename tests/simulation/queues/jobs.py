@@ -10,7 +10,7 @@ from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.faults import Faults
 from tests.simulation.short_journals import LIMITS
 from tests.support.compacted import kafka_block, keyed
-from tests.support.stories import block, led
+from tests.support.stories import block, wait_for_leader
 
 ONE = ("n1",)
 EAGER = ReplicatedLogSettings(retention_interval_s=0.2)
@@ -35,7 +35,7 @@ class SteadyClockFaults(Faults):
 
 
 async def with_jobs(cluster, count, topics=("jobs", "dead")):
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     for topic in topics:
         await log.admin.create_topic(topic, SegmentLimits(), settings=TAKES_DEAD)
     await log.queue_admin.configure("q", CONFIGS)
@@ -44,7 +44,7 @@ async def with_jobs(cluster, count, topics=("jobs", "dead")):
 
 
 async def with_topic(cluster, **options):
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic("jobs", LIMITS, **options)
     await log.queue_admin.configure("q", CONFIGS)
     return log

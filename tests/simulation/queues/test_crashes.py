@@ -11,7 +11,7 @@ from distlog.errors import GroupNotEmpty, NoLeader
 from distlog.records.partitions import TopicPartition
 from tests.simulation.queues.jobs import JOBS, dead_letters, join, settle, take, with_jobs
 from tests.support.running import run_by
-from tests.support.stories import block, led, simulated
+from tests.support.stories import block, simulated, wait_for_leader
 
 
 async def with_attempts(cluster, job_count, attempts):
@@ -193,7 +193,7 @@ async def test_embedded_log_counts_a_crash_of_its_own(cluster):
     await begin(log, member, [0, 1])
     await settle(log, member, [1], Action.RETURN)
     cluster.leader().crash()
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     member = await join_reporting(log)
     taken = await take(log, member, wait_s=5)
     assert taken == {0: 2}
@@ -206,7 +206,7 @@ async def test_reset_and_delete_wait_for_workers_after_a_failover(cluster):
     log = await with_jobs(cluster, 2)
     await join(log)
     cluster.leader().crash()
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await asyncio.sleep(8)
     with pytest.raises(NoLeader, match="rejoin"):
         await log.queue_admin.reset("q", {JOBS: 1})

@@ -37,7 +37,7 @@ from tests.simulation.queues.small_limits import DELAYED_COUNT_MAX
 from tests.support.compacted import kafka_block, keyed, native_block
 from tests.support.released import RELEASES
 from tests.support.running import run_by
-from tests.support.stories import THREE, led, log_of, simulated
+from tests.support.stories import THREE, log_of, simulated, wait_for_leader
 
 HOUR_MS = 3_600_000
 
@@ -135,7 +135,7 @@ async def test_surplus_between_due_jobs_takes_few_rows_and_survives_a_failover(c
         await machine.stop()
     for machine in cluster.used():
         await machine.start()
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     member = await join(log)
     assert sorted(await drain(log, member, 25)) == list(range(1, 1000, 2))
     assert log.queues.is_empty(member)
@@ -181,7 +181,7 @@ async def upgrade(cluster, name):
         if cluster.leader() is machine:
             return log_of(machine)
         with suppress(DistlogError):
-            await (await led(cluster)).admin.transfer_leadership(name)
+            await (await wait_for_leader(cluster)).admin.transfer_leadership(name)
         await asyncio.sleep(1)
     raise AssertionError(f"{name} does not lead")
 
@@ -191,7 +191,7 @@ def test_full_queue_of_0_4_0_goes_on_during_an_upgrade(small, monkeypatch):
     old = RELEASES["0.4.0"].translated
 
     async def story(cluster):
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         await log.admin.create_topic("jobs", old(SegmentLimits()))
         await asyncio.sleep(1)
         await log.queue_admin.configure("q", CONFIGS)

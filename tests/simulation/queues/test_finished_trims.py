@@ -28,7 +28,7 @@ from tests.simulation.schedule import file_differences, settled
 from tests.support.faulty_store import FaultyStore
 from tests.support.running import run_by
 from tests.support.simulated_cluster import PowerCut, SimulatedCluster
-from tests.support.stories import THREE, block, led, log_of, simulated
+from tests.support.stories import THREE, block, log_of, simulated, wait_for_leader
 from tests.support.virtual_loop import VirtualLoop
 
 SETTINGS = ReplicatedLogSettings(retention_interval_s=0.1)
@@ -95,11 +95,11 @@ def test_archived_records_are_trimmed_too():
 
 @run_by(simulated, released=("n3",), version="0.4.0")
 async def test_setting_needs_level_6(cluster):
-    await led(cluster)
+    await wait_for_leader(cluster)
     new = next(each for each in cluster.machines.values() if not each.release)
     while cluster.leader() is not new:
         with suppress(DistlogError):
-            await (await led(cluster)).admin.transfer_leadership(new.name)
+            await (await wait_for_leader(cluster)).admin.transfer_leadership(new.name)
         await asyncio.sleep(1)
     with pytest.raises(UpgradeNeeded, match="trim finished"):
         await log_of(new).admin.change_settings("default", ENABLE)
@@ -183,7 +183,7 @@ class Readers:
 
 async def run_schedule(cluster):
     await cluster.start()
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     settings = TopicSettings(configs=TopicConfigs(ENABLE.configs))
     await log.admin.create_topic(JOBS.topic, SegmentLimits(4096, 16), settings=settings)
     for name in QUEUES:
@@ -204,7 +204,7 @@ async def run_schedule(cluster):
     await asyncio.sleep(3)
     producer.cancel()
     readers.is_calm = True
-    readers.partition_count = (await led(cluster)).reads.partition_count(JOBS.topic)
+    readers.partition_count = (await wait_for_leader(cluster)).reads.partition_count(JOBS.topic)
 
     def is_empty():
         if (leader := cluster.leader()) is None:

@@ -23,7 +23,7 @@ from tests.simulation.queues.jobs import (
     with_jobs,
 )
 from tests.support.running import run_by
-from tests.support.stories import led, simulated
+from tests.support.stories import simulated, wait_for_leader
 
 
 @run_by(simulated)
@@ -129,7 +129,7 @@ async def test_new_leader_waits_for_locks_and_repeats_no_accept(cluster):
     await take(log, member)
     await settle(log, member, [1])
     cluster.leader().crash()
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     member = await join(log)
     other = await join(log, "b")
     assert await take(log, other, wait_s=1) == {}

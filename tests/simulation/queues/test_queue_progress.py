@@ -19,7 +19,7 @@ from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.queues import small_limits
 from tests.simulation.queues.small_limits import DELAYED_COUNT_MAX
 from tests.support.compacted import kafka_block, keyed, native_block
-from tests.support.stories import led, simulated
+from tests.support.stories import simulated, wait_for_leader
 
 QUEUES = ("reminders", "mail", "billing")
 PARTITION_COUNT = 3
@@ -164,7 +164,7 @@ class Story:
                 self.cluster.watch.fail(f"no progress: {late[:5]} and {len(late[5:])} more")
 
     async def find_leader(self):
-        self.log = await led(self.cluster)
+        self.log = await wait_for_leader(self.cluster)
         self.machine = self.cluster.leader()
 
     async def change_leader(self):

@@ -33,7 +33,7 @@ from tests.simulation.queues import small_limits
 from tests.simulation.queues.jobs import SteadyClockFaults
 from tests.simulation.schedule import THREE, file_differences, settled
 from tests.support.simulated_cluster import PowerCut, SimulatedCluster
-from tests.support.stories import led, log_of
+from tests.support.stories import log_of, wait_for_leader
 from tests.support.virtual_loop import VirtualLoop
 
 PARTITION_COUNT = 2
@@ -284,7 +284,7 @@ async def check_records(log, history):
 async def run_schedule(cluster, kind, delayed_indexes):
     await cluster.start()
     history = History(cluster)
-    await fill(await led(cluster), history, delayed_indexes)
+    await fill(await wait_for_leader(cluster), history, delayed_indexes)
     workers = [asyncio.ensure_future(Worker(history, f"w{n}").run()) for n in range(WORKER_COUNT)]
     senders = [asyncio.ensure_future(send_back(cluster)) for _ in range(2)]
     if len(cluster.names) > 1:
@@ -316,7 +316,7 @@ async def run_schedule(cluster, kind, delayed_indexes):
             raise result
     if not await settled(cluster):
         return
-    await check_records(await led(cluster), history)
+    await check_records(await wait_for_leader(cluster), history)
     machines = list(cluster.machines.values())
     tables = [each.replica.state_machine.queues.capture() for each in machines if log_of(each)]
     if any(each != tables[0] for each in tables):

@@ -40,7 +40,7 @@ from tests.simulation.short_journals import LIMITS, append_many, copies_of
 from tests.support.compacted import compacted, kafka_block, keyed
 from tests.support.faulty_store import TIERED, FaultyStore
 from tests.support.running import run_by
-from tests.support.stories import block, followers, led, log_of, simulated
+from tests.support.stories import block, followers, log_of, simulated, wait_for_leader
 
 ALLOWED = redrive.Rights(lambda topic: None, lambda topic: None)
 
@@ -228,7 +228,7 @@ async def test_all_jobs_fail_while_disks_fill_and_the_leader_dies(cluster):
         machine.disk.capacity = machine.disk.used + 100_000
     with pytest.raises(DistlogError):
         await append_many(log, "", 2000, 20_000)
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     member = await join(log)
     with suppress(DistlogError):
         await settle(log, member, await take(log, member, 30, wait_s=4), Action.REJECT)
@@ -236,7 +236,7 @@ async def test_all_jobs_fail_while_disks_fill_and_the_leader_dies(cluster):
     for machine in cluster.used():
         machine.disk.capacity = None
     cluster.leader().crash()
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     member = await join(log)
     while taken := await take(log, member, 99, wait_s=9):
         await settle(log, member, taken, Action.REJECT)

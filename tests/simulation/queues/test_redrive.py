@@ -16,7 +16,7 @@ from distlog.state.queues.table import QueueTable
 from distlog.state.settings import TopicSettings
 from distlog.storage.segment_files import SegmentLimits
 from tests.support.running import run_by
-from tests.support.stories import block, led, simulated
+from tests.support.stories import block, simulated, wait_for_leader
 
 ALLOWED = redrive.Rights(lambda topic: None, lambda topic: None)
 COPY = "errors.deadletterqueue.copy.record.enable"
@@ -30,7 +30,7 @@ VALUES = [b"%02d" % each for each in range(20)]
 
 async def with_queues(cluster):
     """Two queues share a topic of two partitions, and a topic for dead letters."""
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     settings = TopicSettings(configs=TopicConfigs(((TAKES_DEAD_LETTERS, "true"),)))
     await log.admin.create_topic("dead", SegmentLimits(), settings=settings)
     await log.admin.create_topic("jobs", SegmentLimits(), partition_count=2)
@@ -97,7 +97,7 @@ def test_crash_loses_and_repeats_nothing(monkeypatch, delay_s):
         interrupted.cancel()
         with contextlib.suppress(DistlogError, asyncio.CancelledError):
             await interrupted
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         await send_back(log)
         assert (await work(log, "q", Action.ACCEPT), dead_count(log)) == (VALUES, 0)
 

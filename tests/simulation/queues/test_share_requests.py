@@ -37,7 +37,7 @@ from tests.simulation.queues.share_workers import Node, Worker, node_of
 from tests.support.kafka_batches import GZIP, kafka_batch
 from tests.support.running import run_by
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import THREE, block, led, simulated
+from tests.support.stories import THREE, block, simulated, wait_for_leader
 from tests.support.tokens import signed, tokens_of
 from tests.support.virtual_loop import VirtualClock
 
@@ -51,7 +51,7 @@ def run(body: Callable[[Node], Awaitable[None]], count: int = 4, names=("n1",)) 
     """Run a test at the leader, with `count` records in one compressed batch."""
 
     async def story(cluster: SimulatedCluster) -> None:
-        await led(cluster)
+        await wait_for_leader(cluster)
         node = await node_of(cluster, cluster.leader().name)
         c = Worker(node).c
         node.cluster = cluster
@@ -282,9 +282,9 @@ async def test_member_learns_of_new_partitions_despite_a_lost_response(node: Nod
 
 def test_cluster_below_level_5_says_what_to_do(caplog: pytest.LogCaptureFixture) -> None:
     async def story(cluster: SimulatedCluster) -> None:
-        await (await led(cluster)).admin.transfer_leadership("n1")
+        await (await wait_for_leader(cluster)).admin.transfer_leadership("n1")
         await cluster.wait_until(lambda: cluster.leader() is cluster.machines["n1"], "n1 leads")
-        await led(cluster)
+        await wait_for_leader(cluster)
         node = await node_of(cluster, "n1")
         for answer in (
             (await Worker(node).join()).joined,

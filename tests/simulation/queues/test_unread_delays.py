@@ -5,12 +5,12 @@ import asyncio
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.simulated_shards import sharded
-from tests.support.stories import led, simulated
+from tests.support.stories import simulated, wait_for_leader
 
 
 async def with_jobs(cluster, delays_s, **options):
     """Return a client of a queue without workers, which has a job for each delay."""
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     client = client_of(cluster)
     await client.create_topic("jobs", **options)
     async with client.queue("jobs", group="q", prefetch=0):

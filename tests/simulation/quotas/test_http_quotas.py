@@ -13,7 +13,7 @@ from distlog.state.quotas import QuotaEntity
 from tests.simulation.consoles import Console, basic, consoles_of
 from tests.support.partitions import DEFAULT
 from tests.support.running import run_by
-from tests.support.stories import block, led, simulated
+from tests.support.stories import block, simulated, wait_for_leader
 
 RATE = 10_000
 TOPIC = "/v1/topics/default"
@@ -35,7 +35,7 @@ def under_read_quota(body):
     """Run `body(console)` while a record of ten seconds has used up the quota."""
 
     async def story(cluster):
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         console = Console(cluster, cluster.machines["n1"], local_names=())
         await log.writes.propose_append(DEFAULT, block(b"x" * 10 * RATE))
         await limit(log, read=RATE)
@@ -80,7 +80,7 @@ async def test_page_gets_its_turn_beside_an_export(console):
 async def test_write_waits_at_the_leader_and_obeys_new_rules(cluster):
     consoles, follower = await consoles_of(cluster)
     console = consoles[follower.name]
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await limit(log, write=RATE)
     path = f"{TOPIC}/records"
     assert await console.ask("POST", path, basic("bob"), "x" * 6 * RATE) == 201
@@ -98,7 +98,7 @@ async def test_write_waits_at_the_leader_and_obeys_new_rules(cluster):
 async def test_waiting_reads_end_with_their_rule(cluster):
     consoles, follower = await consoles_of(cluster)
     console = consoles[follower.name]
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.writes.propose_append(DEFAULT, block(b"x" * 10 * RATE))
     await limit(log, read=RATE)
     assert await console.ask("GET", f"{TOPIC}/records", basic("bob")) == 200
@@ -116,7 +116,7 @@ async def test_waiting_reads_end_with_their_rule(cluster):
 @run_by(simulated)
 async def test_login_and_findings_get_through_without_time(cluster):
     consoles, _ = await consoles_of(cluster)
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     console = consoles[log.nodes().leader_id]
     await limit(log, percentage=1)
     for subject in ("", "alice"):
@@ -132,7 +132,7 @@ async def test_login_and_findings_get_through_without_time(cluster):
 
 @run_by(simulated, ("n1",))
 async def test_quota_does_not_stop_emptying_halfway(cluster):
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     console = Console(cluster, cluster.machines["n1"], local_names=())
     await console.ask("POST", "/v1/topics", {}, {"name": "t", "partition_count": 40})
     for partition in range(40):

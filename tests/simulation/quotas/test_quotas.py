@@ -45,7 +45,7 @@ from tests.support.partitions import DEFAULT as DEFAULT_PARTITION
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import block, followers, led, log_of, records_of, simulated
+from tests.support.stories import block, followers, log_of, records_of, simulated, wait_for_leader
 from tests.support.tokens import signed, tokens_of
 from tests.support.virtual_loop import VirtualClock
 from tests.unit.security.fake_worker import Worker
@@ -87,7 +87,7 @@ async def node_of(cluster: SimulatedCluster, name: str, meters: Meters | None = 
 
 def run(body: Callable[[Node, Client], Awaitable[None]]) -> None:
     async def story(cluster: SimulatedCluster) -> None:
-        await led(cluster)
+        await wait_for_leader(cluster)
         node = await node_of(cluster, "n1")
         async with client_of(cluster, on_retry=lambda error: pytest.fail(str(error))) as client:
             await body(node, client)
@@ -105,7 +105,7 @@ def is_at_rate(size: float, began_s: float, slack_s: float = 1.5) -> bool:
 
 @run_by(simulated)
 async def test_follower_relays_a_change(cluster: SimulatedCluster) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     follower = await node_of(cluster, followers(cluster)[0].name)
     entries = [entry([(USER, "alice")], (WRITE, 7))]
     answer = await follower.talk().call("AlterClientQuotas", 1, entries=entries)
@@ -126,7 +126,7 @@ def test_changes_survive_crashes(seed: int) -> None:
             wanted[command.entity] = (rate, 0, 0)
             victim = random.choice(list(cluster.machines.values()))
             for attempt in range(100):
-                await led(cluster)
+                await wait_for_leader(cluster)
                 asked = cluster.leader().ask(lambda log, own=command: log.admin.by_leader(own))
                 if not attempt:
                     cluster.loop.call_later(0.01 * random.random(), victim.crash)
@@ -269,7 +269,7 @@ async def log_in(connection: Connection, clock: VirtualClock, life_s: int) -> in
 async def test_renewal_passes_up_to_a_minute_of_writes(
     cluster: SimulatedCluster, *, batch_count: int, is_renewed: bool
 ) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     clock = VirtualClock(cluster.loop)
     authorizer = Authorizer.open_to_all()
     authorizer.administrators = frozenset(["oidc:alice"])
@@ -397,7 +397,7 @@ async def test_producers_that_share_a_quota_wait_from_their_first_batch(
 
 @run_by(simulated, ("n1",))
 async def test_producer_that_outruns_its_quota_names_it(cluster: SimulatedCluster) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     async with client_of(cluster) as client:
         await client.set_quota(subject="*", producer_byte_rate=10)
         producer = await client.open_producer(delivery_timeout_s=20)
@@ -442,7 +442,7 @@ def test_throttled_reader_outlives_many_tokens(monkeypatch: pytest.MonkeyPatch) 
 
 @run_by(simulated)
 async def test_throttled_producer_outlives_its_leader(cluster: SimulatedCluster) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     values = [b"%05d" % number * 400 for number in range(100)]
     async with client_of(cluster) as client:
         await client.set_quota(subject="*", producer_byte_rate=RATE)
@@ -454,7 +454,7 @@ async def test_throttled_producer_outlives_its_leader(cluster: SimulatedCluster)
                 await producer.produce(value)
     # Each leader grants a burst, and the batch behind it.
     assert now() - began_s > 100 * 2000 / RATE - 2 * (BURST_S + 1)
-    assert await records_of(await led(cluster), start=1) == values
+    assert await records_of(await wait_for_leader(cluster), start=1) == values
 
 
 @run_by(run)
@@ -525,7 +525,7 @@ async def test_worker_keeps_its_locks(node: Node, client: Client) -> None:
 
 def test_grpc_charges_unpacking_and_schemas(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(cluster: SimulatedCluster) -> None:
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         worker = Worker()
         services = Services(log, random_bytes=Random(1).randbytes, now=now, worker=worker)
         await log.admin.by_leader(ChangeQuota(EACH_SUBJECT, (None, None, 1e6)))
@@ -566,7 +566,7 @@ def test_grpc_charges_unpacking_and_schemas(monkeypatch: pytest.MonkeyPatch) -> 
 @run_by(simulated)
 async def test_http_writes_count_at_the_leader(cluster: SimulatedCluster) -> None:
     consoles, follower = await consoles_of(cluster)
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.by_leader(ChangeQuota(QuotaEntity("alice", "app"), (RATE, RATE, None)))
     app = basic("alice") | {"client-id": "app"}
     path = "/v1/topics/default/records"
@@ -587,7 +587,7 @@ async def test_http_writes_count_at_the_leader(cluster: SimulatedCluster) -> Non
 
 @run_by(simulated, ("n1",))
 async def test_http_tail_waits(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     console = Console(cluster, cluster.machines["n1"], local_names=())
     await log.writes.propose_append(DEFAULT_PARTITION, block(b"x" * 10 * RATE))
     await log.admin.by_leader(ChangeQuota(EACH_SUBJECT, (None, RATE, None)))
@@ -604,7 +604,7 @@ def test_export_without_matches_costs_its_time(monkeypatch: pytest.MonkeyPatch) 
         return await step(merge, budget)
 
     async def story(cluster: SimulatedCluster) -> None:
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         console = Console(cluster, cluster.machines["n1"], local_names=())
         await log.writes.propose_append(DEFAULT_PARTITION, block(b"x"))
         await log.admin.by_leader(ChangeQuota(EACH_SUBJECT, (None, None, 10)))
@@ -618,7 +618,7 @@ def test_export_without_matches_costs_its_time(monkeypatch: pytest.MonkeyPatch) 
 
 @run_by(simulated, ("n1",))
 async def test_registry_waits_instead_of_failing_a_serializer(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     console = Console(cluster, cluster.machines["n1"], local_names=())
     await log.admin.by_leader(ChangeQuota(EACH_SUBJECT, (None, None, 10)))
     console.services.meters.find("", "").worked(0.5)
@@ -629,7 +629,7 @@ async def test_registry_waits_instead_of_failing_a_serializer(cluster: Simulated
 
 @run_by(simulated, ("n1",))
 async def test_protocols_share_a_bucket(cluster: SimulatedCluster) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     console = Console(cluster, cluster.machines["n1"], local_names=())
     node = await node_of(cluster, "n1", console.services.meters)
     await node.limit(write=RATE)

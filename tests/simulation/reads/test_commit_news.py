@@ -15,7 +15,7 @@ from distlog.cluster.replicated_log import ReplicatedLog
 from tests.support.partitions import DEFAULT
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
-from tests.support.stories import THREE, block, followers, led, log_of, simulated
+from tests.support.stories import THREE, block, followers, log_of, simulated, wait_for_leader
 
 # The time of a message, and of a sync.
 STEP_S = COMMIT_NEWS_DELAY_S / 50
@@ -29,7 +29,7 @@ def fast_disks(monkeypatch: pytest.MonkeyPatch) -> None:
 async def leader_and_followers(cluster: SimulatedCluster) -> list[ReplicatedLog]:
     for link in permutations(THREE, 2):
         cluster.network.set_delay(*link, STEP_S, STEP_S)
-    leader = await led(cluster)
+    leader = await wait_for_leader(cluster)
     await asyncio.sleep(0.52)
     return [leader, *map(log_of, followers(cluster))]
 

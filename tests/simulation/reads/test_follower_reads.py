@@ -35,7 +35,7 @@ from tests.support.kafka_recorder import PORT, Connection, Port
 from tests.support.partitions import DEFAULT
 from tests.support.running import run_by
 from tests.support.simulated_cluster import PowerCut, SimulatedCluster
-from tests.support.stories import block, led, log_of, records_of, simulated
+from tests.support.stories import block, log_of, records_of, simulated, wait_for_leader
 
 RACKS = {"n1": ReadOffer("a"), "n2": ReadOffer("b"), "n3": ReadOffer("c")}
 SPREADS = ReadOffer(spreads=True)
@@ -77,7 +77,7 @@ class Consumer:
 async def begin(cluster: SimulatedCluster) -> Ports:
     """Let n1 lead, with one record on all nodes."""
     await asyncio.sleep(3)
-    await (await led(cluster)).admin.transfer_leadership("n1")
+    await (await wait_for_leader(cluster)).admin.transfer_leadership("n1")
     await asyncio.sleep(NOTICED_S)
     await log_of(cluster.machines["n1"]).writes.propose_append(DEFAULT, block(b"first"))
     ports = Ports(cluster)
@@ -125,7 +125,7 @@ def test_choice_is_even_and_survives_loss_of_others() -> None:
 @run_by(simulated, read_offers=RACKS)
 async def test_consumer_reads_in_its_rack(cluster: SimulatedCluster, *, version: int) -> None:
     ports = await begin(cluster)
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     consumer = Consumer(ports, "b", version)
     async with asyncio.timeout(1):
         sent = await consumer.fetch("n1", max_wait_s=20)
@@ -167,7 +167,7 @@ def test_old_version_of_fetch_stays_at_leader() -> None:
 def test_learners_share_consumers_without_a_rack() -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await asyncio.sleep(3)
-        await (await led(cluster)).admin.set_target(3)
+        await (await wait_for_leader(cluster)).admin.set_target(3)
         for name in cluster.spares:
             cluster.unused.discard(name)
             await cluster.machines[name].start()
@@ -193,7 +193,7 @@ def test_older_release_gets_no_consumers() -> None:
 @run_by(simulated, read_offers=RACKS)
 async def test_follower_without_the_listener_gets_no_consumers(cluster: SimulatedCluster) -> None:
     ports = await begin(cluster)
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     log.peers.kafka_address_of = lambda name: "" if name == "n2" else f"{name}:{PORT}"
     assert [await replica_for(ports, rack) for rack in "bc"] == [HERE, 3]
 
@@ -207,7 +207,9 @@ async def test_failed_follower_gets_no_consumers(cluster: SimulatedCluster, *, f
         machine.fill_disk(0)
     else:
         getattr(machine, fault)()
-    await short_journals.append_many(await led(cluster), "", 100 if fault == "full disk" else 0)
+    await short_journals.append_many(
+        await wait_for_leader(cluster), "", 100 if fault == "full disk" else 0
+    )
     await asyncio.sleep(NOTICED_S)
     assert [await replica_for(ports, rack) for rack in "bc"] == [HERE, 3]
 
@@ -225,7 +227,7 @@ async def test_returning_consumer_stays_for_a_while(cluster: SimulatedCluster) -
 @run_by(simulated, read_offers=RACKS)
 async def test_lagging_follower_waits_and_then_sends_back(cluster: SimulatedCluster) -> None:
     consumer = Consumer(await begin(cluster), "b")
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await consumer.fetch("n2")
     cluster.network.partition(["n2"], ["n1", "n3"])
     await log.writes.propose_append(DEFAULT, block(b"second", b"third"))
@@ -246,7 +248,7 @@ async def test_lagging_follower_waits_and_then_sends_back(cluster: SimulatedClus
 @run_by(simulated, read_offers=RACKS)
 async def test_only_the_leader_says_out_of_range(cluster: SimulatedCluster) -> None:
     consumer = Consumer(await begin(cluster), "b")
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     codes = [(await consumer.fetch("n2", 9, max_wait_s=1.5)).error_code for _ in range(2)]
     assert codes == [0, NOT_LEADER]
     await log.admin.trim_topic(DEFAULT, 1)
@@ -274,7 +276,7 @@ async def test_follower_leaves_denials_to_the_leader(cluster: SimulatedCluster) 
 @run_by(short_journals.simulated, read_offers=RACKS, copy_rate_max=200 << 10)
 async def test_follower_that_copies_a_snapshot_serves_nobody(cluster: SimulatedCluster) -> None:
     ports = await begin(cluster)
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     away = cluster.machines["n2"]
     await away.stop()
     await log.admin.create_topic("events", short_journals.LIMITS)
@@ -346,7 +348,7 @@ def test_consumers_get_each_record_once_under_faults(seed: int) -> None:
         await faults.heal()
         writing.cancel()
         await asyncio.sleep(10)
-        wanted = await records_of(await led(cluster))
+        wanted = await records_of(await wait_for_leader(cluster))
         assert not [each.exception() for each in readers if each.done()]
         assert seen == dict.fromkeys(seen, wanted)
         assert served[False], "no follower has served"

@@ -6,7 +6,7 @@ import pytest
 
 from tests.simulation.shards.python_clients import client_at
 from tests.support.running import run_by
-from tests.support.stories import cut_off, followers, led, simulated
+from tests.support.stories import cut_off, followers, simulated, wait_for_leader
 
 
 async def first_value(machine):
@@ -16,7 +16,7 @@ async def first_value(machine):
 
 async def with_old_record(cluster):
     """Return a follower that has the topic "t" with one record."""
-    await led(cluster)
+    await wait_for_leader(cluster)
     async with client_at(cluster.leader()) as client:
         await client.create_topic("t")
         await client.produce("t", b"old")

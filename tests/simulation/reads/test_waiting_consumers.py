@@ -9,7 +9,7 @@ from tests.simulation.shards.python_clients import client_at
 from tests.support.running import run_by
 from tests.support.simulated_client import MachineServices
 from tests.support.simulated_shards import sharded
-from tests.support.stories import cut_off, followers, led, simulated
+from tests.support.stories import cut_off, followers, simulated, wait_for_leader
 
 ALIAS = "alias:8400"
 
@@ -31,7 +31,7 @@ async def keep_writing(client, duration_s):
 @pytest.mark.parametrize("fault", ["frozen follower", "frozen leader", "partition"])
 @run_by(simulated)
 async def test_consumer_leaves_a_lost_node(cluster, *, fault, prefer):
-    await led(cluster)
+    await wait_for_leader(cluster)
     lost = cluster.leader() if fault == "frozen leader" else followers(cluster)[0]
     async with client_with_alias(lost) as client:
         await client.create_topic("t")
@@ -50,7 +50,7 @@ async def test_consumer_leaves_a_lost_node(cluster, *, fault, prefer):
 
 @run_by(simulated)
 async def test_consumer_stays_at_the_alias_of_a_healthy_node(cluster):
-    await led(cluster)
+    await wait_for_leader(cluster)
     healthy, dead = followers(cluster)
     async with client_with_alias(healthy) as client:
         await client.create_topic("t")
@@ -66,7 +66,7 @@ async def test_consumer_stays_at_the_alias_of_a_healthy_node(cluster):
 @pytest.mark.parametrize("local", [False, True])
 @run_by(simulated)
 async def test_idle_client_leaves_a_cut_off_node_unless_local(cluster, *, was_leader, local):
-    await led(cluster)
+    await wait_for_leader(cluster)
     healthy, follower = followers(cluster)
     lost = cluster.leader() if was_leader else follower
     async with client_at(lost) as client, client_at(healthy) as writer:
@@ -85,7 +85,7 @@ async def test_idle_client_leaves_a_cut_off_node_unless_local(cluster, *, was_le
 
 @run_by(simulated)
 async def test_new_consumer_reads_what_a_cut_off_node_has_and_moves_on(cluster):
-    await led(cluster)
+    await wait_for_leader(cluster)
     healthy, lost = followers(cluster)
     async with client_at(healthy) as writer:
         await writer.create_topic("t")
@@ -100,7 +100,7 @@ async def test_new_consumer_reads_what_a_cut_off_node_has_and_moves_on(cluster):
 
 @run_by(simulated)
 async def test_election_does_not_end_a_waiting_stream(cluster):
-    await led(cluster)
+    await wait_for_leader(cluster)
     async with client_at(followers(cluster)[0]) as client:
         await client.create_topic("t")
         async with client.consume("t", outage_timeout_s=0) as records:
@@ -114,7 +114,7 @@ async def test_election_does_not_end_a_waiting_stream(cluster):
 
 @run_by(simulated)
 async def test_consumer_outlasts_the_loss_of_the_majority(cluster):
-    await led(cluster)
+    await wait_for_leader(cluster)
     dead = followers(cluster)
     async with client_at(cluster.leader()) as client:
         await client.create_topic("t")

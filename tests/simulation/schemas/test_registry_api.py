@@ -18,7 +18,7 @@ from tests.simulation.consoles import Console, basic
 from tests.support.registry import record
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
-from tests.support.stories import followers, led, simulated
+from tests.support.stories import followers, simulated, wait_for_leader
 from tests.support.users import user_with
 
 V1 = record(id="int")
@@ -46,7 +46,7 @@ class Registry:
 
 def at_follower(story):
     async def run(cluster):
-        await led(cluster)
+        await wait_for_leader(cluster)
         Console(cluster, cluster.leader(), local_names=())
         console = Console(cluster, followers(cluster)[0], local_names=())
         await asyncio.sleep(1)
@@ -224,7 +224,7 @@ def test_import_keeps_ids_and_modes_forbid_changes():
 @run_by(at_follower)
 async def test_without_a_leader_known_ids_work_and_unknown_ones_are_not_denied(cluster, api):
     await api.register("a", V1)
-    await (await led(cluster)).users.set(user_with("alice", "a password"))
+    await (await wait_for_leader(cluster)).users.set(user_with("alice", "a password"))
     await asyncio.sleep(1)
     own = followers(cluster)[0]
     for machine in cluster.machines.values():
@@ -261,7 +261,7 @@ def test_full_queue_refuses_at_once(monkeypatch, limit, value):
     monkeypatch.setattr(job_queue, limit, value)
 
     async def story(cluster, api):
-        turn = (await led(cluster)).schemas.jobs._turn
+        turn = (await wait_for_leader(cluster)).schemas.jobs._turn
         await turn.acquire()
         asyncio.get_running_loop().call_later(1, turn.release)
         results = await asyncio.gather(*(api.register(f"s{each}", V1) for each in range(5)))
@@ -280,7 +280,7 @@ def test_subjects_follow_their_topics_or_own_rules():
     ]
 
     async def story(cluster, api):
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         audit = Console(cluster, cluster.leader(), local_names=()).audit
         await api.register("address", record("Address", city="string"))
         await api.register("shop.Order", V2)

@@ -7,7 +7,7 @@ from distlog.cli.main import main
 from tests.simulation.backups.instants import Instant, take
 from tests.support.registry import add_schema, record
 from tests.support.stores import store_at
-from tests.support.stories import led, simulated
+from tests.support.stories import simulated, wait_for_leader
 
 
 @pytest.mark.parametrize("count", [0, 2], ids=["before the first schema", "with schemas"])
@@ -17,7 +17,7 @@ def test_ids_skip_after_a_restore(tmp_path, count):
     (tmp_path / "store").mkdir()
 
     async def story(cluster):
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         for number, text in enumerate(texts):
             await add_schema(log, f"s{number}", text)
         take(store_at(url), await Instant.of_node(log))

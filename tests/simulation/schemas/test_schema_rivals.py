@@ -17,7 +17,7 @@ from tests.simulation.faults import Faults
 from tests.simulation.schedule import THREE, settled
 from tests.support.registry import clashes, record
 from tests.support.simulated_cluster import PowerCut, SimulatedCluster
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 from tests.support.virtual_loop import VirtualLoop
 
 FAULTS_S = 6.0
@@ -84,7 +84,7 @@ class Rivals:
 
 async def run_schedule(cluster):
     await cluster.start()
-    await led(cluster)
+    await wait_for_leader(cluster)
     await asyncio.sleep(1)
     rivals = Rivals(cluster)
     machines = list(cluster.machines.values())

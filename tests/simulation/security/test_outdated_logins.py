@@ -15,7 +15,7 @@ from distlog.server.http.gateway import Caller
 from tests.simulation.consoles import Console, basic, consoles_of, fill
 from tests.support.running import run_by
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import followers, led, log_of, records_of, simulated
+from tests.support.stories import followers, log_of, records_of, simulated, wait_for_leader
 from tests.support.users import user_with
 
 RECORDS = "/v1/topics/default/records"
@@ -26,7 +26,7 @@ RECORDS = "/v1/topics/default/records"
 async def test_leader_refuses_an_outdated_login(cluster: SimulatedCluster, *, change: str) -> None:
     consoles, follower = await consoles_of(cluster)
     console = consoles[follower.name]
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await fill(cluster, follower)
     if change == "removed":
         await log.users.remove("alice")
@@ -110,7 +110,7 @@ async def test_full_follower_of_an_idle_cluster_is_not_stale(cluster: SimulatedC
 
 @run_by(simulated)
 async def test_first_user_logs_in_at_a_follower_at_once(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     follower = followers(cluster)[0]
     console = Console(cluster, follower, local_names=())
     await asyncio.sleep(1)

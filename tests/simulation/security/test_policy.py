@@ -12,7 +12,7 @@ from distlog.server.common.authorization import follow_policy
 from tests.simulation.short_journals import left_behind, simulated
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 
 ROOT = Permission("root", "*", "*")
 ALICE = Permission("alice", "orders-*", "produce")
@@ -33,7 +33,7 @@ async def agreed(cluster: SimulatedCluster, policy: Policy) -> None:
 
 
 async def changed(cluster: SimulatedCluster, *added: Permission | RoleMembership) -> ReplicatedLog:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.policy.change(added, ())
     return log
 

@@ -11,7 +11,7 @@ from distlog.security.policy import Permission
 from tests.simulation.consoles import Console
 from tests.support.running import run_by
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import followers, led, log_of, records_of, simulated
+from tests.support.stories import followers, log_of, records_of, simulated, wait_for_leader
 from tests.support.tokens import NOW_S, signed
 
 RECORDS = "/v1/topics/default/records"
@@ -26,7 +26,7 @@ def bearer(*groups: str) -> dict[str, str]:
 async def test_leader_grants_only_what_rules_give_an_unexpired_token(
     cluster: SimulatedCluster,
 ) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     follower = followers(cluster)[0]
     leader_id = log.nodes().leader_id
     leader = Console(cluster, cluster.machines[leader_id], local_names=())
@@ -53,7 +53,7 @@ async def test_leader_grants_only_what_rules_give_an_unexpired_token(
 
 @run_by(simulated)
 async def test_session_ends_with_its_token(cluster: SimulatedCluster) -> None:
-    await (await led(cluster)).policy.change(RULES, ())
+    await (await wait_for_leader(cluster)).policy.change(RULES, ())
     console = Console(cluster, followers(cluster)[0], local_names=(), has_issuer=True)
     await asyncio.sleep(1)
     token = signed(groups=["team"], exp=NOW_S + 600)

@@ -14,7 +14,7 @@ from distlog.security.policy import Action, Permission
 from distlog.server.common.authorization import follow_policy
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
-from tests.support.stories import cut_off, followers, led, log_of, simulated
+from tests.support.stories import cut_off, followers, log_of, simulated, wait_for_leader
 from tests.support.users import user_with
 
 ROOT = Permission("root", "*", "*")
@@ -41,7 +41,7 @@ async def authorizer_of(machine: Machine, *, is_strict: bool = False) -> AsyncIt
 async def test_restarted_node_decides_alone_only_if_open(
     cluster: SimulatedCluster, *, protection: str
 ) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await asyncio.sleep(1)
     if protection == "rules":
         await log.policy.change((ROOT, MALLORY), ())
@@ -71,7 +71,7 @@ async def test_restarted_node_decides_alone_only_if_open(
 
 @run_by(simulated, names=("n1",), spares=("n2",), is_fixed=False)
 async def test_joining_node_is_never_open(cluster: SimulatedCluster) -> None:
-    await (await led(cluster)).policy.change((ROOT,), ())
+    await (await wait_for_leader(cluster)).policy.change((ROOT,), ())
     machine = cluster.machines["n2"]
     machine.way = "join"
     cluster.unused.discard("n2")

@@ -32,7 +32,7 @@ from tests.support.kafka_recorder import Connection, Port
 from tests.support.partitions import DEFAULT
 from tests.support.running import run_by
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import block, led, simulated
+from tests.support.stories import block, simulated, wait_for_leader
 from tests.support.users import user_with
 
 TAKE = "/v1/queues/mail/take"
@@ -53,7 +53,7 @@ async def remove_during(log: ReplicatedLog, removed: str, call: Awaitable[Any]) 
 
 
 async def one_console(cluster: SimulatedCluster) -> tuple[ReplicatedLog, Console]:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.policy.change(RULES, ())
     await log.users.set(user_with("alice", "a password"))
     return log, Console(cluster, cluster.machines["n1"])
@@ -64,7 +64,7 @@ async def one_console(cluster: SimulatedCluster) -> tuple[ReplicatedLog, Console
 @run_by(simulated)
 async def test_http_take_ends(cluster: SimulatedCluster, *, removed: str, is_relayed: bool) -> None:
     consoles, follower = await consoles_of(cluster)
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.queue_admin.configure("mail", {})
     console = consoles[follower.name if is_relayed else log.nodes().leader_id]
     taking = console.ask("POST", TAKE, basic("alice"), WAITING)

@@ -18,7 +18,7 @@ from tests.simulation.shards.python_clients import any_client
 from tests.support.faulty_store import FaultyStore
 from tests.support.kafka_batches import kafka_batch
 from tests.support.simulated_shards import SimulatedShards
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 
 
 async def instants_of(shards):
@@ -100,7 +100,7 @@ class Transactions:
         self._sequence = 0
 
     async def write(self, value):
-        first = await led(self._shards[0])
+        first = await wait_for_leader(self._shards[0])
         if self._producer is None:
             opened = await first.transactions.open_producer(TransactionalProducer("id"), 600_000, 1)
             self._producer = TransactionalProducer("id", opened.producer_id, opened.epoch)
@@ -112,9 +112,9 @@ class Transactions:
         block = Block.from_kafka(kafka_batch([value], producer=header, is_transactional=True))
         stamp = ProducerStamp(*header, is_kafka=True, is_transactional=True)
         for each in topic.partitions:
-            log = await led(self._shards[each.shard])
+            log = await wait_for_leader(self._shards[each.shard])
             await log.writes.propose_append(each.name, block, stamp)
 
     async def end(self, *, commit):
-        first = await led(self._shards[0])
+        first = await wait_for_leader(self._shards[0])
         await first.transactions.end(self._producer, 1, commit=commit)

@@ -6,7 +6,7 @@ from distlog.storage.segment_files import SegmentLimits
 from tests.compat.kafka_parity.conversation import SCHEMAS
 from tests.compat.kafka_parity.wire import decoded, encoded
 from tests.simulation.transactions.transactional_workers import ERROR_CODE, Ports
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 
 
 class Kafka:
@@ -18,7 +18,7 @@ class Kafka:
 
     async def create(self, topic, *placement):
         """Create a topic with one partition on each of these shards."""
-        admin = (await led(self.shards[0])).admin
+        admin = (await wait_for_leader(self.shards[0])).admin
         count = len(placement)
         await admin.create_topic(topic, SegmentLimits(), partition_count=count, shards=placement)
 

@@ -35,7 +35,7 @@ from tests.simulation.faults import Faults
 from tests.support.registry import stored
 from tests.support.simulated_cluster import PowerCut
 from tests.support.simulated_shards import sharded
-from tests.support.stories import block, led
+from tests.support.stories import block, wait_for_leader
 from tests.support.users import user_with
 
 DURATION_S = 45.0
@@ -174,7 +174,7 @@ class Schedule:
         lists = first.shards.metadata_logs.values()
         await shards.wait_until(lambda: not any(each.pending for each in lists), "empty lists")
         for group in shards:
-            await led(group)
+            await wait_for_leader(group)
             state = group.leader().replica.state_machine
             assert metadata_of(state) == metadata_of(first)
             assert whole_registry(state.schemas) == whole_registry(first.schemas)

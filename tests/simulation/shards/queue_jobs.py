@@ -10,7 +10,7 @@ from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.consoles import Console, basic
 from tests.simulation.queues.jobs import CONFIGS
 from tests.support.compacted import kafka_block, keyed
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 from tests.support.users import user_with
 from tests.support.virtual_loop import VirtualClock
 
@@ -19,7 +19,7 @@ LATEST = {"share.auto.offset.reset": "latest"}
 
 async def create(shards, places, name="jobs", configs=()):
     """Create a topic, and return the leader of shard 0."""
-    first = await led(shards[0])
+    first = await wait_for_leader(shards[0])
     settings = TopicSettings(configs=TopicConfigs(tuple(configs)))
     await first.admin.create_topic(
         name, SegmentLimits(), partition_count=len(places), settings=settings, shards=places
@@ -46,14 +46,14 @@ def state_of(cluster):
 
 async def put(cluster, *values, topic="jobs"):
     """Append jobs, with timestamps of 1970, to the first partition that a shard has."""
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     name = state_of(cluster).topic_by_name(topic).own_partitions[0].name
     await log.writes.propose_append(name, kafka_block([keyed(None, each) for each in values]))
 
 
 async def stored(cluster, topic):
     """Return the values that a shard has of a topic."""
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     values = []
     for partition in state_of(cluster).topic_by_name(topic).own_partitions:
         offset = partition.start_offset

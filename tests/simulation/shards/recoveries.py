@@ -12,7 +12,7 @@ from distlog.state.metadata.changes import image_for
 from tests.simulation.shards.python_clients import values_in
 from tests.simulation.shards.queue_jobs import state_of
 from tests.support.simulated_client import client_of
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 from tests.support.watch import Watch
 
 # Longer than the pauses between dials, polls and registration requests.
@@ -52,7 +52,7 @@ async def roll_back(group, saved, *, recovers=False):
         group[name].way = saved.ways[name]
     forget_history(group)
     await group.restart_all()
-    return await led(group)
+    return await wait_for_leader(group)
 
 
 async def roll_back_unseen(shards, saved):
@@ -72,7 +72,7 @@ def forget_history(group):
 
 async def recover(group, saved=None):
     if saved is None:
-        await led(group)
+        await wait_for_leader(group)
         saved = snapshot(group)
     return await roll_back(group, saved, recovers=True)
 
@@ -82,7 +82,7 @@ async def start_empty(shards, number):
     names = tuple(f"g{len(shards.groups)}n{each}" for each in range(len(shards[number].names)))
     group = shards.create(number, names=names)
     await group.start()
-    return await led(group)
+    return await wait_for_leader(group)
 
 
 async def plan(shards, number, plan_id="", **options):
@@ -92,7 +92,7 @@ async def plan(shards, number, plan_id="", **options):
 
 async def replace_unseen(shards, number):
     """Replace a shard whose old group the operator's command cannot reach."""
-    recovery = (await led(shards[0])).shards.recovery
+    recovery = (await wait_for_leader(shards[0])).shards.recovery
     found = await recovery.replace(number, "")
     await recovery.replace(number, found.plan.plan_id)
     return "\n".join(found.plan.effects)

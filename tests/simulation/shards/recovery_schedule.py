@@ -35,7 +35,7 @@ from tests.support.released import RELEASES
 from tests.support.simulated_client import client_of
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.simulated_shards import sharded
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 
 EPISODE_COUNT = 3
 # Within this time both sides have seen a metadata record that follows the first writes.
@@ -209,7 +209,7 @@ class Schedule:
     async def _save(self):
         for number in self._numbers:
             await asyncio.sleep(self._random.choice((0, 0, 1)) * self._random.random())
-            await led(self._shards[number])
+            await wait_for_leader(self._shards[number])
             kept = self._kept_by(number)
             snapshot = recoveries.snapshot(self._shards[number])
             self._saved[number].append(Saved(snapshot, kept, self._now_s))

@@ -30,7 +30,7 @@ from tests.support.backup_load import BEYOND, NO_RESULT, TORN, BackupLoad, flaws
 from tests.support.faulty_store import FaultyStore
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 
 
 def delay_freezing(monkeypatch, delays_s):
@@ -100,7 +100,7 @@ async def test_pause_expires_and_its_instant_is_refused(shards, *, monkeypatch):
     delay_freezing(monkeypatch, [0, PAUSE_MAX_S + 1])
     async with any_client(shards) as client:
         await client.create_topic("t", shards=[1])
-        leader = await led(shards[1])
+        leader = await wait_for_leader(shards[1])
         taking = asyncio.create_task(instants_of(shards))
         await shards.wait_until(lambda: shards[1].leader().replica.is_paused, "the pause")
         began_at = shards.loop.time()
@@ -192,7 +192,7 @@ async def test_only_one_group_of_the_same_backup_is_accepted(shards):
     async def refusal_of(group, first):
         group.first_shard = first.names
         await group.start()
-        log = await led(group)
+        log = await wait_for_leader(group)
         await shards.wait_until(lambda: log.shards.own.stall, "a refusal")
         assert "was restored from" in log.shards.own.message
         problem = log.shards.own.stall

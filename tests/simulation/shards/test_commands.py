@@ -12,14 +12,14 @@ from tests.simulation.shards.backups import back_up, restore_group, second_clust
 from tests.simulation.shards.python_clients import any_client
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 
 
 @run_by(sharded, node_count=1)
 async def test_members_names_a_shard_without_addresses(shards, *, monkeypatch):
     new = second_cluster(shards)
     await restore_group(new, await back_up(shards), 0, "r0").start()
-    await led(new[0])
+    await wait_for_leader(new[0])
     async with any_client(new) as client:
         await client.servers()
         connection = nullcontext(at_shard(client, 1))

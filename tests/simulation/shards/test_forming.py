@@ -18,7 +18,7 @@ from tests.simulation.membership.formation import use_serf
 from tests.support.running import run_by
 from tests.support.simulated_machine import CLIENT_PORT, Machine
 from tests.support.simulated_shards import sharded
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 
 THREE = ("n1", "n2", "n3")
 
@@ -129,7 +129,7 @@ async def test_new_shard_is_open_without_its_rule(shards, *, monkeypatch):
 
 async def cut_off_authorizer(shards):
     """Add a rule, and return the authorizer of a new shard that cannot reach shard 0."""
-    await (await led(shards[0])).policy.change([Permission("alice", "*", "*")], ())
+    await (await wait_for_leader(shards[0])).policy.change([Permission("alice", "*", "*")], ())
     group = shards.create()
     shards.cut(0, 1)
     await group.start()

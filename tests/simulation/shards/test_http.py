@@ -20,7 +20,7 @@ from tests.simulation.consoles import RULES, basic
 from tests.simulation.shards.http_site import MOVING_KEY, ONCE, events, on_site, values
 from tests.support.kafka_batches import kafka_batch
 from tests.support.running import run_by
-from tests.support.stories import block, followers, led
+from tests.support.stories import block, followers, wait_for_leader
 from tests.support.tokens import signed
 from tests.support.users import user_with
 
@@ -31,7 +31,7 @@ async def test_placement_changes_no_read(site, *, monkeypatch):
     for topic, shards in ("here", "0"), ("there", "2"), ("spread", "all"):
         random = Random(1)
         for partition, shard in enumerate(await site.create(topic, 4, shards)):
-            log = await led(site.shards[shard])
+            log = await wait_for_leader(site.shards[shard])
             for first in range(0, 90, 30):
                 times = sorted(random.sample(range(first, first + 30), random.choice([1, 25])))
                 batch = kafka_batch([b"v%d" % each * 9 for each in times], times)
@@ -189,7 +189,9 @@ async def test_attempt_waits_for_a_metadata_record_in_flight(site, *, has_rule, 
     shards.network.partition(
         [shards[1].leader().name], [each.name for each in followers(shards[1])]
     )
-    growth = asyncio.create_task((await led(shards[0])).admin.add_partitions("t", 2, "0", True))
+    growth = asyncio.create_task(
+        (await wait_for_leader(shards[0])).admin.add_partitions("t", 2, "0", True)
+    )
     await asyncio.sleep(0.05)
     attempt = asyncio.create_task(write_once(site))
     await asyncio.sleep(0.05)
@@ -262,11 +264,11 @@ async def test_export_breaks_instead_of_skipping(site, *, fault, monkeypatch, ca
     await site.create("t", 1, "1")
     await site.write(0, *["x" * 1000] * 30)
     quota = ChangeQuota(QuotaEntity("*", ""), (None, 1024, None))
-    await (await led(site.shards[0])).admin.by_leader(quota)
+    await (await wait_for_leader(site.shards[0])).admin.by_leader(quota)
     download = asyncio.create_task(site.get("topics/t/export"))
     await asyncio.sleep(3)
     if fault == "trim":
-        await (await led(site.shards[1])).admin.trim_topic(TopicPartition("t", 0), 25)
+        await (await wait_for_leader(site.shards[1])).admin.trim_topic(TopicPartition("t", 0), 25)
     else:
         site.shards[1].kill_all()
     offsets = [json.loads(each)["offset"] for each in b"".join(await download).splitlines()]
@@ -324,7 +326,7 @@ async def test_dead_shard_fails_only_what_needs_it(site, *, fault):
 async def test_rights_tokens_and_quotas_reach_the_shard(site):
     await site.create("t", 1, "1")
     await site.create("spread", 2, "all")
-    log = await led(site.shards[0])
+    log = await wait_for_leader(site.shards[0])
     await log.policy.change([*RULES, Permission("oidc:alice", "t", "produce")], ())
     await log.users.set(user_with("alice", "a password"))
     await asyncio.sleep(1)
@@ -374,7 +376,9 @@ async def test_operator_reaches_the_nodes_of_a_shard(site):
 async def test_large_batch_comes_in_pieces(site):
     await site.create("t", 1, "1")
     value = Random(1).randbytes(5 << 20)
-    await (await led(site.shards[1])).writes.propose_append(TopicPartition("t", 0), block(value))
+    await (await wait_for_leader(site.shards[1])).writes.propose_append(
+        TopicPartition("t", 0), block(value)
+    )
     assert await site.consoles["n1"].fetch("GET", "/v1/topics/t/record?offset=0", {}) == (
         200,
         [value],

@@ -39,7 +39,7 @@ from tests.support.kafka_protocol import kio_versions, read_response, request
 from tests.support.running import run_by
 from tests.support.secured_server import RecordedAudit
 from tests.support.simulated_shards import sharded
-from tests.support.stories import followers, led
+from tests.support.stories import followers, wait_for_leader
 from tests.support.users import user_with
 from tests.unit.server.kafka.samples import SAMPLES, codes_in, sample
 
@@ -99,7 +99,7 @@ async def test_data_shard_checks_rights_and_audits_before_it_redirects(shards, *
     audit = RecordedAudit()
     monkeypatch.setattr(kafka_recorder, "NoAudit", lambda: audit)
     rules = [Permission("admin", "*", "*"), Permission("*", "group:ours", "*")]
-    await (await led(shards[0])).policy.change(rules, ())
+    await (await wait_for_leader(shards[0])).policy.change(rules, ())
     machine = shards[1].leader()
     authorizer = Authorizer()
     await machine.process.run(follow_policy(machine.log.policy, authorizer, is_strict=True))
@@ -120,7 +120,7 @@ async def test_every_api_follows_the_table(shards, *, monkeypatch):
     kafka = Kafka(shards)
     await kafka.create("orders", 0)
     assert not await kafka.code(0, "OffsetCommit", 8, **committing({"orders": [0]}))
-    uuid_of = partial(find_uuid, await led(shards[0]))
+    uuid_of = partial(find_uuid, await wait_for_leader(shards[0]))
 
     async def ask(shard, api):
         version = kio_versions(api)[-1]
@@ -165,7 +165,7 @@ async def test_each_partition_has_the_leader_and_epoch_of_its_shard(shards):
     kafka = Kafka(shards)
     await kafka.create("t", 1, 0)
     for _ in range(3):
-        await (await led(shards[1])).admin.transfer_leadership()
+        await (await wait_for_leader(shards[1])).admin.transfer_leadership()
     await shards.ready()
     for machine in shards.machines.values():
         await kafka.connect(machine)
@@ -215,7 +215,7 @@ async def test_unregistered_shard_answers_no_metadata_request(
 ):
     shards[0].kill_all()
     await shards.create().start()
-    await led(shards[1])
+    await wait_for_leader(shards[1])
     connection = await Kafka(shards).connect(1)
     unanswered = encoded(SCHEMAS[api], version, values)
     # The client would take the next response for that of the first request.
@@ -249,7 +249,7 @@ def placed(name, text):
 @run_by(sharded, 2)
 async def test_follower_of_a_data_shard_administers(shards):
     kafka = Kafka(shards)
-    first = await led(shards[0])
+    first = await wait_for_leader(shards[0])
     await kafka.connect(0)
     node = followers(shards[1])[0]
     ask = partial(kafka.ask, node)
@@ -301,7 +301,7 @@ async def test_assignments_choose_shards(shards):
     for name, count, code in (("t", 3, Code.NONE), ("default", 2, refused)):
         grown = {"name": name, "count": count, "assignments": [{"broker_ids": [1001]}]}
         assert await kafka.code(1, "CreatePartitions", 3, topics=[grown]) == code
-    assert (await led(shards[0])).reads.placement("t") == (1, 0, 1)
+    assert (await wait_for_leader(shards[0])).reads.placement("t") == (1, 0, 1)
     for broker, code in ((1001, Code.NONE), (1, refused)):
         moves = nested({"t": [0]}, replicas=[broker])
         assert await kafka.code(0, "AlterPartitionReassignments", 0, topics=moves) == code
@@ -314,7 +314,7 @@ async def test_assignments_choose_shards(shards):
 @run_by(sharded, 2, node_count=1)
 async def test_producer_goes_on_in_a_topic_that_is_created_again(shards):
     kafka = Kafka(shards)
-    first = await led(shards[0])
+    first = await wait_for_leader(shards[0])
 
     async def create_and_write(sequence):
         assert not await kafka.code(0, "CreateTopics", 7, **placed("t", "all"))
@@ -399,7 +399,7 @@ CHANGES = {
 
 async def repeat_changes_during_a_cut(shards):
     kafka = Kafka(shards)
-    first = await led(shards[0])
+    first = await wait_for_leader(shards[0])
     await kafka.create("t", 1)
     await kafka.create("u", 1)
     await first.users.set(user_with("bob", "secret"))

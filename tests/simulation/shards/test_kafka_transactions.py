@@ -31,7 +31,7 @@ from tests.support.kafka_batches import kafka_batch
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.simulated_shards import sharded
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 
 AGAIN = Code.NOT_LEADER_OR_FOLLOWER
 two_shards = run_by(sharded, 2, node_count=1)
@@ -98,7 +98,7 @@ async def test_epoch_of_another_writer_fences_nobody(shards, *, version, is_crea
     plain = kafka_batch([b"other"], producer=(producer.fields["producer_id"], 30_000, 0))
     assert not await producer.kafka.code(1, "Produce", 9, **producing({"t": [1]}, plain))
     if is_created_again:
-        await (await led(shards[0])).admin.delete_topic("t")
+        await (await wait_for_leader(shards[0])).admin.delete_topic("t")
         await producer.kafka.create("t", 0, 1)
     assert not await producer.open()
     assert not await producer.write(1, b"b")
@@ -143,7 +143,7 @@ async def test_full_list_takes_ends_but_no_new_transaction(shards, *, monkeypatc
     assert await new.add(1) == Code.COORDINATOR_LOAD_IN_PROGRESS
     assert await ending.end(commit=True) == Code.NOT_COORDINATOR
     await heal(shards)
-    log = await led(shards[1])
+    log = await wait_for_leader(shards[1])
     assert await shards.wait_until(lambda: "w" in log.reads.partition_counts(), "the image")
     assert not await lasting.end(commit=True)
     assert await ending.read(1) == [b"a", b"b"]
@@ -153,12 +153,12 @@ async def test_full_list_takes_ends_but_no_new_transaction(shards, *, monkeypatc
 @run_by(sharded, 3, node_count=1)
 async def test_topic_is_created_again_on_another_shard(shards, *, version):
     producer = await begun(shards, version)
-    await (await led(shards[0])).admin.delete_topic("t")
+    await (await wait_for_leader(shards[0])).admin.delete_topic("t")
     await producer.kafka.create("t", 0, 2)
     assert not await producer.send(1, b"b", shard=2, sequence=0)
     assert not await producer.end(commit=True)
     assert await producer.read(1, shard=2) == [b"b"]
-    assert not len((await led(shards[1])).transactions.table)
+    assert not len((await wait_for_leader(shards[1])).transactions.table)
 
 
 @two_shards
@@ -191,7 +191,7 @@ async def test_batch_without_its_partition_opens_nothing(shards, *, partition):
     producer = await begun(shards, 2)
     assert not await producer.end(commit=True)
     assert await producer.send(partition, b"b", shard=1) == AGAIN
-    assert not (await led(shards[0])).transactions.table.open_count
+    assert not (await wait_for_leader(shards[0])).transactions.table.open_count
 
 
 @two_shards
@@ -201,7 +201,7 @@ async def test_stuck_shard_opens_nothing(shards, *, monkeypatch):
     monkeypatch.setattr(shard_kinds, "conflict_of", lambda *_: "a conflict")
     await producer.kafka.create("u", 0)
     assert await producer.send(1, b"b") == AGAIN
-    assert not (await led(shards[0])).transactions.table.open_count
+    assert not (await wait_for_leader(shards[0])).transactions.table.open_count
     assert not await producer.end(commit=False)
 
 
@@ -225,7 +225,7 @@ async def test_joins_leave_room_for_their_orders(shards, *, monkeypatch):
 @two_shards
 async def test_shard_limits_and_spills_its_aborted_ranges(shards):
     producer = await begun(shards, 2)
-    copies = (await led(shards[1])).transactions.table
+    copies = (await wait_for_leader(shards[1])).transactions.table
     copies.limits = replace(copies.limits, aborted_count_max=2)
     assert not await producer.end(commit=False)
     assert not await producer.write(1, b"b")
@@ -255,7 +255,7 @@ async def test_operator_sees_the_awaited_shard(shards):
         assert code_in(await by_kafka()) == Code.COORDINATOR_LOAD_IN_PROGRESS
         for _ in range(2):
             with pytest.raises(OutcomeUnknown, match="shard 1"):
-                await (await led(shards[0])).transactions.abort("x")
+                await (await wait_for_leader(shards[0])).transactions.abort("x")
         _, text = await list_transactions(client, names)
         assert "x is aborted, and waits for shard 1" in text
         assert (await by_kafka())["transaction_state"] == "PrepareAbort"
@@ -281,7 +281,7 @@ async def test_description_does_not_wait_for_a_silent_shard(shards):
 async def abort_overtakes_a_join(shards):
     """A client of the older protocol may send the newer Produce, whose batches may join."""
     producer = await begun(shards, 1)
-    log = await led(shards[0])
+    log = await wait_for_leader(shards[0])
     current = TransactionalProducer(*producer.fields.values())
     join = JoinTransaction(current, 1, (Participant("t", 1),), may_join=True)
     proposed = map(log.writes.propose, (EndTransaction(current, is_commit=False), join))

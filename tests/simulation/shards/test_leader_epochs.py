@@ -18,13 +18,13 @@ from tests.simulation.shards.queue_jobs import state_of
 from tests.simulation.shards.recoveries import recover, remove, replace, snapshot, write
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 
 two_shards = run_by(sharded, 2, node_count=1)
 
 
 async def delete(shards):
-    await (await led(shards[0])).admin.delete_topic("t")
+    await (await wait_for_leader(shards[0])).admin.delete_topic("t")
 
 
 async def hold_elections(shards, shard, count):

@@ -24,7 +24,7 @@ from distlog.errors import (
 from tests.support.running import run_by
 from tests.support.simulated_machine import Machine
 from tests.support.simulated_shards import sharded
-from tests.support.stories import followers, led, simulated
+from tests.support.stories import followers, simulated, wait_for_leader
 
 # Both methods wait for the seconds in their request, and return the name of their machine.
 NAME = Method("Name", float, str)
@@ -171,7 +171,7 @@ async def test_one_follower_in_controller_is_enough(shards):
 async def test_cluster_without_shards_runs_no_link_code(cluster, *, monkeypatch):
     updates = []
     monkeypatch.setattr(Links, "_update", lambda self: updates.append(self))
-    await led(cluster)
+    await wait_for_leader(cluster)
     cluster.leader().kill()
     await cluster.restart_all()
     await asyncio.sleep(5)

@@ -22,7 +22,7 @@ from tests.support.faulty_store import TIERED, FaultyStore
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.simulated_shards import sharded
-from tests.support.stories import block, led
+from tests.support.stories import block, wait_for_leader
 from tests.support.users import user_with
 
 COMPACT = ("cleanup.policy", "compact")
@@ -40,7 +40,7 @@ def shards_of(log, name):
 
 @run_by(sharded, 3, node_count=1)
 async def test_placement_begins_at_the_emptiest_shard(shards):
-    log = await led(shards[0])
+    log = await wait_for_leader(shards[0])
     assert await create(log, "a", "all", 4) == [1, 2, 0, 1]
     assert await create(log, "b", "all") == [2]
     assert await create(log, "c") == [0]
@@ -54,7 +54,7 @@ async def test_placement_begins_at_the_emptiest_shard(shards):
 
 @run_by(sharded, 3, node_count=1, replicated_log=ReplicatedLogSettings(default_shards="all"))
 async def test_silent_shard_gets_no_partitions(shards):
-    log = await led(shards[0])
+    log = await wait_for_leader(shards[0])
     shards[1].kill_all()
     await asyncio.sleep(SILENCE_S + 1)
     assert await create(log, "a", None, 3) == [2, 0, 2]
@@ -64,7 +64,7 @@ async def test_silent_shard_gets_no_partitions(shards):
 
 @run_by(sharded, 2, node_count=1)
 async def test_data_shard_changes_no_metadata(shards):
-    log = await led(shards[1])
+    log = await wait_for_leader(shards[1])
     with pytest.raises(NotLeader) as refused:
         await log.users.set(user_with("jane", "secret"))
     assert refused.value.leader_id == "n1"
@@ -72,7 +72,7 @@ async def test_data_shard_changes_no_metadata(shards):
 
 @run_by(sharded, 2, node_count=1)
 async def test_deleted_name_stays_taken_until_its_shard_knows(shards):
-    log = await led(shards[0])
+    log = await wait_for_leader(shards[0])
     await create(log, "a", "1")
     shards.cut(0, 1)
     for _ in range(2):
@@ -88,7 +88,7 @@ async def test_deleted_name_stays_taken_until_its_shard_knows(shards):
 @run_by(sharded, 2, node_count=1)
 async def test_full_list_keeps_deletions_and_revocations(shards, *, monkeypatch):
     monkeypatch.setattr(table, "PENDING_COUNT_MAX", 8)
-    log = await led(shards[0])
+    log = await wait_for_leader(shards[0])
     await log.users.set(user_with("jane", "secret"))
     await create(log, "old", "1")
     metadata_log = shards[0].leader().replica.state_machine.shards.metadata_logs[1]
@@ -107,15 +107,15 @@ async def test_full_list_keeps_deletions_and_revocations(shards, *, monkeypatch)
 
     await shards.restart_all()
     await shards.wait_until(lambda: not log.shards.reports()[1].lacks_rights, "the image")
-    other = await led(shards[1])
+    other = await wait_for_leader(shards[1])
     assert other.users.find("jane") is None
     assert other.reads.partition_counts() == log.reads.partition_counts()
 
 
 @run_by(sharded, 2, node_count=1)
 async def test_full_disk_blocks_no_metadata(shards):
-    log = await led(shards[0])
-    other = await led(shards[1])
+    log = await wait_for_leader(shards[0])
+    other = await wait_for_leader(shards[1])
     await create(log, "events", "1")
     shards[1].leader().fill_disk(0)
     await other.writes.propose_append(tiered.EVENTS, block(tiered.VALUE))
@@ -126,8 +126,8 @@ async def test_full_disk_blocks_no_metadata(shards):
 
 @run_by(sharded, 2, node_count=1)
 async def test_lag_and_resets_ask_the_owner(shards):
-    await create(await led(shards[0]), "events", "1")
-    await tiered.put(await led(shards[1]), 10, 20, 30)
+    await create(await wait_for_leader(shards[0]), "events", "1")
+    await tiered.put(await wait_for_leader(shards[1]), 10, 20, 30)
     async with client_of(shards[0]) as client:
         await client.reset_group("g", "earliest", topic="events")
         assert (await client.list_groups())[0].lag == 3
@@ -140,12 +140,12 @@ async def test_lag_and_resets_ask_the_owner(shards):
 
 @run_by(sharded, 2, replicated_log=tiered.SETTINGS)
 async def test_data_shard_compacts(shards):
-    await create(await led(shards[0]), "events", "1", 1, COMPACT, ("segment.ms", "1"))
-    await tiered.put(await led(shards[1]), *range(10))
+    await create(await wait_for_leader(shards[0]), "events", "1", 1, COMPACT, ("segment.ms", "1"))
+    await tiered.put(await wait_for_leader(shards[1]), *range(10))
     await asyncio.sleep(tiered.SETTLE_S)
     shards[1].kill_all()
     await shards.restart_all()
-    assert await tiered.times(await led(shards[1])) == {9: 9}
+    assert await tiered.times(await wait_for_leader(shards[1])) == {9: 9}
     (log_id,) = shards[1].leader().replica.state_machine.topic_table.hidden
     assert log_id & LOCAL_ID
 
@@ -156,8 +156,8 @@ def sweep_on_a_busy_shard(monkeypatch):
     store = FaultyStore()
 
     async def story(shards):
-        first = await led(shards[0])
-        busy = await led(shards[1])
+        first = await wait_for_leader(shards[0])
+        busy = await wait_for_leader(shards[1])
         await create(first, "events", "1")
         # The shard's raft index runs far ahead of shard 0's.
         for _ in range(200):
@@ -196,7 +196,7 @@ def test_sweep_by_raft_index_loses_objects(monkeypatch):
 async def test_unfinished_removal_advises_the_operator(shards, *, monkeypatch):
     # A real node answers before the deadline of an attempt, which a simulated one does not learn.
     monkeypatch.setattr("distlog.cluster.shards.gate.APPLY_WAIT_S", 4.0)
-    first = await led(shards[0])
+    first = await wait_for_leader(shards[0])
     await first.users.set(user_with("jane", "secret"))
     shards.cut(0, 1)
     async with client_of(shards[0]) as client:
@@ -206,7 +206,7 @@ async def test_unfinished_removal_advises_the_operator(shards, *, monkeypatch):
 
 @run_by(sharded, 2, node_count=1)
 async def test_command_that_no_node_could_decode_is_refused(shards):
-    log = await led(shards[0])
+    log = await wait_for_leader(shards[0])
     await log.writes.propose(ConfigureQueue("q", ()))
     for since_ms in (-1, 1 << 64):
         with pytest.raises(InvalidRequest, match="out of range"):

@@ -16,7 +16,7 @@ from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.shards.monitors import monitor
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
-from tests.support.stories import block, led
+from tests.support.stories import block, wait_for_leader
 from tests.support.users import user_with
 
 LAG = "distlog_group_lag_records"
@@ -31,7 +31,7 @@ async def scrape(node, count):
 @run_by(sharded, 2, node_count=1)
 async def test_shards_report_their_own_partitions(shards, *, monkeypatch):
     monkeypatch.setattr(shard_lags, "PAGE_WORK_MAX", 1)
-    logs = [await led(each) for each in shards]
+    logs = [await wait_for_leader(each) for each in shards]
     first, second = map(monitor, shards)
     await logs[0].admin.create_topic("t", SegmentLimits(), partition_count=3, shards=(0, 1, 1))
     for partition, shard in enumerate((0, 1, 1)):
@@ -55,7 +55,7 @@ async def test_shards_report_their_own_partitions(shards, *, monkeypatch):
 @run_by(sharded, 2, node_count=1)
 async def test_cut_shows_at_both_ends_until_it_heals(shards, *, monkeypatch):
     first, second = map(monitor, shards)
-    log = await led(shards[0])
+    log = await wait_for_leader(shards[0])
 
     def troubles():
         names = "silent", "rights_behind", "list_full", "orders_behind"
@@ -88,7 +88,7 @@ async def test_second_group_is_not_accepted(shards):
 
 @run_by(sharded, 2, node_count=1)
 async def test_abandoned_groups_hide_no_recent_one(shards):
-    logs = [await led(each) for each in shards]
+    logs = [await wait_for_leader(each) for each in shards]
     await logs[0].admin.create_topic("t", SegmentLimits(), partition_count=2, shards=(0, 1))
     for partition, log in enumerate(logs):
         await log.writes.propose_append(TopicPartition("t", partition), block(*[b"x"] * 10))

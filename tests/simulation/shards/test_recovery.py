@@ -44,7 +44,7 @@ from tests.simulation.shards.recoveries import (
 from tests.support.running import run_by
 from tests.support.simulated_client import Connections, client_of
 from tests.support.simulated_shards import sharded
-from tests.support.stories import led, records_of
+from tests.support.stories import records_of, wait_for_leader
 from tests.support.users import user_with
 
 NO_CHECKSUMS = SimpleNamespace(extend=lambda *_: 0)
@@ -102,7 +102,7 @@ async def group_skips_nothing(shards):
     saved = snapshot(shards[1])
     await write(shards, "t", b"lost", b"lost")
     assert len(await read(shards, "t", group="g")) == 3
-    first = await led(shards[0])
+    first = await wait_for_leader(shards[0])
     member = StoredMember("m", "", "", "", 600_000, 600_000, b"", b"")
     running = StoredGroup("g", 50, "consumer", "range", "m", (member,))
     await first.writes.propose(StoreGroup(running))
@@ -121,18 +121,18 @@ async def group_skips_nothing(shards):
 
 
 async def epochs_never_fall(shards):
-    first = await led(shards[0])
+    first = await wait_for_leader(shards[0])
     epochs = []
     first.links.changed.append(lambda: epochs.append(first.nodes_by_shard()[1].term))
     await write(shards, "t", b"a")
     saved = snapshot(shards[1])
     for is_empty in (False, True, False):
-        old_term = (await led(shards[1])).nodes().term
+        old_term = (await wait_for_leader(shards[1])).nodes().term
         shards[1].kill_all()
         shards.by_number[1] = shards.groups[1]
         await (start_empty(shards, 1) if is_empty else recover(shards[1], saved))
         await replace(shards, 1)
-        assert (await led(shards[1])).nodes().term > old_term, "an epoch falls"
+        assert (await wait_for_leader(shards[1])).nodes().term > old_term, "an epoch falls"
         await write(shards, "t", b"b")
     assert epochs == sorted(epochs), "an epoch falls"
 
@@ -164,7 +164,7 @@ def test_invariant_fails_without_rule(monkeypatch, story, owner, rule, stand_in,
 
 @three_shards
 async def test_controller_takes_the_newest_copy(shards):
-    first = await led(shards[0])
+    first = await wait_for_leader(shards[0])
     await first.users.set(user_with("fired", "secret"))
     await first.users.set(user_with("jane", "secret"))
     for name in ("gone", "again"):
@@ -244,7 +244,7 @@ async def test_old_majority_of_controller_retires(shards):
     await shards.wait_until(
         lambda: all("stop them" in each.log.shards.own.message for each in old), "retirement"
     )
-    assert await records_of(await led(shards[1]), "t") == [b"a"]
+    assert await records_of(await wait_for_leader(shards[1]), "t") == [b"a"]
 
 
 # --- Data shards ---------------------------------------------------------------------------------
@@ -255,7 +255,7 @@ async def test_unaccepted_group_serves_and_deletes_nothing(shards):
     await write(shards, "t", b"a", retention_age_ms=8000)
     await write(shards, "gone", b"a")
     saved = snapshot(shards[1])
-    first = await led(shards[0])
+    first = await wait_for_leader(shards[0])
     await first.admin.configure_topic("t", retention_size=None, retention_age_ms=0)
     await first.admin.delete_topic("gone")
     log = await recover(shards[1], saved)
@@ -310,7 +310,7 @@ async def test_replaced_group_stops_serving(shards):
     await old.stop_all()
     shards[0].kill_all()
     await old.restart_all()
-    log = await led(old)
+    log = await wait_for_leader(old)
     assert "stop them" in log.readiness().problem
     assert await records_of(log, "t") == [b"a", b"b"]
 
@@ -321,15 +321,15 @@ async def test_removed_shard_retires_and_frees_its_number(shards):
     for number, words in ((0, "cannot be removed"), (2, "has partitions of t")):
         with pytest.raises(InvalidRequest, match=words):
             await remove(shards, number)
-    await (await led(shards[0])).admin.delete_topic("t")
+    await (await wait_for_leader(shards[0])).admin.delete_topic("t")
     for number in (2, 1):
         assert await remove(shards, number)
         assert not await remove(shards, number)
-        old = await led(shards.by_number.pop(number))
+        old = await wait_for_leader(shards.by_number.pop(number))
         await asyncio.sleep(NOTICE_S)
         assert "stop them" in old.readiness().problem
         await require_same_metadata(shards)
-    assert not (await led(shards[0])).shards.is_sharded
+    assert not (await wait_for_leader(shards[0])).shards.is_sharded
     await shards.add(names=("new",))
     await write(shards, "t", b"a")
     await require_same_metadata(shards)

@@ -37,7 +37,7 @@ from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.simulated_disk import SimulatedDisk
 from tests.support.simulated_shards import sharded
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 from tests.support.users import user_with
 
 one_shard = run_by(sharded, 1, node_count=1)
@@ -62,7 +62,7 @@ def test_sweep_spares_a_regained_topic():
 
     async def story(shards):
         saved = snapshot(shards[0])
-        first = await led(shards[0])
+        first = await wait_for_leader(shards[0])
         await first.admin.create_topic("events", tiered.LIMITS, settings=tiered.TIERED)
         first = await recover(shards[0], saved)
         await asyncio.sleep(settings.sweep_interval_s + 1)
@@ -123,7 +123,7 @@ async def test_shards_of_two_histories_keep_their_topics(shards):
 
 @one_shard
 async def test_state_from_before_shards_revokes_nothing(shards):
-    await (await led(shards[0])).users.set(user_with("jane", "secret"))
+    await (await wait_for_leader(shards[0])).users.set(user_with("jane", "secret"))
     saved = snapshot(shards[0])
     await shards.add()
     first = await recover(shards[0], saved)
@@ -137,7 +137,7 @@ async def test_state_from_before_shards_revokes_nothing(shards):
 
 @two_shards
 async def test_forgotten_shard_stops_revocations(shards):
-    await (await led(shards[0])).users.set(user_with("jane", "secret"))
+    await (await wait_for_leader(shards[0])).users.set(user_with("jane", "secret"))
     saved = snapshot(shards[0])
     shards.cut(0, 1)
     await shards.create().start()
@@ -210,7 +210,7 @@ async def test_deletion_during_a_replacement_reaches_the_new_group(shards):
     await asyncio.sleep(1)
     await recover(shards[1], saved)
     found = await plan(shards, 1)
-    first = await led(shards[0])
+    first = await wait_for_leader(shards[0])
     await asyncio.gather(
         first.admin.delete_topic("t"), first.shards.recovery.replace(1, found.plan_id)
     )
@@ -225,7 +225,7 @@ async def test_topic_that_is_back_without_records_has_no_offsets(shards, *, is_r
     await write(shards, "t", b"old", b"old")
     await read(shards, "t", group="g")
     saved = snapshot(shards[0])
-    await (await led(shards[0])).admin.delete_topic("t")
+    await (await wait_for_leader(shards[0])).admin.delete_topic("t")
     shards[1].kill_all()
     if is_removed:
         await remove(shards, 1)
@@ -259,7 +259,7 @@ async def test_commit_in_the_new_history_commits_no_old_copy(shards):
 @three_shards
 async def test_replaced_group_learns_it_from_any_shard(shards):
     await write(shards, "t", b"a")
-    old = await led(shards[1])
+    old = await wait_for_leader(shards[1])
     shards.cut(0, 1)
     await start_empty(shards, 1)
     await asyncio.sleep(2 * NOTICE_S)
@@ -271,7 +271,7 @@ async def test_replaced_group_learns_it_from_any_shard(shards):
 
 @three_shards
 async def test_removed_group_learns_it_from_any_shard(shards):
-    old = await led(shards[1])
+    old = await wait_for_leader(shards[1])
     shards.cut(0, 1)
     await asyncio.sleep(NOTICE_S)
     assert old.readiness().is_ready
@@ -323,7 +323,7 @@ async def test_oversized_metadata_is_named(shards, *, limit, monkeypatch):
 
 @two_shards
 async def test_metadata_may_exceed_an_entry_and_a_call(shards):
-    first = await led(shards[0])
+    first = await wait_for_leader(shards[0])
     configs = (("padding", "x" * 60_000),)
     for number in range(CALL_SIZE_MAX // 60_000 + 1):
         await first.writes.propose(ConfigureQueue(f"q{number}", configs))

@@ -23,7 +23,7 @@ from tests.simulation.shards.recoveries import (
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.simulated_shards import sharded
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 
 two_shards = run_by(sharded, 2, node_count=1)
 
@@ -36,7 +36,7 @@ async def replace_by_empty(shards):
 
 async def add_again(shards):
     """Delete the topic t, remove shard 1, and give its number to an empty group."""
-    await (await led(shards[0])).admin.delete_topic("t")
+    await (await wait_for_leader(shards[0])).admin.delete_topic("t")
     await remove(shards, 1)
     shards[1].kill_all()
     await start_empty(shards, 1)
@@ -66,7 +66,7 @@ async def test_reopened_producer_loses_no_record(shards, *, numbers):
             await (await producer.produce(value, partition=0))
 
     await create(shards, (0, 1), "t")
-    producer_id = (await (await led(shards[1])).writes.open_producer()).producer_id
+    producer_id = (await (await wait_for_leader(shards[1])).writes.open_producer()).producer_id
     await run_program(b"a")
     saved = [snapshot(each) for each in shards]
     for number, value in zip(numbers, (b"b", b"c"), strict=True):

@@ -31,7 +31,7 @@ from tests.support.registry import stored
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.simulated_shards import sharded
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 
 two_shards = run_by(sharded, 2, node_count=1)
 three_shards = run_by(sharded, 3, node_count=1)
@@ -264,7 +264,7 @@ async def test_controller_that_ran_on_keeps_what_does_not_collide(shards):
 @two_shards
 async def test_schemas_may_exceed_a_call_and_a_metadata_log(shards):
     saved = await saved_controller(shards)
-    first = await led(shards[0])
+    first = await wait_for_leader(shards[0])
     size = 1 << 20
     for number in range(CALL_SIZE_MAX // size + 1):
         schema = stored(str(number))._replace(descriptor=shards.random.randbytes(size))

@@ -14,7 +14,7 @@ from tests.simulation.transactions.transactional_workers import (
     PARTITIONS,
 )
 from tests.support.kafka_batches import kafka_batch
-from tests.support.stories import led
+from tests.support.stories import wait_for_leader
 
 INPUT_COUNT = 200
 INPUT_SHARD = 1
@@ -23,10 +23,10 @@ SMALL = TransactionLimits(id_count_max=8, open_count_max=7, idle_ms_max=3000, sp
 
 
 async def create_topics(shards, placement):
-    admin = (await led(shards[0])).admin
+    admin = (await wait_for_leader(shards[0])).admin
     await admin.create_topic(INPUT, SegmentLimits(), partition_count=2, shards=(INPUT_SHARD,))
     await admin.create_topic(OUTPUT, SegmentLimits(4096, 16), partition_count=2, shards=placement)
-    writes = (await led(shards[INPUT_SHARD])).writes
+    writes = (await wait_for_leader(shards[INPUT_SHARD])).writes
     for partition in PARTITIONS:
         name = TopicPartition(INPUT, partition)
         batches = (kafka_batch([b"%d %d" % (partition, each)]) for each in range(INPUT_COUNT))

@@ -38,7 +38,7 @@ from tests.simulation.short_journals import append_many, copies_of
 from tests.support.compacted import compacted, kafka_block, keyed, native_block, records_in
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
-from tests.support.stories import followers, led, log_of
+from tests.support.stories import followers, log_of, wait_for_leader
 
 USERS = TopicPartition("users", 0)
 LIMITS = SegmentLimits(store_size_max=16 << 10, row_count_max=64)
@@ -52,7 +52,7 @@ SURVEYS_S = 2.0
 async def created(
     cluster: SimulatedCluster, settings: TopicSettings = EAGER, retention: Retention = KEEP_ALL
 ) -> ReplicatedLog:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic(USERS.topic, LIMITS, retention, settings=settings)
     return log
 
@@ -401,7 +401,7 @@ async def test_pass_waits_while_a_disk_is_full(
     victim = leader_of(cluster) if is_leader else followers(cluster)[0]
     victim.fill_disk(1000)
     await asyncio.sleep(5)
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     assert len(await read(log)) == 28
     assert log.compactor.pass_counts["failed"]
     assert log.compactor.backlog_size > 500_000

@@ -17,7 +17,15 @@ from tests.support.partitions import DEFAULT
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.simulated_disk import SimulatedDisk
-from tests.support.stories import THREE, block, followers, led, log_of, records_of, simulated
+from tests.support.stories import (
+    THREE,
+    block,
+    followers,
+    log_of,
+    records_of,
+    simulated,
+    wait_for_leader,
+)
 
 SECRET = b"a value that must be erased"
 PARTITION = TopicPartition("t", 0)
@@ -41,7 +49,7 @@ def holders(machines: list[Machine]) -> list[str]:
 
 
 async def with_secret(cluster: SimulatedCluster) -> ReplicatedLog:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic("t", SegmentLimits(4096, 16))
     await log.writes.propose_append(PARTITION, kafka_block([keyed(b"k", SECRET * 200)]))
     return log
@@ -115,7 +123,7 @@ async def test_newest_segment_leaves_if_the_topic_asks(
     for machine in cluster.used():
         machine.crash()
     await cluster.restart_all()
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     assert (await log.writes.propose_append(PARTITION, block(b"next"))).base_offset == 1
 
 
@@ -137,7 +145,7 @@ async def test_next_leader_completes_the_erasure(cluster: SimulatedCluster) -> N
     for machine in cluster.used():
         machine.crash()
     await cluster.restart_all()
-    await led(cluster)
+    await wait_for_leader(cluster)
     await asyncio.sleep(2 * INTERVAL_S)
     assert not holders(cluster.used())
 
@@ -157,7 +165,7 @@ async def test_erasure_outlasts_a_power_cut(
     await asyncio.sleep(2 * INTERVAL_S)
     victim.crash()
     await cluster.restart_all()
-    await led(cluster)
+    await wait_for_leader(cluster)
     await asyncio.sleep(2 * INTERVAL_S)
     assert not holders(cluster.used())
     for machine in cluster.used():
@@ -171,7 +179,7 @@ def test_entries_wait_for_an_absent_member_until_they_expire(
     monkeypatch.setattr(checkpoints, "KEPT_AGE_MS_MAX", 20_000)
 
     async def story(cluster: SimulatedCluster) -> None:
-        await led(cluster)
+        await wait_for_leader(cluster)
         await asyncio.sleep(1.0)
         absent = followers(cluster)[0]
         absent.crash()

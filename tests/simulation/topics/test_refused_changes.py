@@ -16,7 +16,7 @@ from tests.support.partitions import partition_named
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import block, led, simulated
+from tests.support.stories import block, simulated, wait_for_leader
 
 COMPACT = {"cleanup.policy": "compact"}
 # The partitions and the settings by name that are asked for, beside a new retention.
@@ -32,7 +32,7 @@ REFUSED: list[tuple[int, dict[str, str]]] = [
 async def test_refused_patch_changes_nothing(cluster: SimulatedCluster) -> None:
     consoles, follower = await consoles_of(cluster)
     console = consoles[follower.name]
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
 
     async def patch(count: int, configs: dict[str, str], **more: Any) -> int:
         settings = {"retention_size": "4096", "configs": configs}
@@ -58,7 +58,7 @@ async def test_change_that_a_follower_cannot_show_is_no_refusal(cluster: Simulat
     await fill(cluster, follower)
     console = consoles[follower.name]
     assert await console.ask("POST", "/v1/topics", basic("bob"), {"name": "orders"}) == 504
-    assert "orders" in (await led(cluster)).reads.partition_counts()
+    assert "orders" in (await wait_for_leader(cluster)).reads.partition_counts()
 
 
 def arguments(*words: str) -> argparse.Namespace:
@@ -67,7 +67,7 @@ def arguments(*words: str) -> argparse.Namespace:
 
 @run_by(simulated, names=("n1",))
 async def test_refused_configure_changes_nothing(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     async with client_of(cluster) as client:
         await client.create_topic("orders", partition_count=2)
         before = log.reads.topic("orders")
@@ -101,7 +101,7 @@ async def test_refused_configure_changes_nothing(cluster: SimulatedCluster) -> N
 async def test_trim_is_refused_only_if_it_changed_nothing(
     cluster: SimulatedCluster, *, failing: str, error: type[Exception], starts: list[int]
 ) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     async with client_of(cluster) as client:
         await client.create_topic("orders", partition_count=2)
         for name in ("orders", "orders:1"):
@@ -123,7 +123,7 @@ async def test_trim_is_refused_only_if_it_changed_nothing(
 
 @run_by(simulated, names=("n1",))
 async def test_reset_that_loses_a_topic_moves_no_offset(cluster: SimulatedCluster) -> None:
-    log: Any = await led(cluster)
+    log: Any = await wait_for_leader(cluster)
     async with client_of(cluster) as client:
         for name in ("bills", "orders"):
             await client.create_topic(name)

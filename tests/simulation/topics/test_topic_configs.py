@@ -15,7 +15,7 @@ from tests.simulation.member_changes import upgrade
 from tests.support.kafka_recorder import Connection, Port
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
-from tests.support.stories import followers, led, log_of, simulated
+from tests.support.stories import followers, log_of, simulated, wait_for_leader
 
 
 class Broker(Port):
@@ -39,7 +39,7 @@ async def altered(client: Conversation, topic: str, configs: dict[str, str]) -> 
 
 def test_new_topics_get_the_defaults() -> None:
     async def story(cluster: SimulatedCluster) -> None:
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         leader = await client_of(cluster.leader())
         follower = await client_of(followers(cluster)[0])
         topics = [new_topic("plain", -1), configured_topic("own", {"retention.ms": "-1"})]
@@ -62,10 +62,10 @@ def test_new_topics_get_the_defaults() -> None:
 
 @run_by(simulated, released=("n3",), version="0.2.0")
 async def test_only_compaction_waits_for_the_upgrade(cluster: SimulatedCluster) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     if cluster.leader().name != "n1":
         await log_of(cluster.leader()).admin.transfer_leadership("n1")
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     follower = await client_of(cluster.machines["n2"])
     usual = {"cleanup.policy": "delete", "retention.ms": "5", "segment.ms": "6"}
     assert not (await altered(follower, "default", usual))["error_code"]

@@ -16,7 +16,7 @@ from distlog.storage.segment_files import SegmentLimits
 from tests.support.partitions import partition_named
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
-from tests.support.stories import THREE, block, followers, led, log_of, simulated
+from tests.support.stories import THREE, block, followers, log_of, simulated, wait_for_leader
 
 HOUR_MS = 3_600_000
 DAY_MS = 24 * HOUR_MS
@@ -35,7 +35,7 @@ def short_distrust(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def prepared(cluster: SimulatedCluster) -> Machine:
     """Create a topic that keeps a day and has one record.  Return the leader."""
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic("events", SegmentLimits(), Retention(age_ms=DAY_MS))
     await log.writes.propose_append(partition_named("events"), block(b"first"))
     await asyncio.sleep(0.1)
@@ -49,7 +49,7 @@ async def stamp_error_ms(cluster: SimulatedCluster, topic: str = "events") -> in
 
     Return how far its timestamp is ahead of the simulation's time, rounded to hours.
     """
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.writes.propose_append(partition_named(topic), block(b"next"))
     now_ms = 1_700_000_000_000 + cluster.loop.time() * 1000
     return (
@@ -188,9 +188,9 @@ async def test_new_leader_with_wrong_clock_uses_others(
         await third.stop()
     await restart(wrong, error_ms)
     await asyncio.sleep(SHORT_DISTRUST_S + 2)
-    await led(cluster)
+    await wait_for_leader(cluster)
     await log.admin.transfer_leadership(wrong.name)
-    assert await led(cluster) is wrong.log
+    assert await wait_for_leader(cluster) is wrong.log
     assert await stamp_error_ms(cluster, "default") == 0
     assert await start_offset(log) == 0
     await asyncio.sleep(SHORT_DISTRUST_S)
@@ -225,7 +225,7 @@ def test_cluster_that_was_off_for_a_month_works_at_once(names: tuple[str, ...]) 
             machine.clock_error_ms = 30 * DAY_MS
         await cluster.restart_all()
         assert await stamp_error_ms(cluster) == 30 * DAY_MS
-        assert await start_offset(await led(cluster)) == 1
+        assert await start_offset(await wait_for_leader(cluster)) == 1
 
     simulated(story, names, replicated_log=SETTINGS)
 
@@ -234,10 +234,10 @@ def test_cluster_that_was_off_for_a_month_works_at_once(names: tuple[str, ...]) 
 @pytest.mark.parametrize("version", ["0.1.0", "0.2.0"])
 def test_old_nodes_confirm_no_jump(version: str) -> None:
     async def story(cluster: SimulatedCluster) -> None:
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         await asyncio.sleep(1)
         await log.admin.transfer_leadership("n1")
-        assert await led(cluster) is cluster.machines["n1"].log
+        assert await wait_for_leader(cluster) is cluster.machines["n1"].log
         await prepared(cluster)
         term = log.status().term
         for machine in cluster.machines.values():

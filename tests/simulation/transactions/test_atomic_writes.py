@@ -37,7 +37,7 @@ from tests.support.running import run_by
 from tests.support.simulated_calls import SimulatedRouting
 from tests.support.simulated_client import client_of
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import block, led, log_of, records_of, simulated
+from tests.support.stories import block, log_of, records_of, simulated, wait_for_leader
 
 LOGS = ("out", "out:1", "out:2")
 INPUT_COUNT = 2000
@@ -125,14 +125,14 @@ def violations(seed: int) -> list[str]:
 
     async def story(cluster: SimulatedCluster) -> None:
         cluster.loop.set_exception_handler(lambda _loop, _context: None)
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         await log.admin.create_topic("out", SegmentLimits(4096, 16), partition_count=len(LOGS))
         await log.writes.propose_append(DEFAULT, block(*[b""] * INPUT_COUNT))
         workers = Workers(cluster)
         faults = Faults(cluster)
         await faults.run(cluster.loop.time() + FAULTS_S)
         await faults.heal()
-        await led(cluster)
+        await wait_for_leader(cluster)
         await asyncio.sleep(1.5)
         workers.is_stopping = True
         await asyncio.wait_for(asyncio.gather(*workers.tasks), HEAL_S)
@@ -256,7 +256,7 @@ def test_workers_give_each_input_one_result(seed: int) -> None:
 
     async def story(cluster: SimulatedCluster) -> None:
         cluster.loop.set_exception_handler(lambda _loop, _context: None)
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         await log.admin.create_topic("in", SegmentLimits(), partition_count=3)
         await log.admin.create_topic("out", SegmentLimits())
         for number in range(3):
@@ -268,13 +268,13 @@ def test_workers_give_each_input_one_result(seed: int) -> None:
         await faults.heal()
         for _ in range(round(2 * HEAL_S)):
             await asyncio.sleep(0.5)
-            results = Counter(await records_of(await led(cluster), "out"))
+            results = Counter(await records_of(await wait_for_leader(cluster), "out"))
             if results.keys() == wanted.keys():
                 break
         for worker in workers:
             assert worker.task.cancel(), worker.task.exception()
         await asyncio.wait([worker.task for worker in workers])
-        assert Counter(await records_of(await led(cluster), "out")) == wanted
+        assert Counter(await records_of(await wait_for_leader(cluster), "out")) == wanted
 
     simulated(story, seed=seed)
 
@@ -285,7 +285,7 @@ def test_workers_give_each_input_one_result(seed: int) -> None:
 @pytest.mark.parametrize("released", [("n3",), ("n1", "n2", "n3")])
 def test_old_member_or_leader_is_named(released: tuple[str, ...]) -> None:
     async def story(cluster: SimulatedCluster) -> None:
-        await led(cluster)
+        await wait_for_leader(cluster)
         writes = [Write("default", NewRecord(b"r"), 0, None, -1)]
         with pytest.raises(UpgradeNeeded, match=r"Transactions need .*older version"):
             await sender_of(cluster, "c", 10.0).send(writes, lambda attempt: attempt(None))
@@ -295,7 +295,9 @@ def test_old_member_or_leader_is_named(released: tuple[str, ...]) -> None:
 
 @run_by(simulated)
 async def test_full_disks_refuse_the_whole_transaction(cluster: SimulatedCluster) -> None:
-    await (await led(cluster)).admin.create_topic("out", SegmentLimits(), partition_count=len(LOGS))
+    await (await wait_for_leader(cluster)).admin.create_topic(
+        "out", SegmentLimits(), partition_count=len(LOGS)
+    )
     sender = sender_of(cluster, "c", 3.0)
     count = 0
 
@@ -309,5 +311,5 @@ async def test_full_disks_refuse_the_whole_transaction(cluster: SimulatedCluster
         machine.fill_disk(100_000)
     with pytest.raises(StorageFull):
         await write_all()
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     assert [len(await records_of(log, name)) for name in LOGS] == [count] * len(LOGS)

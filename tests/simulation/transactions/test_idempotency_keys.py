@@ -25,7 +25,7 @@ from tests.simulation.kafka.kafka_producers import LOST
 from tests.simulation.schedule import HEAL_S, file_differences, settled
 from tests.support.running import run_by
 from tests.support.simulated_cluster import Machine, SimulatedCluster
-from tests.support.stories import led, log_of, simulated
+from tests.support.stories import log_of, simulated, wait_for_leader
 
 FAULTS_S = 3.0
 BATCHES = "/v1/topics/out/batches"
@@ -111,14 +111,14 @@ async def places_in(cluster: SimulatedCluster, machine: Machine) -> list[tuple[s
 def run(seed: int) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         cluster.loop.set_exception_handler(lambda _loop, _context: None)
-        await (await led(cluster)).admin.create_topic(
+        await (await wait_for_leader(cluster)).admin.create_topic(
             "out", SegmentLimits(4096, 16), partition_count=2
         )
         scripts = Scripts(cluster)
         faults = Faults(cluster)
         await faults.run(cluster.loop.time() + FAULTS_S)
         await faults.heal()
-        await led(cluster)
+        await wait_for_leader(cluster)
         await asyncio.sleep(1.0)
         scripts.is_stopping = True
         await asyncio.wait_for(asyncio.gather(*scripts.tasks), HEAL_S)
@@ -152,7 +152,7 @@ def test_forgotten_window_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_repeat_during_growth_is_written_once(
     cluster: SimulatedCluster, *, count: int
 ) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     leader = cluster.leader()
     assert leader is not None
     await log.admin.create_topic("out", SegmentLimits(), partition_count=2)
@@ -172,7 +172,7 @@ async def test_repeat_during_growth_is_written_once(
 
 @run_by(simulated, names=("n1",))
 async def test_anonymous_callers_leave_keys_for_users(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.create_topic("out", SegmentLimits())
     rules = [Permission("rescue", "*", "*"), Permission("*", "out", "produce")]
     await log.policy.change(rules, ())

@@ -20,7 +20,7 @@ from tests.simulation.transactions.transactional_workers import Ports
 from tests.support.kafka_recorder import Connection, Port
 from tests.support.running import run_by
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import followers, led, simulated
+from tests.support.stories import followers, simulated, wait_for_leader
 
 
 async def ask(connection: Connection, api: str, version: int, **values: Any) -> Values:
@@ -53,13 +53,13 @@ async def commit(connection: Connection, producer: Values) -> int:
 
 
 async def state_of(cluster: SimulatedCluster) -> tuple[int, TransactionState]:
-    row = (await led(cluster)).transactions.table.find("x")
+    row = (await wait_for_leader(cluster)).transactions.table.find("x")
     return row.number, row.state
 
 
 @run_by(simulated)
 async def test_new_leader_closes_connections_of_unnamed_clients(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     ports = Ports(cluster)
     first = await ports.connect(cluster.leader())
     successor = followers(cluster)[0]
@@ -76,7 +76,7 @@ async def test_new_leader_closes_connections_of_unnamed_clients(cluster: Simulat
 @pytest.mark.parametrize("delay_ms", [0, 1, 3, 6, 1000])
 @run_by(simulated)
 async def test_old_leader_passes_the_end_on(cluster: SimulatedCluster, *, delay_ms: int) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     ports = Ports(cluster)
     connection, *_ = [await ports.connect(m) for m in (cluster.leader(), *followers(cluster))]
     await begin(connection, producer := await opened(connection))
@@ -89,7 +89,7 @@ async def test_old_leader_passes_the_end_on(cluster: SimulatedCluster, *, delay_
 
 @run_by(simulated)
 async def test_stopping_leader_passes_the_end_on(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     port = Port(cluster.leader(), Authorizer.open_to_all())
     await port.start()
     connection = await port.connect()
@@ -112,7 +112,7 @@ async def test_delayed_end_spares_the_next_transaction(
 
     Then the first copy arrives.
     """
-    await led(cluster)
+    await wait_for_leader(cluster)
     ports = Ports(cluster)
     first = cluster.leader()
     second = followers(cluster)[0]
@@ -120,14 +120,14 @@ async def test_delayed_end_spares_the_next_transaction(
     late = await named(await ports.connect(first), software, "")
     await begin(late, producer := await opened(late))
     if change_count:
-        await (await led(cluster)).admin.transfer_leadership(second.name)
-    await led(cluster)
+        await (await wait_for_leader(cluster)).admin.transfer_leadership(second.name)
+    await wait_for_leader(cluster)
     current = await ports.connect(cluster.leader())
     assert await commit(current, producer) == Code.NONE
     await begin(current, producer)
     if change_count == 2:
-        await (await led(cluster)).admin.transfer_leadership(first.name)
-        await led(cluster)
+        await (await wait_for_leader(cluster)).admin.transfer_leadership(first.name)
+        await wait_for_leader(cluster)
     assert await commit(late, producer) in (Code.NOT_COORDINATOR, "closed")
     assert await state_of(cluster) == (2, TransactionState.OPEN)
 
@@ -153,7 +153,7 @@ async def test_librdkafka_loses_its_connection_without_offsets(
     sends_offsets: bool,
     closes: bool,
 ) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     ports = Ports(cluster)
     connection = await named(await ports.connect(cluster.leader()), *software)
     await begin(connection, producer := await opened(connection))

@@ -38,7 +38,7 @@ from tests.support.partitions import DEFAULT
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.simulated_cluster import Machine, SimulatedCluster
-from tests.support.stories import block, followers, led, log_of, simulated
+from tests.support.stories import block, followers, log_of, simulated, wait_for_leader
 
 ADDED = Participant("default", 0), Participant("g")
 
@@ -65,7 +65,7 @@ async def end(log: ReplicatedLog, producer: TransactionalProducer, *, commit: bo
 
 @run_by(simulated)
 async def test_follower_holds_readers_back_until_the_commit(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     producer = await written(log)
     await log.writes.propose_append(DEFAULT, block(b"plain"))
     follower = log_of(followers(cluster)[0])
@@ -89,7 +89,7 @@ def test_fetch_session_reads_only_committed_records(is_follower: bool, is_waitin
     """
 
     async def story(cluster: SimulatedCluster) -> None:
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         machine = followers(cluster)[0] if is_follower else cluster.leader()
         connection = await Ports(cluster).connect(machine)
         session = {"session_id": 0, "session_epoch": 0, "rack_id": machine.name}
@@ -131,7 +131,7 @@ def test_fetch_session_reads_only_committed_records(is_follower: bool, is_waitin
 
 @run_by(simulated, ("n1",))
 async def test_group_consumer_waits_for_staged_offsets(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.writes.propose_append(DEFAULT, block(b"done", b"next"))
     producer = await written(log)
     commit = CommitOffsets("g", "", -1, (CommittedOffset(1, 0, 1),))
@@ -154,7 +154,7 @@ async def test_group_consumer_waits_for_staged_offsets(cluster: SimulatedCluster
 async def test_commit_outside_the_log_stops_at_an_open_transaction(
     cluster: SimulatedCluster, *, offset: int
 ) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.writes.propose_append(DEFAULT, block(b"old"))
     producer = await written(log)
     await log.groups.commits.add(CommitOffsets("g", "", -1, (CommittedOffset(1, 0, offset),)))
@@ -170,7 +170,7 @@ async def test_commit_outside_the_log_stops_at_an_open_transaction(
 async def test_batches_leave_out_aborted_records_before_the_start(
     cluster: SimulatedCluster,
 ) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     producer = await written(log)
     header = producer.producer_id, producer.epoch, 1
     secret = Block.from_kafka(kafka_batch([b"secret"], producer=header, is_transactional=True))
@@ -189,7 +189,7 @@ async def test_batches_leave_out_aborted_records_before_the_start(
 
 @run_by(simulated, ("n1",))
 async def test_search_by_time_skips_aborted_records(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     producer = await written(log)
     async with client_of(cluster) as client:
         assert (await client.offset_for_time(1000)).offset == 0, "it may still commit"
@@ -204,7 +204,7 @@ async def test_search_by_time_skips_aborted_records(cluster: SimulatedCluster) -
 async def test_search_by_time_sees_an_abort_while_it_waits(
     cluster: SimulatedCluster, *, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     producer = await written(log)
 
     async def slowly(*arguments: Any) -> Any:
@@ -220,13 +220,13 @@ async def test_search_by_time_sees_an_abort_while_it_waits(
 async def test_timeout_ignores_the_wall_clock_and_restarts_with_the_leader(
     cluster: SimulatedCluster,
 ) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     producer = await written(log, timeout_ms=5000)
     for machine in cluster.machines.values():
         machine.clock.wall_start_ms += 3_600_000
     await asyncio.sleep(3.0)
     await log.admin.transfer_leadership()
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await asyncio.sleep(4.5)
     assert log.reads.extent(DEFAULT).stable_offset == 0
     await asyncio.sleep(1.5)
@@ -237,15 +237,15 @@ async def test_timeout_ignores_the_wall_clock_and_restarts_with_the_leader(
 
 @run_by(simulated)
 async def test_connection_from_an_earlier_term_is_refused(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     producer = await written(log)
     old = log.transactions.connected()
     await log.admin.transfer_leadership()
-    successor = await led(cluster)
+    successor = await wait_for_leader(cluster)
     await end(successor, producer)
     await successor.transactions.begin(producer, successor.transactions.connected(), ADDED)
     await successor.admin.transfer_leadership(log.status().node_id)
-    assert await led(cluster) is log
+    assert await wait_for_leader(cluster) is log
     with pytest.raises(ConnectionOutdated):
         await log.transactions.end(producer, old, commit=True)
     assert log.transactions.table.open_count == 1
@@ -253,7 +253,7 @@ async def test_connection_from_an_earlier_term_is_refused(cluster: SimulatedClus
 
 @run_by(simulated)
 async def test_deposed_leader_reports_no_outcome(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     leader = cluster.leader()
     others = [each.name for each in followers(cluster)]
     assert leader is not None
@@ -276,7 +276,7 @@ async def test_deposed_leader_reports_no_outcome(cluster: SimulatedCluster) -> N
 
 @run_by(simulated)
 async def test_transactions_end_on_full_disks(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     producer = await written(log)
     await written(log, "stuck")
     await written(log, "crashed", timeout_ms=5000)
@@ -295,7 +295,7 @@ async def test_transactions_end_on_full_disks(cluster: SimulatedCluster) -> None
 
 @run_by(simulated, ("n1",))
 async def test_producer_id_works_only_with_its_permitted_id(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     victim = await written(log, "victim")
     own = await written(log, "own")
     rules = Permission("*", "default", "produce"), Permission("*", "transaction:own", "produce")
@@ -319,10 +319,10 @@ async def test_producer_id_works_only_with_its_permitted_id(cluster: SimulatedCl
 
 @run_by(simulated, released=("n3",), version="0.2.0")
 async def test_released_member_blocks_transactions(cluster: SimulatedCluster) -> None:
-    await (await led(cluster)).admin.transfer_leadership("n1")
+    await (await wait_for_leader(cluster)).admin.transfer_leadership("n1")
     await cluster.wait_until(lambda: cluster.leader() is cluster.machines["n1"], "n1 leads")
     with pytest.raises(UpgradeNeeded, match="n3"):
-        await written(await led(cluster))
+        await written(await wait_for_leader(cluster))
 
 
 def test_transaction_outlives_a_rolling_upgrade() -> None:
@@ -338,7 +338,7 @@ def test_transaction_outlives_a_rolling_upgrade() -> None:
         return bool(found["finalized_features"])
 
     async def story(cluster: SimulatedCluster) -> None:
-        old = await led(cluster)
+        old = await wait_for_leader(cluster)
         opened = await old.transactions.open_producer(
             TransactionalProducer("old"), 600_000, connection := old.transactions.connected()
         )
@@ -350,8 +350,8 @@ def test_transaction_outlives_a_rolling_upgrade() -> None:
             machine.release = None
             await machine.start()
             await asyncio.sleep(3)
-            await (await led(cluster)).admin.transfer_leadership(machine.name)
-            log = await led(cluster)
+            await (await wait_for_leader(cluster)).admin.transfer_leadership(machine.name)
+            log = await wait_for_leader(cluster)
             # The transaction has never added this partition.
             header = opened.producer_id, opened.epoch, number - 1
             batch = kafka_batch([b"%d" % number], producer=header, is_transactional=True)

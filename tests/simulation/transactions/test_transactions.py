@@ -39,7 +39,7 @@ from tests.simulation.transactions.transactional_workers import (
 )
 from tests.support.kafka_batches import kafka_batch
 from tests.support.simulated_cluster import Machine, SimulatedCluster
-from tests.support.stories import led, log_of
+from tests.support.stories import log_of, wait_for_leader
 from tests.support.virtual_loop import VirtualLoop
 
 INPUT_COUNT = 150
@@ -69,7 +69,7 @@ def simulate_workers(seed: int, *, is_calm: bool = False) -> SimulatedCluster:
             loop, seed, names=THREE[:1] if is_calm else THREE, checkpoint_interval_s=0.5
         )
         await cluster.start()
-        await _create_topics(await led(cluster))
+        await _create_topics(await wait_for_leader(cluster))
         outcomes = Outcomes()
         readers = [Reader(each) for each in PARTITIONS]
         await _load(cluster, outcomes, readers)
@@ -107,7 +107,7 @@ async def _load(cluster: SimulatedCluster, outcomes: Outcomes, readers: Sequence
         faults = Faults(cluster)
         await faults.run(cluster.loop.time() + FAULTS_S)
         await faults.heal()
-        await led(cluster)
+        await wait_for_leader(cluster)
     await asyncio.sleep(CALM_S)
     # The last workers crash, so only timeouts can end their transactions.
     for task in tasks:

@@ -19,7 +19,7 @@ from tests.simulation.transactions.transactional_workers import (
     values_in,
 )
 from tests.support.simulated_cluster import Machine, PowerCut, SimulatedCluster
-from tests.support.stories import led, log_of
+from tests.support.stories import log_of, wait_for_leader
 
 
 class Reader:
@@ -57,7 +57,7 @@ async def check_results(
 ) -> None:
     """Compare the values of the output partitions with the offsets and the known outcomes."""
     fail = cluster.watch.fail
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     for partition in PARTITIONS:
         found = await log.groups.offsets.committed(group_of(partition))
         offset = sum(each.offset for each in found.values())

@@ -49,11 +49,11 @@ from tests.support.stories import (
     THREE,
     block,
     followers,
-    led,
     log_of,
     records_of,
     settled,
     simulated,
+    wait_for_leader,
 )
 
 CHECKPOINT = "data/groups/0/checkpoint"
@@ -89,7 +89,7 @@ async def everybody_is_connected(cluster: SimulatedCluster) -> None:
 async def led_by_new(cluster: SimulatedCluster) -> Machine:
     """Wait until a node of this version leads; return its machine."""
     while True:
-        await led(cluster)
+        await wait_for_leader(cluster)
         leader = cluster.leader()
         assert leader is not None
         if not leader.release:
@@ -111,7 +111,7 @@ def commands_of(replica: Replica) -> Iterator[Command]:
 
 @run_by(simulated, released=THREE)
 async def test_level_rises_after_last_node_is_upgraded(cluster: SimulatedCluster) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     load = Load(cluster, pause_s=0.01)
     working = asyncio.ensure_future(load.run())
     await asyncio.sleep(1.0)
@@ -127,9 +127,9 @@ async def test_level_rises_after_last_node_is_upgraded(cluster: SimulatedCluster
     await upgrade(cluster, "n3")
     assert [level_of(machine) for machine in cluster.machines.values()] == [1, 1, 1]
     await everybody_is_there(cluster)
-    await (await led(cluster)).writes.propose_append(DEFAULT, new_block())
+    await (await wait_for_leader(cluster)).writes.propose_append(DEFAULT, new_block())
     await load.stop(working)
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await settled(cluster, log.reads.extent(DEFAULT).high_watermark)
     assert [level_of(machine) for machine in cluster.machines.values()] == [2, 2, 2]
     assert len(load.acknowledged) > 50
@@ -145,9 +145,9 @@ def test_subject_with_space_needs_full_upgrade() -> None:
         with pytest.raises(UpgradeNeeded, match="n3"):
             await log_of(leader).policy.change(rules, ())
         await upgrade(cluster, "n3")
-        await led(cluster)
+        await wait_for_leader(cluster)
         await everybody_is_there(cluster)
-        await (await led(cluster)).policy.change(rules, ())
+        await (await wait_for_leader(cluster)).policy.change(rules, ())
         assert await cluster.wait_until(
             lambda: all(
                 log_of(machine).policy.current == Policy(rules)
@@ -171,7 +171,7 @@ async def test_partitions_need_full_upgrade(cluster: SimulatedCluster) -> None:
         await log.admin.add_partitions("orders", 3)
     await upgrade(cluster, "n3")
     await everybody_is_there(cluster)
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.admin.add_partitions("orders", 3)
     for name in ("orders", "orders:1", "orders:2"):
         await log.writes.propose_append(partition_named(name), block(name.encode()))
@@ -183,7 +183,7 @@ async def test_partitions_need_full_upgrade(cluster: SimulatedCluster) -> None:
 
 @run_by(simulated, released=THREE, version="0.2.0")
 async def test_level_3_nodes_upgrade_under_load(cluster: SimulatedCluster) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     load = Load(cluster, pause_s=0.01)
     working = asyncio.ensure_future(load.run())
     await upgrade(cluster, "n1")
@@ -202,7 +202,7 @@ async def test_level_3_nodes_upgrade_under_load(cluster: SimulatedCluster) -> No
         await upgrade(cluster, name)
         await asyncio.sleep(0.5)
     await load.stop(working)
-    await settled(cluster, (await led(cluster)).reads.extent(DEFAULT).high_watermark)
+    await settled(cluster, (await wait_for_leader(cluster)).reads.extent(DEFAULT).high_watermark)
     assert len(load.acknowledged) > 50
     for log in map(log_of, cluster.machines.values()):
         kept = [record for record in await records_of(log) if record not in load.unknown]
@@ -215,21 +215,21 @@ async def test_level_3_nodes_upgrade_under_load(cluster: SimulatedCluster) -> No
 async def test_cluster_without_new_features_downgrades(
     cluster: SimulatedCluster, *, version
 ) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.writes.propose_append(DEFAULT, block(b"first"))
     for machine in cluster.machines.values():
         await machine.stop()
         machine.release = RELEASES[version]
         await machine.start()
-        await led(cluster)
-    log = await led(cluster)
+        await wait_for_leader(cluster)
+    log = await wait_for_leader(cluster)
     await log.writes.propose_append(DEFAULT, block(b"second"))
     assert await records_of(log) == [b"first", b"second"]
 
 
 @run_by(simulated)
 async def test_level_rises_before_command_that_needs_it(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     leader = cluster.leader()
     assert leader is not None
     waiting = [log.writes.propose_append(DEFAULT, block(b"%d" % number)) for number in range(100)]
@@ -251,7 +251,7 @@ async def test_level_rises_before_command_that_needs_it(cluster: SimulatedCluste
 
 @run_by(simulated)
 async def test_level_survives_checkpoint_and_restart(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     await log.writes.propose_append(DEFAULT, new_block())
     for machine in cluster.machines.values():
         await machine.stop()
@@ -259,17 +259,17 @@ async def test_level_survives_checkpoint_and_restart(cluster: SimulatedCluster) 
         assert image is not None
         assert image.level == 2
     await cluster.restart_all()
-    await led(cluster)
+    await wait_for_leader(cluster)
     assert [level_of(machine) for machine in cluster.machines.values()] == [2, 2, 2]
 
 
 @run_by(simulated)
 async def test_first_kafka_batch_is_taken_after_leader_died(cluster: SimulatedCluster) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     await asyncio.sleep(1.0)
     dead = cluster.leader()
     dead.kill()
-    await (await led(cluster)).writes.propose_append(DEFAULT, new_block())
+    await (await wait_for_leader(cluster)).writes.propose_append(DEFAULT, new_block())
     await dead.start()
     await settled(cluster, 1)
     assert [level_of(machine) for machine in cluster.machines.values()] == [2, 2, 2]
@@ -300,14 +300,14 @@ async def test_member_of_unknown_version_blocks_level_raise(cluster: SimulatedCl
 
 async def restart_without_one(cluster: SimulatedCluster) -> tuple[ReplicatedLog, Machine]:
     """Return a leader that has never heard of one member, and that member."""
-    await led(cluster)
+    await wait_for_leader(cluster)
     await asyncio.sleep(1.0)
     away, *others = cluster.machines.values()
     for machine in (away, *others):
         machine.crash()
     for machine in others:
         await machine.start()
-    return await led(cluster), away
+    return await wait_for_leader(cluster), away
 
 
 @run_by(simulated)
@@ -404,7 +404,7 @@ async def test_old_leader_gets_no_command_of_level_5(
     cluster: SimulatedCluster, *, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It would store LogAppendTime at level 4, and only the new nodes would then change batches."""
-    await led(cluster)
+    await wait_for_leader(cluster)
     new = followers(cluster)[0].name
     await upgrade(cluster, new)
     await asyncio.sleep(1.0)
@@ -438,7 +438,7 @@ async def test_append_time_is_not_dropped_beside_an_old_member(cluster: Simulate
 
 @run_by(simulated)
 async def test_isolated_leader_does_not_raise_level(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     old = cluster.leader()
     assert old is not None
     for other in followers(cluster):
@@ -450,7 +450,7 @@ async def test_isolated_leader_does_not_raise_level(cluster: SimulatedCluster) -
         await lost
     assert await cluster.wait_until(lambda: not log.is_leader, "it follows")
     assert old.replica.level.reached == 1
-    await (await led(cluster)).writes.propose_append(DEFAULT, new_block(b"again"))
+    await (await wait_for_leader(cluster)).writes.propose_append(DEFAULT, new_block(b"again"))
     await settled(cluster, 1)
     assert [level_of(machine) for machine in cluster.machines.values()] == [2, 2, 2]
 
@@ -458,7 +458,7 @@ async def test_isolated_leader_does_not_raise_level(cluster: SimulatedCluster) -
 @run_by(simulated)
 async def test_deposed_leader_does_not_demand_upgrade(cluster: SimulatedCluster) -> None:
     """It sees no other member, and its successor may have raised the level already."""
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     old = cluster.leader()
     assert old is not None
     for other in followers(cluster):
@@ -479,7 +479,7 @@ async def test_deposed_leader_does_not_demand_upgrade(cluster: SimulatedCluster)
 
 def test_an_old_node_cannot_join_above_level_1(caplog: pytest.LogCaptureFixture) -> None:
     async def story(cluster: SimulatedCluster) -> None:
-        await (await led(cluster)).writes.propose_append(DEFAULT, new_block())
+        await (await wait_for_leader(cluster)).writes.propose_append(DEFAULT, new_block())
         machine = cluster.machines["n4"]
         machine.way = "join"
         await machine.start()
@@ -504,7 +504,7 @@ def test_downgraded_member_is_refused_then_returns(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def story(cluster: SimulatedCluster) -> None:
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         machine = followers(cluster)[0]
         await log.writes.propose_append(DEFAULT, new_block(b"before"))
         # It dies before it has a checkpoint of level 2, with which it would not even start.
@@ -518,7 +518,7 @@ def test_downgraded_member_is_refused_then_returns(
         await machine.stop()
         machine.release = None
         await machine.start()
-        await (await led(cluster)).writes.propose_append(DEFAULT, block(b"after"))
+        await (await wait_for_leader(cluster)).writes.propose_append(DEFAULT, block(b"after"))
         await settled(cluster, 2)
 
     simulated(story)
@@ -528,7 +528,7 @@ def test_downgraded_member_is_refused_then_returns(
 
 def test_old_joiner_and_raise_exclude_each_other() -> None:
     async def story(cluster: SimulatedCluster, moment_s: float) -> bool:
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         machine = cluster.machines["n4"]
         machine.way = "join"
         joining = asyncio.ensure_future(machine.start())
@@ -557,7 +557,7 @@ def test_old_joiner_and_raise_exclude_each_other() -> None:
 
 @run_by(simulated)
 async def test_pending_member_counts_before_its_entry(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     leader = cluster.leader()
     assert leader is not None
     replica = leader.replica
@@ -572,7 +572,7 @@ async def test_pending_member_counts_before_its_entry(cluster: SimulatedCluster)
 
 @run_by(simulated)
 async def test_queued_old_joiner_is_refused_after_raise(cluster: SimulatedCluster) -> None:
-    log = await led(cluster)
+    log = await wait_for_leader(cluster)
     leader = cluster.leader()
     assert leader is not None
     membership = leader.replica.membership

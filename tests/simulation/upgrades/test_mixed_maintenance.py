@@ -17,7 +17,7 @@ from tests.support.faulty_store import FaultyStore
 from tests.support.partitions import partition_named
 from tests.support.released import RELEASES
 from tests.support.simulated_cluster import Machine, SimulatedCluster
-from tests.support.stories import THREE, led, log_of
+from tests.support.stories import THREE, log_of, wait_for_leader
 
 SETTINGS = ReplicatedLogSettings(retention_interval_s=0.5)
 USERS = partition_named("users")
@@ -57,7 +57,7 @@ def test_other_version_finishes_the_work_of_a_dead_leader(old: tuple[str, ...]) 
             await log.writes.propose_append(USERS, kafka_block([keyed(key.encode(), LARGE)]))
         for name in old:
             await downgrade(cluster.machines[name])
-        await (await led(cluster)).admin.transfer_leadership("n1")
+        await (await wait_for_leader(cluster)).admin.transfer_leadership("n1")
 
         first, *others = cluster.machines.values()
         assert await cluster.wait_until(

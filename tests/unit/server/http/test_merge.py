@@ -25,7 +25,7 @@ from tests.simulation.consoles import Console
 from tests.support.kafka_batches import kafka_batch
 from tests.support.running import run_by
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import block, led, simulated
+from tests.support.stories import block, simulated, wait_for_leader
 
 # Time, partition, offset and value.
 Row = tuple[int, int, int, str]
@@ -35,7 +35,7 @@ class Topic:
     """A topic at a simulated node, with a model of its partitions."""
 
     async def create(self, cluster: SimulatedCluster, count: int, **limits: Any) -> Topic:
-        self.log = await led(cluster)
+        self.log = await wait_for_leader(cluster)
         self.console = Console(cluster, cluster.machines["n1"], ConsoleLimits(**limits), ())
         self.rows: list[list[Row]] = [[] for _ in range(count)]
         await self.ask("POST", "", {"name": "t", "partition_count": count})

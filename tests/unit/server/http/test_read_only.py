@@ -7,7 +7,7 @@ from distlog.server.http.gateway import only_reads
 from tests.simulation.consoles import Console
 from tests.support.running import run_by
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import followers, led, simulated
+from tests.support.stories import followers, simulated, wait_for_leader
 
 CHANGES = [
     ("POST", "/v1/topics", {"name": "new"}),
@@ -45,7 +45,7 @@ def test_only_reading_calls_count_as_reads() -> None:
 async def test_port_refuses_its_own_callers_but_serves_other_nodes(
     cluster: SimulatedCluster,
 ) -> None:
-    await led(cluster)
+    await wait_for_leader(cluster)
     leader = cluster.leader()
     (first, second) = followers(cluster)
     assert leader is not None

@@ -16,7 +16,7 @@ from distlog.schemas.wire import VALUE_HEADER, frame
 from distlog.security.policy import Permission
 from tests.simulation.consoles import Console, basic, consoles_of
 from tests.support.running import run_by
-from tests.support.stories import led, simulated
+from tests.support.stories import simulated, wait_for_leader
 
 CENTS = [{"name": "cents", "type": "long"}]
 EVENT = [{"type": "record", "name": name, "fields": CENTS} for name in ("Paid", "Refunded")]
@@ -59,7 +59,7 @@ class Topic:
 
 def with_topic(body):
     async def story(cluster):
-        await led(cluster)
+        await wait_for_leader(cluster)
         console = Console(cluster, cluster.machines["n1"], local_names=())
         await body(Topic(console))
 
@@ -186,7 +186,7 @@ async def test_rules_hold_at_a_follower(cluster):
     bob = Topic(consoles[follower.name], basic("bob"))
     secret = await alice.register("secret", "string")
     assert (await alice.write(typed('"a"', secret), {"text": "k"}))[0] == 201
-    policy = (await led(cluster)).policy
+    policy = (await wait_for_leader(cluster)).policy
     await policy.change([Permission("bob", "default", "produce")], [Permission("bob", "*", "*")])
     assert await bob.choices("value") == []
     assert (await bob.write(typed('"b"', secret)))[0] == 400

@@ -23,7 +23,7 @@ from tests.support.kafka_recorder import Port
 from tests.support.partitions import partition_named
 from tests.support.running import run_by
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import block, followers, led, simulated
+from tests.support.stories import block, followers, simulated, wait_for_leader
 from tests.support.users import user_with
 from tests.unit.server.kafka.requests import creation, new_topic
 from tests.unit.server.kafka.samples import codes_in
@@ -129,7 +129,7 @@ class Follower:
 
 def at_follower(story: Callable[[Follower], Awaitable[None]]) -> None:
     async def run(cluster: SimulatedCluster) -> None:
-        log = await led(cluster)
+        log = await wait_for_leader(cluster)
         await log.admin.create_topic("t", SegmentLimits())
         await log.writes.propose_append(partition_named("t"), block(b"a", b"b"))
         await log.policy.change([EVERYBODY], ())

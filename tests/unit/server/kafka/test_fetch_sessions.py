@@ -28,7 +28,7 @@ from tests.support.kafka_recorder import Connection, Port
 from tests.support.kafka_server import Client, Serving, serve
 from tests.support.running import run_by
 from tests.support.simulated_cluster import SimulatedCluster
-from tests.support.stories import led, simulated
+from tests.support.stories import simulated, wait_for_leader
 from tests.unit.server.kafka import secured
 
 BATCH = kafka_batch([b"a", b"b"])
@@ -317,7 +317,7 @@ def rows(answer: Any) -> dict[tuple[str, int], Any]:
 @pytest.mark.seeds(10)
 def test_memory_changes_no_response(seed: int) -> None:
     async def story(cluster: SimulatedCluster) -> None:
-        await led(cluster)
+        await wait_for_leader(cluster)
         port = Port(cluster.machines["n1"], Authorizer.open_to_all())
         await port.start()
         await Comparison(port, Random(seed)).run()
