@@ -2,12 +2,12 @@
 
 The servers and the tests run in a network namespace that has only loopback.  SeaweedFS opens ports
 on all addresses, and no client library must reach a cloud or its metadata service.
-SeaweedFS also has Unix sockets with fixed names, so start only one run at a time.
 """
 
 from __future__ import annotations
 
 import argparse
+import fcntl
 import json
 import os
 import shutil
@@ -117,7 +117,7 @@ def running_servers(directory: Path, schemes: list[str]) -> Iterator[None]:
         GOOGLE_SKIP_SIGNATURE="true",
     )
     log = directory / "servers.log"
-    with ExitStack() as stack:
+    with _only_run(), ExitStack() as stack:
         stack.enter_context(_running(_weed_command(directory), log))
         if "az" in schemes:
             if not AZURITE.exists():
@@ -129,6 +129,17 @@ def running_servers(directory: Path, schemes: list[str]) -> Iterator[None]:
         if "gs" in schemes:
             stack.enter_context(_running(OPEN_GATEWAY.split(), log))
             _create(log, f"{ENDPOINTS['gs']}/{OPEN_BUCKET}")
+        yield
+
+
+@contextmanager
+def _only_run() -> Iterator[None]:
+    """Refuse a second run.  SeaweedFS has Unix sockets with fixed names, which both would share."""
+    with Path(tempfile.gettempdir(), "distlog-test-stores.lock").open("w") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise SystemExit("Another run uses SeaweedFS: wait until it ends.") from None
         yield
 
 
