@@ -285,7 +285,7 @@ async def test_transaction_writes_to_one_shard(shards):
         for topic, shard in {"zero": 0, "a": 1, "b": 1, "c": 2}.items():
             await client.create_topic(topic, shards=shard)
         await transact(client, "a", "b")
-        with pytest.raises(InvalidRequest, match="a on shard 1 and c on shard 2: .* create"):
+        with pytest.raises(InvalidRequest, match=r"a on shard 1 and c on shard 2: .* create"):
             await transact(client, "a", "c")
         with pytest.raises(InvalidRequest, match="t on shard 0 and t on shard 1"):
             await transact(client, "t")
