@@ -14,8 +14,8 @@ WORKDIR /source
 COPY pyproject.toml README.md LICENSE ./
 COPY distlog ./distlog
 # Install wheels only, because the image has no compiler.  pysyncobj has no wheel, but it is pure Python.  Compile the modules now, because
-# the image's user cannot write to their directory.  The extras export traces and reach buckets.
-RUN python -m pip --python /opt/distlog/bin/python install --only-binary :all: --no-binary pysyncobj --compile '.[otel,s3]' \
+# the image's user cannot write to their directory.  The extras mirror topics, export traces and reach buckets.
+RUN python -m pip --python /opt/distlog/bin/python install --only-binary :all: --no-binary pysyncobj --compile '.[kafka,otel,s3]' \
     && find /opt/distlog -name tests -type d -prune -exec rm -rf {} +
 
 FROM ${BASE}

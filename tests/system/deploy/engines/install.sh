@@ -28,7 +28,7 @@ debian guest bookworm python3 python3-pip python3-venv python-is-python3 netbase
 debian host trixie docker.io docker-cli docker-buildx docker-compose containerd runc iptables conntrack containernetworking-plugins \
   iproute2 procps curl dbus systemd-container tini
 for tree in new old; do
-  "$PYTHON" -m pip download --quiet --dest guest/wheels --only-binary :all: --no-binary pysyncobj "./$tree[otel,s3]" setuptools wheel
+  "$PYTHON" -m pip download --quiet --dest guest/wheels --only-binary :all: --no-binary pysyncobj "./$tree[kafka,otel,s3]" setuptools wheel
   rm -rf "$tree"/{build,*.egg-info}
 done
 printf '[global]\nno-index = true\nfind-links = /wheels\n' > guest/etc/pip.conf

@@ -1,0 +1,1 @@
+"""Copies topics and groups from Kafka, or from another cluster, with the same offsets."""
