@@ -162,14 +162,15 @@ class _Pass:
             if frame is None:
                 yield None
                 continue
-            count = len(latest) + len(keyless)
-            if count and count + frame.next_offset - frame.base_offset > job.key_count_max:
-                return
             if frame.kafka and self._aborted.hides(frame.kafka, -PREFIX_SIZE, frame.base_offset):
                 continue
             records = _records(frame)
             first = bisect_left(records.offsets, job.dirty_offset)
             offsets = records.offsets[first:]
+            # Only records take room: a batch of a mirror topic may cover far more offsets.
+            count = len(latest) + len(keyless)
+            if count and count + len(offsets) > job.key_count_max:
+                return
             keys = _map_keys(records.keys()[first:])
             latest.update(zip(keys, offsets, strict=True))
             if latest.pop(None, None) is not None:

@@ -13,6 +13,7 @@ from distlog.cluster.maintenance import cleaner
 from distlog.errors import InvalidRequest, OffsetMismatch, TopicNotFound
 from distlog.records.block import ATTRIBUTE_KAFKA, PREFIX_SIZE, Block
 from distlog.records.kafka import KafkaRecord, sparse
+from distlog.records.kafka.control import control_batch
 from distlog.records.kafka.encoding import encode_fields
 from distlog.records.kafka.fetching import kafka_frames
 from distlog.records.kafka.header import CODEC_MASK, HEADER, OFFSET_COUNT_MAX
@@ -182,3 +183,40 @@ def test_forgotten_pass_only_delays_tombstones() -> None:
     assert len(tombstones.passes) == PASS_COUNT_MAX
     assert all(tombstones.horizon(1000 * number) <= 10 * number for number in range(100))
     assert (tombstones.horizon(1000), tombstones.horizon(99_000)) == (10, 990)
+
+
+def with_gaps(gap: int) -> Replica:
+    """Return a partition with four records, whose second has the offset `gap`."""
+    replica = Replica()
+    replica.apply(RaiseLevel(4), CreateTopic("t", SegmentLimits(), settings=compacted()))
+    sparse_batches = SparseBatches(0, batch_size=1)
+    offsets = [0, gap, gap + 1, gap + 2_000_000]
+    fields = [encode_fields(b"value", key, ()) for key in (b"a", b"b", b"c", b"a")]
+    batches = [*sparse_batches.add(offsets, [1] * 4, fields, NONE), *sparse_batches.flush()]
+    for batch in (*batches, control_batch(2_000_000)):
+        replica.apply(Append(TOPIC_ID, Block.from_kafka(batch)))
+    return replica
+
+
+@pytest.mark.parametrize("gap", [2_000_000, 10**12])
+def test_gaps_take_no_room_in_the_map(gap: int) -> None:
+    replica = with_gaps(gap)
+    partition = replica.partition("t")
+    for command in pass_commands(replica, partition):
+        replica.apply(command)
+    assert partition.log.start_offset == gap + 2_000_001
+    assert all(each.offset >= gap for each in records_in(partition.clean.read(0, 1 << 20), 0))
+    kept = records_in(partition.clean.read(gap, 1 << 20), 0)
+    assert [(each.offset - gap, each.key) for each in kept] == [
+        (0, b"b"),
+        (1, b"c"),
+        (2_000_000, b"a"),
+    ]
+
+
+def test_pass_over_gaps_ends_where_the_map_is_full() -> None:
+    replica = with_gaps(100)
+    partition = replica.partition("t")
+    for command in pass_commands(replica, partition, key_count_max=2):
+        replica.apply(command)
+    assert partition.log.start_offset == 101
