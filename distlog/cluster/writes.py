@@ -33,6 +33,7 @@ from distlog.records.partitions import TopicPartition
 from distlog.records.producer_ids import new_id_at
 from distlog.state.commands import (
     Append,
+    AppendMirrored,
     Atomic,
     Command,
     OpenProducer,
@@ -49,6 +50,7 @@ from distlog.state.topics import Partition
 
 # The appends of an atomic command must fit one entry.
 ATOMIC_APPEND_COUNT_MAX = ENTRY_TOPIC_COUNT_MAX
+MIRROR_CAUSES = (causes.TOPIC_IS_MIRROR, causes.MIRROR_SOURCE_DIFFERS)
 
 
 class NewAppend(NamedTuple):
@@ -250,6 +252,34 @@ class Writes:
         result: AtomicResult = await self.execute(command)
         return result
 
+    async def append_mirrored(
+        self,
+        partition: TopicPartition,
+        blocks: Sequence[Block],
+        *,
+        source: str,
+        offset: int,
+        start_offset: int,
+    ) -> None:
+        """Append checked Kafka batches to a mirror topic, from `offset` on.
+
+        Raises the errors of `propose_append` and its future.  After any error, some of the batches
+        may be stored.
+
+        Args:
+            start_offset: The partition's start at the source.
+        """
+        self._attachment.require_leadership()
+        try:
+            partition_id = self._attachment.partition(partition).partition_id
+            commands = []
+            for block in blocks:
+                commands.append(AppendMirrored(partition_id, source, offset, start_offset, block))
+                offset += block.record_count
+            await self.propose_together(commands)
+        except DistlogError as error:
+            raise await self.confirmed_refusal(error) from None
+
     def may_repeat(self, partition: TopicPartition, block: Block, producer: ProducerStamp) -> bool:
         """Return whether a partition has this append already, or may have taken it elsewhere."""
         found = self._attachment.state.partition_by_name(partition)
@@ -377,7 +407,9 @@ class Writes:
         return await self._confirmed(refusal)
 
     async def _confirmed(self, refusal: DistlogError) -> DistlogError:
-        if not isinstance(refusal, STALE_IF_DEPOSED):
+        # A later leader may have promoted the topic, or created it again as a mirror.
+        is_about_mirror = isinstance(refusal, InvalidRequest) and refusal.cause in MIRROR_CAUSES
+        if not (isinstance(refusal, STALE_IF_DEPOSED) or is_about_mirror):
             return refusal
         raft = self._attachment.replica.raft
         term = raft.term

@@ -28,6 +28,10 @@ GROUP_NOT_STORABLE = "group_not_storable"
 OFFSET_METADATA_TOO_LARGE = "offset_metadata_too_large"
 # The timeout of a Kafka transaction is out of range.
 TRANSACTION_TIMEOUT_INVALID = "transaction_timeout_invalid"
+# The topic is a mirror, and so it is read-only until it is promoted.
+TOPIC_IS_MIRROR = "topic_is_mirror"
+# The request is meant for a mirror topic, but the topic has another source, or none.
+MIRROR_SOURCE_DIFFERS = "mirror_source_differs"
 
 # --- InvalidRequest, from the client --------------------------------------------------------------
 

@@ -38,6 +38,7 @@ from distlog.state.kinds import (
     finished,
     groups,
     levels,
+    mirroring,
     moves,
     queues,
     quotas,
@@ -70,6 +71,7 @@ from distlog.state.kinds.groups import (
 )
 from distlog.state.kinds.kind import Kind, accept, always, fixed, packed
 from distlog.state.kinds.levels import RaiseLevel
+from distlog.state.kinds.mirroring import AppendMirrored
 from distlog.state.kinds.moves import ChangeMove, DrainShard
 from distlog.state.kinds.queues import (
     ConfigureQueue,
@@ -285,6 +287,9 @@ KINDS: tuple[Kind[Any], ...] = (
          as_text=copying.text, as_json=copying.fields),
     Kind(80, DiscardStale, 0, fixed(DiscardStale, "<"),
          always(moves.MOVING), accept, replacing.apply_discard, frees_space=True),
+    Kind(81, AppendMirrored, 0, mirroring.APPEND,
+         always(mirroring.MIRRORS), mirroring.check, mirroring.apply,
+         creates_files=True, entry_size_max=CLEANED_ENTRY_SIZE_MAX),
 )
 # fmt: on
 _BY_NUMBER = {each.number: each for each in KINDS}

@@ -49,6 +49,10 @@ REQUIRED_QUEUE = "distlog.trim.finished.queue"
 REPLICATION_FACTOR = "distlog.replication.factor"
 # The shards for the new partitions of a topic: "all", or numbers with commas between them.
 PLACEMENT = "distlog.shards"
+# Makes a topic a mirror (kinds/mirroring.py).  The value is the source's CLUSTER_ID/TOPIC_ID.
+MIRROR_SOURCE = "distlog.mirror.source"
+# When a mirror topic was created or last caught up, in milliseconds since the Unix epoch.
+MIRROR_SYNCED = "distlog.mirror.synced.ms"
 LOCAL_RETENTION_SIZE = "local.retention.bytes"
 LOCAL_RETENTION_AGE = "local.retention.ms"
 TIMESTAMP_BEFORE = "message.timestamp.before.max.ms"
@@ -137,6 +141,15 @@ class TopicConfigs:
     def replication_factor(self) -> int:
         """The number of replicas that a Kafka client has asked for; 0 if no client has asked."""
         return max(self._number(REPLICATION_FACTOR, 0), 0)
+
+    @cached_property
+    def mirror_source(self) -> str | None:
+        return self._values.get(MIRROR_SOURCE)
+
+    @cached_property
+    def mirror_synced_ms(self) -> int | None:
+        time_ms = self._number(MIRROR_SYNCED, -1)
+        return time_ms if time_ms >= 0 else None
 
     @cached_property
     def has_append_time(self) -> bool:

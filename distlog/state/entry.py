@@ -24,8 +24,8 @@ ENTRY_KIND_COMMANDS = 1
 # bits for the position.
 COMMAND_COUNT_MAX = 1 << 16
 # The size limit of an entry that carries stored data: the output of compaction, dead letters, the
-# copy of a move, or a shard's replacement.  It ignores the current limit on records, because any
-# record that is already stored must fit.
+# copy of a move or a mirror, or a shard's replacement.  It ignores the current limit on records,
+# because any record that is already stored must fit.
 CLEANED_ENTRY_SIZE_MAX = 48 << 20
 ENTRY_HEADER = struct.Struct("<BBBHIq")
 COMMAND_HEADER = struct.Struct("<BBHI")

@@ -114,9 +114,21 @@ class TopicSettings(NamedTuple):
     def trims_finished(self) -> bool:
         """Tell whether records are trimmed once all readers have finished them.
 
-        This is never true for a compacted topic.
+        This is never true for a compacted topic, or for a mirror, whose readers may still be at
+        its source.
         """
-        return self.configs.get(TRIMS_FINISHED) == "true" and self.compaction is None
+        is_enabled = self.configs.get(TRIMS_FINISHED) == "true"
+        return is_enabled and self.compaction is None and self.mirror_source is None
+
+    @property
+    def mirror_source(self) -> str | None:
+        """The source of a mirror topic; None for an ordinary topic."""
+        return self.configs.mirror_source
+
+    @property
+    def mirror_synced_ms(self) -> int | None:
+        """When a mirror topic was created or last caught up; None if that is not stored."""
+        return self.configs.mirror_synced_ms
 
 
 NO_SETTINGS = TopicSettings()

@@ -108,7 +108,11 @@ def remote_trims(partitions: Sequence[Partition], clock: LeaderClock) -> list[An
 
 
 def _is_limited(partition: Partition) -> bool:
-    return bool(partition.topic.retention) and partition.topic.settings.retention_deletes
+    settings = partition.topic.settings
+    if settings.mirror_source is not None:
+        # A mirror follows the trims of its source, which may keep records beyond the same limits.
+        return False
+    return bool(partition.topic.retention) and settings.retention_deletes
 
 
 def answer_plans(planned: Sequence[Planned]) -> list[Answered]:

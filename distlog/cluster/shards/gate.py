@@ -13,6 +13,7 @@ from distlog.cluster.shards.states import ShardState
 from distlog.cluster.shards.waiting_groups import WaitingGroups
 from distlog.errors import InvalidRequest, NotLeader, OutcomeUnknown, ShardUnavailable
 from distlog.state.commands import (
+    AppendMirrored,
     ApplyMetadata,
     Atomic,
     ChangeMove,
@@ -67,7 +68,8 @@ class ShardGate:
         needs_metadata = isinstance(command, TrimFinishedUpTo)
         if not own.serves_clients or (needs_metadata and not own.changes_metadata):
             raise ShardUnavailable(own.message, RETRY_DELAY_S, shard=own.number)
-        if isinstance(command, Atomic) and not (own.takes_appends or own.serves_without_moves()):
+        is_append = isinstance(command, Atomic | AppendMirrored)
+        if is_append and not (own.takes_appends or own.serves_without_moves()):
             raise ShardUnavailable(own.message, RETRY_DELAY_S, shard=own.number)
         kind = kind_of(command)
         if kind.is_central or kind.metadata_key is not None:

@@ -17,6 +17,7 @@
     control     batches that take up offsets, and that every client skips
     packing     records of distlog's own clients as batches: compressed, with nulls or with times
     sparse      the batches that compaction writes
+    mirrored    checks such batches when a client sends them for a mirror topic
 
 Everything here is a pure function of bytes, so it may run in any thread.
 

@@ -70,7 +70,7 @@ class CheckedBatch:
 
     # The bytes to store: the producer's, or a copy with the greatest timestamp corrected.
     data: bytes | memoryview
-    # The number of offsets and of sequences, at least 1.
+    # At least 1.  In a producer's batch, this is also the number of offsets and of sequences.
     record_count: int
     # Milliseconds since the Unix epoch, by the producer's clock; -1: none.
     greatest_timestamp: int
@@ -104,6 +104,7 @@ def check_batch(
     rules: RecordRules = NO_RULES,
     bad_count_max: int = 1,
     may_be_transactional: bool = False,
+    is_mirrored: bool = False,
     wanted: bytes = b"",
 ) -> CheckedBatch:
     """Check one batch as a producer sent it, records included.  Pure: it may run in any thread.
@@ -115,6 +116,7 @@ def check_batch(
         unpacked_size_max: The most bytes that the records may have when they are decompressed.
         record_size_max: A larger record is reported as `oversize`; 0 means no limit.
         bad_count_max: The most records that a refusal names for breaking `rules`; at least 1.
+        is_mirrored: Allow LogAppendTime, and gaps before records.
     """
     if len(batch) > size_max:
         raise BatchTooLarge(len(batch), size_max)
@@ -135,8 +137,11 @@ def check_batch(
     if crc32c(batch[ATTRIBUTES_POSITION:]) != crc:
         raise BatchChanged
     if attributes:
-        _check_attributes(attributes & ~TRANSACTIONAL if may_be_transactional else attributes)
-    if record_count < 1 or last_offset_delta != record_count - 1:
+        allowed = TRANSACTIONAL if may_be_transactional else 0
+        allowed |= LOG_APPEND_TIME if is_mirrored else 0
+        _check_attributes(attributes & ~allowed)
+    offset_count = last_offset_delta + 1
+    if not 1 <= record_count <= offset_count or (record_count < offset_count and not is_mirrored):
         problem = f"it has {record_count} records, and its last offset delta is {last_offset_delta}"
         raise BatchMalformed(problem)
     if abs(first_timestamp) > TIMESTAMP_MAX:
@@ -148,8 +153,15 @@ def check_batch(
         limit = min(unpacked_size_max, UNPACKED_SIZE_MAX)
         data = unpack(codec, batch[HEADER_SIZE:], limit)
         position = 0
-    greatest = _check_records(data, position, record_count, first_timestamp, rules, bad_count_max)
-    if greatest != greatest_timestamp:
+    greatest = _check_records(
+        data, position, record_count, offset_count, first_timestamp, rules, bad_count_max
+    )
+    if attributes & LOG_APPEND_TIME:
+        # The header has the time of all records, whatever their deltas say.
+        greatest = greatest_timestamp
+        if abs(greatest) > TIMESTAMP_MAX:
+            raise BatchMalformed(f"its append time is {greatest}")
+    elif greatest != greatest_timestamp:
         # Some clients do not fill in the greatest timestamp.
         # Searches by time need this field, so the node corrects it, as Kafka's brokers do.
         batch = _with_greatest_timestamp(batch, greatest)
@@ -185,18 +197,20 @@ def _check_records(
     data: bytes | memoryview,
     position: int,
     record_count: int,
+    offset_count: int,
     first_timestamp: int,
     rules: RecordRules,
     bad_count_max: int,
 ) -> int:
     """Return the greatest timestamp of the records.
 
-    Raises a BatchRefused unless `data` is exactly these records, within the rules.
+    Raises a BatchRefused unless `data` is exactly these records, within the rules, and the last
+    record has the last offset.
     """
     if record_count * RECORD_SIZE_MIN > len(data) - position:
         problem = f"its {len(data) - position} bytes of records cannot be {record_count} records"
         raise BatchMalformed(problem)
-    if record_count <= FEW_COUNT_MAX and not rules.needs_each_record:
+    if record_count == offset_count <= FEW_COUNT_MAX and not rules.needs_each_record:
         delta = greatest_delta(data, position, record_count)
         if delta is not None and not rules.is_too_new(first_timestamp + delta):
             return first_timestamp + delta
@@ -206,24 +220,34 @@ def _check_records(
         reader = ColumnReader(data)
     greatest = []
     bad: list[BadRecord] = []
+    # With 0, the readers require consecutive offsets.
+    sparse_count = offset_count if record_count < offset_count else 0
+    # The lowest offset delta that the next record may have.
+    next_delta = 0
     for index in range(0, record_count, COLUMNS_COUNT_MAX):
         count = min(record_count - index, COLUMNS_COUNT_MAX)
         if reader:
             with suppress(Malformed):
-                columns = reader.read(position, count, index)
+                columns = reader.read(position, count, next_delta, offset_count=sparse_count)
                 greatest.append(first_timestamp + int(columns.timestamp_deltas.max()))
                 if rules.needs_each_record or rules.is_too_new(greatest[-1]):
                     found = rules.bad_rows(columns, index, first_timestamp)
                     bad += islice(found, bad_count_max - len(bad))
                 position = columns.end
+                next_delta = int(columns.offset_deltas[-1]) + 1
                 continue
         records_data = records_data or bytes(data)
-        records, position = read_records(records_data, position, count, 0, first_timestamp, index)
+        records, position = read_records(
+            records_data, position, count, 0, first_timestamp, next_delta, offset_count=sparse_count
+        )
+        next_delta = records[-1].offset + 1
         greatest.append(max(record.timestamp_ms for record in records))
         if rules.needs_each_record or rules.is_too_new(greatest[-1]):
             bad += islice(rules.bad_records(records), bad_count_max - len(bad))
     if position != len(data):
         raise BatchMalformed(f"{len(data) - position} bytes follow its {record_count} records")
+    if next_delta != offset_count:
+        raise BatchMalformed(f"its last {offset_count - next_delta} offsets have no record")
     if bad:
         raise refusal_of_batch(bad)
     return max(greatest)

@@ -1,7 +1,7 @@
 """The settings of a topic by Kafka's names: the values that each accepts, and how it is stored.
 
-    CONFIGS     every topic setting of Kafka 3.9 and 4.4, and distlog's own settings.
-                The node refuses any other name, since it is probably a typing error
+    CONFIGS     every topic setting of Kafka 3.9 and 4.4, and distlog's own settings.  Apart from
+                MIRROR_CONFIGS, the node refuses any other name: it is probably a typing error
     change_of   names and texts -> `SettingsChange`
     value_of    `TopicConfiguration` -> text
 
@@ -32,6 +32,8 @@ from distlog.state.configs import (
     LOCAL_RETENTION_AGE,
     LOCAL_RETENTION_SIZE,
     LONG_MAX,
+    MIRROR_SOURCE,
+    MIRROR_SYNCED,
     PLACEMENT,
     REMOTE_STORAGE,
     REPLICATION_FACTOR,
@@ -413,6 +415,17 @@ WITHOUT_EFFECT = (
 CONFIGS: Mapping[str, Config] = {
     config.name: config for config in sorted(DOCUMENTED + WITHOUT_EFFECT, key=attrgetter("name"))
 }
+# Kafka's clients can neither list nor change these settings.  A tool such as Terraform would remove
+# them, and so promote the topic.
+MIRROR_CONFIGS: Mapping[str, Config] = {
+    MIRROR_SOURCE: Config(
+        MIRROR_SOURCE,
+        _matching(ConfigKind.STRING, ".{1,255}", "has 1 to 255 characters"),
+        None,
+        "The topic is a read-only mirror of this source.",
+    ),
+    MIRROR_SYNCED: Config(MIRROR_SYNCED, _long(0), None, "When the mirror was last caught up."),
+}
 
 
 def config_named(name: str) -> Config:
@@ -453,23 +466,29 @@ def change_of(
     The value None resets a setting.  Raises InvalidRequest, whose field is the setting.
     """
     numbers: dict[str, Any] = {}
-    texts = []
+    texts: dict[str, str | None] = {}
     stored = topic.settings.configs
     explicit = NONE_EXPLICIT
     no_longer_explicit = NONE_EXPLICIT
     for name, value in values.items():
-        config = config_named(name)
+        config = MIRROR_CONFIGS.get(name) or config_named(name)
         number, text = _stored_form(config, value, cluster)
         if config.number is not None:
             numbers[config.number.field] = number
         if text is not None or stored.get(name) is not None:
-            texts.append((name, text))
+            texts[name] = text
         if value is None:
             no_longer_explicit |= config.explicit
         else:
             explicit |= config.explicit
+    if MIRROR_SOURCE in values and values[MIRROR_SOURCE] is None:
+        # A repeated promotion is a change too, so that it waits for the data shards again.
+        texts |= dict.fromkeys(MIRROR_CONFIGS)
     change = SettingsChange(
-        **numbers, explicit=explicit, no_longer_explicit=no_longer_explicit, configs=tuple(texts)
+        **numbers,
+        explicit=explicit,
+        no_longer_explicit=no_longer_explicit,
+        configs=tuple(texts.items()),
     )
     _check(change, topic, cluster)
     return change
@@ -543,7 +562,7 @@ def with_configs(
     """
     named = change_of(values, topic, cluster)
     for name in values:
-        number = CONFIGS[name].number
+        number = CONFIGS[name].number if name in CONFIGS else None
         if number is not None and getattr(change, number.field) is not None:
             raise InvalidRequest(name, f"is the same setting as {number.field}: give only one")
     numbers: dict[str, Any] = {

@@ -22,6 +22,7 @@
         topic_watches   WatchTopic
         access_calls    the calls for the policy and for users
         quota_calls     the calls that set and show quotas
+        mirror_call     AppendMirrored
         backup_call     Backup: streams the state of one instant
         shard_calls     the calls that show and change shards; move_calls: the same for moves
         about           facts about the process, for Status

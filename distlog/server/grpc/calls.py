@@ -48,6 +48,7 @@ from distlog.server.grpc import throttling
 from distlog.server.grpc.login import admit
 from distlog.server.grpc.requests import check_count, check_topic, check_transactional_id, parse
 from distlog.server.grpc.rpc_operations import (
+    APPEND_MIRRORED,
     GROUP_TOPICS,
     LEAVE,
     LIST_SHARDS,
@@ -464,6 +465,9 @@ async def _authorize(access: Access, request: Any) -> None:
     elif On.TOPIC in rights:
         check_topic(request.topic)
         access.check(request.topic)
+        if method == APPEND_MIRRORED:
+            # The call trims the partition, and ignores the topic's rules for records.
+            access.for_operation(Operation.CHANGE_TOPIC).check(request.topic)
     elif On.SOME_TOPIC in rights:
         # The status of the cluster shows all topics anyway.
         if not (method == LIST_TOPICS and access.allows_cluster()):

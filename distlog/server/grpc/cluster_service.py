@@ -28,6 +28,7 @@ from distlog.server.grpc.access_calls import PolicyCalls, UserCalls
 from distlog.server.grpc.backup_call import BackupCall
 from distlog.server.grpc.calls import OpenStreams
 from distlog.server.grpc.identity_call import IdentityCall
+from distlog.server.grpc.mirror_call import MirrorCall
 from distlog.server.grpc.move_calls import MoveCalls
 from distlog.server.grpc.node_facts import NodeFacts
 from distlog.server.grpc.quota_calls import QuotaCalls
@@ -62,6 +63,7 @@ class ClusterService:
         policy: PolicyCalls,
         quotas: QuotaCalls,
         identity: IdentityCall,
+        mirror: MirrorCall,
         streams: OpenStreams,
         facts: NodeFacts,
     ) -> None:
@@ -81,6 +83,7 @@ class ClusterService:
         self.list_quotas = quotas.list
         self.get_quota_usage = quotas.usage
         self.who_am_i = identity.run
+        self.append_mirrored = mirror.run
         transactions = TransactionCalls(log, limits)
         self.list_transactions = transactions.list
         self.abort_transaction = transactions.abort

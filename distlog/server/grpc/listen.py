@@ -91,8 +91,12 @@ class Listener:
         self.limits = self.services.limits
         self.budget = self.services.budget
         self.calls = self.services.calls
-        log_handlers, *others = self.services.handlers
-        handlers = [LargeRecordsWait(log_handlers, self.budget, self.limits), *others]
+        log_handlers, cluster_handlers, *others = self.services.handlers
+        handlers = [
+            LargeRecordsWait(log_handlers, self.budget, self.limits),
+            LargeRecordsWait(cluster_handlers, self.budget, self.limits),
+            *others,
+        ]
         self._target: RelayTarget | None = None
         if relaying is not None:
             self._target = RelayTarget(relaying, self.services, handlers)

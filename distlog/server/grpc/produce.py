@@ -83,7 +83,8 @@ from distlog.state.results import AppendResult
 NAMES = {code.value[0]: code.name for code in grpc.StatusCode}
 STREAM_ENDS = (Exception, type(None))
 BLOCK_FIELD = log_pb2.ProduceBatchRequest.BLOCK_FIELD_NUMBER
-UNARY_WRITES = ("/log.v1.Log/Produce", "/log.v1.Log/Transact")
+MIRRORED_WRITE = "/log.v1.Cluster/AppendMirrored"
+UNARY_WRITES = ("/log.v1.Log/Produce", "/log.v1.Log/Transact", MIRRORED_WRITE)
 # If the node's limit for records is at most this, a Produce call that does not announce its size is
 # received before its handler runs.
 UNANNOUNCED_SIZE_MAX = 4 * MIB
@@ -544,9 +545,9 @@ def parse_request(data: bytes) -> tuple[log_pb2.ProduceBatchRequest, memoryview]
 
 
 class LargeRecordsWait(grpc.GenericRpcHandler):  # type: ignore[misc]
-    """The handlers of the service `Log`, wrapped so that large writes wait for memory.
+    """The handlers of a service, wrapped so that large writes wait for memory.
 
-    A large Produce or Transact call is received only when the budget has room for it.
+    A large call of UNARY_WRITES is received only when the budget has room for it.
 
     gRPC receives the request of a unary call before its handler runs, so a hundred clients with
     records of 30 MiB would fill the memory of a node.  On the wire, a stream with one request looks
@@ -555,7 +556,7 @@ class LargeRecordsWait(grpc.GenericRpcHandler):  # type: ignore[misc]
 
     Clients announce the size in the metadata of the call.
     A call without a size counts as large only if the node accepts records above
-    UNANNOUNCED_SIZE_MAX.
+    UNANNOUNCED_SIZE_MAX, or if it is an AppendMirrored, which is usually large.
     """
 
     def __init__(
@@ -569,14 +570,15 @@ class LargeRecordsWait(grpc.GenericRpcHandler):  # type: ignore[misc]
 
     def service(self, handler_call_details: Any) -> grpc.RpcMethodHandler | None:
         found = self._handlers.service(handler_call_details)
-        if handler_call_details.method not in UNARY_WRITES:
+        method = handler_call_details.method
+        if found is None or method not in UNARY_WRITES:
             return found
         metadata = handler_call_details.invocation_metadata
         if SMALL[0] in metadata:
             return found
         size = told_size(metadata)
         if size is None:
-            size = self._unannounced_size
+            size = UNANNOUNCED_SIZE_MAX if method == MIRRORED_WRITE else self._unannounced_size
         if size <= SMALL_SIZE_MAX:
             return found
         return grpc.stream_stream_rpc_method_handler(

@@ -18,6 +18,7 @@ REMOVE_MEMBER = "log.v1.Cluster.RemoveMember"
 LIST_TOPICS = "log.v1.Cluster.ListTopics"
 FETCH_OFFSETS = "log.v1.Groups.FetchOffsets"
 TRANSACT = "log.v1.Log.Transact"
+APPEND_MIRRORED = "log.v1.Cluster.AppendMirrored"
 REGISTER_SCHEMA = "log.v1.Schemas.RegisterSchema"
 CONFIGURE_SCHEMAS = "log.v1.Schemas.ConfigureSchemas"
 
@@ -26,6 +27,8 @@ OPERATIONS: dict[str, Operation] = {
     "log.v1.Log.ProduceStream": Operation.WRITE_RECORDS,
     "log.v1.Log.ProduceBatch": Operation.WRITE_RECORDS,
     TRANSACT: Operation.WRITE_RECORDS,
+    # This call also needs the rights of CHANGE_TOPIC.  For quotas and the audit log it is a write.
+    APPEND_MIRRORED: Operation.WRITE_RECORDS,
     "log.v1.Log.OpenProducer": Operation.OPEN_PRODUCER,
     "log.v1.Log.Consume": Operation.READ_RECORDS,
     "log.v1.Log.ConsumeStream": Operation.READ_RECORDS,

@@ -30,6 +30,7 @@ from distlog.server.grpc.group_service import GroupService
 from distlog.server.grpc.health import Health
 from distlog.server.grpc.identity_call import IdentityCall
 from distlog.server.grpc.log_service import LogService
+from distlog.server.grpc.mirror_call import MirrorCall
 from distlog.server.grpc.node_facts import NO_FACTS, NodeFacts
 from distlog.server.grpc.queue_service import QueueService
 from distlog.server.grpc.quota_calls import QuotaCalls
@@ -96,6 +97,7 @@ class Services:
             policy,
             quotas,
             IdentityCall(log, gate, self.meters),
+            MirrorCall(log, self.limits, worker),
             self.streams,
             facts,
         )

@@ -51,6 +51,7 @@ SCOPES = {
     "log.v1.Log.ConsumeBatch": Scope.PARTITION,
     "log.v1.Log.OffsetForTime": Scope.PARTITION,
     "log.v1.Cluster.TrimTopic": Scope.PARTITION,
+    "log.v1.Cluster.AppendMirrored": Scope.PARTITION,
     "log.v1.Log.ProduceStream": Scope.DATA,
     "log.v1.Log.ProduceBatch": Scope.DATA,
     "log.v1.Log.OpenProducer": Scope.DATA,

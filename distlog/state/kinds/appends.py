@@ -22,6 +22,7 @@ from distlog.errors import (
     PartitionNotAssigned,
     ProducerUnknown,
     RecordTooLarge,
+    causes,
 )
 from distlog.records.block import (
     ATTRIBUTE_KAFKA,
@@ -52,7 +53,8 @@ from distlog.state.tables import Run, State
 RECORD_SIZE_MAX = 32 << 20
 # A Kafka batch may hold one record of RECORD_SIZE_MAX plus its header.
 # Nodes enforce their own lower limits earlier.
-KAFKA_BATCH_SIZE_MAX = RECORD_SIZE_MAX + (64 << 10)
+KAFKA_BATCH_HEADROOM = 64 << 10
+KAFKA_BATCH_SIZE_MAX = RECORD_SIZE_MAX + KAFKA_BATCH_HEADROOM
 # Appends of one entry are stored as one batch up to this size.
 BATCH_SIZE_MAX = 4 << 20
 
@@ -182,8 +184,15 @@ def check_append(
 ) -> AppendResult | DistlogError | None:
     """Check an append, as `StateMachine.check` does."""
     block = command.block
-    if command.partition_id not in state.topic_table.partitions:
+    partition = state.topic_table.partitions.get(command.partition_id)
+    if partition is None:
         return state.not_found(command.partition_id)
+    if partition.topic.settings.configs.mirror_source is not None:
+        problem = (
+            f"{partition.topic.name!r} is a read-only mirror: write to its source, or first run "
+            "`distlog mirror SOURCE --promote`"
+        )
+        return InvalidRequest("topic", problem, cause=causes.TOPIC_IS_MIRROR)
     if block.attributes & ~ATTRIBUTES_KNOWN:
         return InvalidRequest("attributes", f"unknown attributes {block.attributes:#x}")
     size_max = KAFKA_BATCH_SIZE_MAX if block.attributes & ATTRIBUTE_KAFKA else RECORD_SIZE_MAX

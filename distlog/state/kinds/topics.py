@@ -35,6 +35,7 @@ from distlog.state.entry import Command
 from distlog.state.groups.stored import BYTES_SIZE, FieldReader
 from distlog.state.ids import first_owner_of, placed
 from distlog.state.kinds.kind import Codec
+from distlog.state.kinds.mirroring import MIRRORS, check_mirror_configs
 from distlog.state.levels import (
     NOTHING_NEW,
     ORPHANS_LEVEL,
@@ -217,6 +218,8 @@ def need_of_add(command: AddPartitions) -> Need:
 
 
 def need_of_create(command: CreateTopic) -> Need:
+    if command.settings.mirror_source is not None:
+        return MIRRORS
     if command.shards:
         return SHARDING
     if command.settings != NO_SETTINGS:
@@ -248,6 +251,8 @@ def check_create(state: State, command: CreateTopic) -> DistlogError | None:
     wanted = TopicConfiguration(command.limits, command.retention, command.settings)
     refused = check_configuration(wanted)
     if refused is not None:
+        return refused
+    if refused := check_mirror_configs(command.settings.configs, command.settings.mirror_source):
         return refused
     if command.partition_count < 1:
         return InvalidRequest("partition_count", "a topic has at least one partition")
@@ -438,6 +443,8 @@ def check_settings(state: State, command: SetTopicSettings) -> DistlogError | No
     if refused := change.check(topic.settings.configs):
         return refused
     settings = change.applied_to(topic.configuration).settings
+    if refused := check_mirror_configs(settings.configs, topic.settings.mirror_source):
+        return refused
     if settings.tiering is not None and (refused := check_not_moving(state, topic, "be tiered")):
         return refused
     if settings.compaction is None:

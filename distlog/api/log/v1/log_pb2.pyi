@@ -1106,6 +1106,26 @@ class TrimTopicResponse(_message.Message):
     partition: int
     def __init__(self, start_offset: _Optional[int] = ..., partition: _Optional[int] = ...) -> None: ...
 
+class AppendMirroredRequest(_message.Message):
+    __slots__ = ("topic", "partition", "source", "expected_offset", "start_offset", "batches")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    PARTITION_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    EXPECTED_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    START_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    BATCHES_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    partition: int
+    source: str
+    expected_offset: int
+    start_offset: int
+    batches: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, topic: _Optional[str] = ..., partition: _Optional[int] = ..., source: _Optional[str] = ..., expected_offset: _Optional[int] = ..., start_offset: _Optional[int] = ..., batches: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
+class AppendMirroredResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
 class DeleteTopicRequest(_message.Message):
     __slots__ = ("topic", "topic_id")
     TOPIC_FIELD_NUMBER: _ClassVar[int]

@@ -612,6 +612,11 @@ class ClusterStub:
                 request_serializer=log_dot_v1_dot_log__pb2.TrimTopicRequest.SerializeToString,
                 response_deserializer=log_dot_v1_dot_log__pb2.TrimTopicResponse.FromString,
                 _registered_method=True)
+        self.AppendMirrored = channel.unary_unary(
+                '/log.v1.Cluster/AppendMirrored',
+                request_serializer=log_dot_v1_dot_log__pb2.AppendMirroredRequest.SerializeToString,
+                response_deserializer=log_dot_v1_dot_log__pb2.AppendMirroredResponse.FromString,
+                _registered_method=True)
         self.AddPartitions = channel.unary_unary(
                 '/log.v1.Cluster/AddPartitions',
                 request_serializer=log_dot_v1_dot_log__pb2.AddPartitionsRequest.SerializeToString,
@@ -824,6 +829,18 @@ class ClusterServicer:
         """Deletes the records of one partition before an offset. Readers lose them at once, and the nodes
         free the disk space later, in whole segments. It fails with OFFSET_OUT_OF_RANGE if the offset
         is above the high watermark.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def AppendMirrored(self, request, context):
+        """Appends another cluster's records to one partition of a mirror topic, at their offsets there.
+        A mirror topic is created with the config "distlog.mirror.source", and refuses all other writes
+        until that config is reset. The caller needs the rights `produce` and `administer`.
+
+        The call is not atomic: after an error, some batches may be stored, but each only at its own
+        offset. Continue at the partition's high watermark. Nodes before 0.7.0 lack the call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1116,6 +1133,11 @@ def add_ClusterServicer_to_server(servicer, server):
                     servicer.TrimTopic,
                     request_deserializer=log_dot_v1_dot_log__pb2.TrimTopicRequest.FromString,
                     response_serializer=log_dot_v1_dot_log__pb2.TrimTopicResponse.SerializeToString,
+            ),
+            'AppendMirrored': grpc.unary_unary_rpc_method_handler(
+                    servicer.AppendMirrored,
+                    request_deserializer=log_dot_v1_dot_log__pb2.AppendMirroredRequest.FromString,
+                    response_serializer=log_dot_v1_dot_log__pb2.AppendMirroredResponse.SerializeToString,
             ),
             'AddPartitions': grpc.unary_unary_rpc_method_handler(
                     servicer.AddPartitions,
@@ -1464,6 +1486,33 @@ class Cluster:
             '/log.v1.Cluster/TrimTopic',
             log_dot_v1_dot_log__pb2.TrimTopicRequest.SerializeToString,
             log_dot_v1_dot_log__pb2.TrimTopicResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AppendMirrored(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/log.v1.Cluster/AppendMirrored',
+            log_dot_v1_dot_log__pb2.AppendMirroredRequest.SerializeToString,
+            log_dot_v1_dot_log__pb2.AppendMirroredResponse.FromString,
             options,
             channel_credentials,
             insecure,
