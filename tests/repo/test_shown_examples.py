@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from docs.generate.examples import GUIDES, ROOT, SHOWN, with_programs
 
+# Users run this program as it is, and it is too long for a guide.
+NOT_SHOWN = ["back_to_kafka.py"]
+
 
 def test_guides_show_the_present_programs() -> None:
     pages = {guide.name: guide.read_text("utf-8") for guide in GUIDES}
@@ -18,7 +21,7 @@ def test_every_program_is_in_a_guide_and_in_the_list() -> None:
         path.name for path in (ROOT / "examples").iterdir() if path.suffix in (".py", ".sh")
     ]
     assert programs
-    assert [name for name in programs if f"examples/{name}" not in shown] == []
+    assert [name for name in programs if f"examples/{name}" not in shown] == NOT_SHOWN
     assert [name for name in programs if f"`{name}`" not in listed] == []
 
 
