@@ -79,8 +79,7 @@ def test_moved_partitions_keep_records_and_move_back(cluster):
 def test_worker_runs_the_tasks_of_each_priority(cluster, tmp_path):
     with project_of(cluster, tmp_path) as project:
         project.worker("--queues=ranked", "--concurrency=1", "--prefetch-multiplier=1")
-        # Just after the start of this cluster, priority 3 sometimes runs before 9.
-        assert sorted(project.await_notes(3)) == [0, 3, 9]
+        assert project.await_notes(3) == [9, 3, 0]
 
 
 @pytest.mark.parametrize("cluster", ["0.5.0"], indirect=True)

@@ -49,7 +49,7 @@ class JobCutover:
             for partition_id in moving_ids.intersection(stored.positions):
                 queue = self._running.queue(name)
                 position = stored.positions[partition_id]
-                if self._running.is_held_back(queue, position):
+                if self._running.is_held_back(queue):
                     return f"the workers of the queue {name!r} are still joining a new leader"
                 dispatcher = queue.dispatchers.get(partition_id)
                 if dispatcher is not None and dispatcher.position is position:

@@ -15,7 +15,7 @@ from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.errors import GroupMemberUnknown, QueueNotFound
 from distlog.state.queues.settings import QueueSettings, parse_settings
-from distlog.state.queues.table import Position, StoredQueue
+from distlog.state.queues.table import StoredQueue
 from distlog.state.topics import Partition, Topic
 
 # The limit for the ids of a member.
@@ -37,6 +37,8 @@ class RunningQueue:
     configs: dict[str, str]
     settings: QueueSettings
     wakeups: Wakeups
+    # Whether an earlier leader may have locked records of the queue.
+    is_inherited: bool
     members: dict[str, Member] = field(default_factory=dict)
     # By partition id.
     dispatchers: dict[int, Dispatcher] = field(default_factory=dict)
@@ -110,7 +112,7 @@ class RunningQueues:
     def rejoin_left_s(self, name: str) -> float:
         """Return how much longer members of an earlier leader may need to rejoin a queue."""
         queue = self.queue(name)
-        is_old = any(each.version <= self._first_index for each in queue.stored.positions.values())
+        is_old = self._has_old_position(queue.stored)
         if starts := queue.stored.starts:
             # Only the newest start has an index.
             is_old = is_old or len(starts) > 1 or queue.stored.started_index <= self._first_index
@@ -118,6 +120,9 @@ class RunningQueues:
             return 0.0
         rejoin_s = max(REJOIN_S, queue.settings.heartbeat_ms / 1000 + HOLD_BACK_S)
         return max(0.0, self._elected_s + rejoin_s - self.now_s)
+
+    def _has_old_position(self, stored: StoredQueue) -> bool:
+        return any(each.version <= self._first_index for each in stored.positions.values())
 
     def abandon(self) -> None:
         """Forget all members and locks, because this node no longer leads.
@@ -144,7 +149,9 @@ class RunningQueues:
         if queue is None:
             tails = self._reads.tails
             wakeups = Wakeups(tails, self._clock, lambda: self.now_s, self._next_work_ms)
-            queue = RunningQueue(stored, stored.configs, parse_settings(stored.configs), wakeups)
+            settings = parse_settings(stored.configs)
+            is_inherited = self._has_old_position(stored)
+            queue = RunningQueue(stored, stored.configs, settings, wakeups, is_inherited)
             self.by_name[name] = queue
         elif queue.configs is not stored.configs:
             # Parse first: if that fails, the next call must try again.
@@ -234,12 +241,15 @@ class RunningQueues:
         return (
             partition_id in self.paused_ids
             or partition_id in self._attachment.state.moves.quiesced_ids
-            or self.is_held_back(queue, dispatcher.position)
+            or self.is_held_back(queue)
         )
 
-    def is_held_back(self, queue: RunningQueue, position: Position) -> bool:
-        """Tell whether a new leader still waits for members to name their locks."""
-        return self._holds_back and queue.settings.resumes and position.version <= self._first_index
+    def is_held_back(self, queue: RunningQueue) -> bool:
+        """Tell whether a new leader still waits for members to name their locks.
+
+        Partitions that are new to the queue wait too, or they would overtake higher priorities.
+        """
+        return self._holds_back and queue.settings.resumes and queue.is_inherited
 
 
 def feed_stamp(queue: RunningQueue, topic: Topic | None) -> Hashable:

@@ -67,6 +67,23 @@ async def test_new_leader_begins_with_the_highest_priority(cluster):
         assert first.record.value == b"9"
 
 
+@pytest.mark.parametrize("shard", [0, 1])
+@run_by(sharded, 2, node_count=1)
+async def test_new_topic_does_not_overtake_after_an_election(cluster, *, shard):
+    placed = settings(topic_configs=(("distlog.shards", str(shard)),))
+    async with Program(cluster[0]) as program:
+        await send_each(await program.connect("q", settings=placed), [0, 9])
+        # A data shard stores its cursors only when it needs them.
+        await program.client.describe_queue(QUEUE)
+    cluster[shard].kill_all()
+    await cluster[shard].restart_all()
+    await wait_for_leader(cluster[shard])
+    async with Program(cluster[0]) as program:
+        await send_each(await program.connect("q", settings=placed), [3])
+        worker = await program.worker("q", prefetch_count=1, settings=placed)
+        assert await worker.work(3, task_s=1) == ["9", "3", "0"]
+
+
 @pytest.mark.parametrize("shards", ["0", "1", "all"])
 @run_by(sharded, 2, node_count=1)
 async def test_running_worker_reads_a_new_topic(cluster, *, shards):
