@@ -9,6 +9,7 @@ import asyncio
 import copy
 import logging
 from collections.abc import Awaitable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
@@ -113,6 +114,7 @@ from distlog.client.values import (
     partition_of,
 )
 from distlog.errors import (
+    DistlogError,
     InvalidRequest,
     MemberNotFound,
     NotAuthorized,
@@ -1271,16 +1273,29 @@ class AdminMethods:
     async def members(self) -> tuple[Member, ...]:
         """Return the members, as the leader sees them.
 
+        While the client finds no leader, the last leader that it knew answers.
+
         Raises:
-            NoLeader: The cluster has no leader.
+            NoLeader: The cluster has no leader, and the client reaches no former one.
             Unreachable: No node answers.
         """
         request = log_pb2.MembersRequest()
-        response: log_pb2.MembersResponse = await retries.at_leader(
-            self._routing,
-            lambda node, timeout_s: node.cluster.Members(request, timeout=timeout_s),
-            self._deadline(),
-        )
+        deadline = self._deadline()
+
+        async def ask() -> log_pb2.MembersResponse:
+            return await retries.at_leader(
+                self._routing,
+                lambda node, timeout_s: node.cluster.Members(request, timeout=timeout_s),
+                deadline,
+            )
+
+        response = await ask()
+        # Every node answers this call, so no refusal sends the client to a new leader.
+        if not response.leader_id or response.leader_id != response.answering.node_id:
+            with suppress(DistlogError, TimeoutError):
+                async with asyncio.timeout(deadline.remaining_s()):
+                    if await self._routing.switch_leader():
+                        response = await ask()
         return tuple(member_of(member) for member in response.members)
 
     async def membership(self, address: str) -> Membership:

@@ -51,15 +51,12 @@ async def create_topic(addresses: str, name: str, timeout_s: float | None) -> in
 
 async def leader(addresses: str, deposed: list[str]) -> str:
     """Return the id of the leader.  Wait if there is none, or if it is one of `deposed`."""
-    while True:
-        # A leader that has stepped down still answers, and may name no leader.  A client would
-        # keep asking that node, so each attempt has a new one.
-        async with Client(addresses) as client:
-            members = await client.members()
-        for member in members:
-            if member.is_leader and member.node_id not in deposed:
-                return member.node_id
-        await asyncio.sleep(POLL_INTERVAL_S)
+    async with Client(addresses) as client:
+        while True:
+            for member in await client.members():
+                if member.is_leader and member.node_id not in deposed:
+                    return member.node_id
+            await asyncio.sleep(POLL_INTERVAL_S)
 
 
 async def remove_member(addresses: str, shard: int, name: str) -> None:

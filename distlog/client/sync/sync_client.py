@@ -1644,8 +1644,10 @@ class SyncClient(SyncBase):
     def members(self) -> tuple[Member, ...]:
         """Return the members, as the leader sees them.
 
+        While the client finds no leader, the last leader that it knew answers.
+
         Raises:
-            NoLeader: The cluster has no leader.
+            NoLeader: The cluster has no leader, and the client reaches no former one.
             Unreachable: No node answers.
         """
         return self._thread.run(self._client.members())

@@ -520,6 +520,17 @@ class Routing:
                 problem += f"; one of them says: {self._node_problem}"
             raise NoLeader(problem=problem, retry_delay_s=self._retry_pause_s)
 
+    async def switch_leader(self) -> bool:
+        """Ask all nodes for the leader, and switch to that node if it confirms that it leads.
+
+        Otherwise keeps the presumed leader, and returns False.  Raises the errors of `ask_all`.
+        """
+        address = self.leader_in(await self.ask_all())
+        if not address or self.leader_in([await self.servers(address)]) != address:
+            return False
+        self._leader_address = address
+        return True
+
     def correct_size_limit(self, error: DistlogError) -> None:
         """Change an error that names gRPC's limit for messages, to name the limit for records."""
         if isinstance(error, RecordTooLarge) and error.size_max >= MESSAGE_SIZE_MIN:
