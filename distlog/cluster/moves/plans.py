@@ -6,7 +6,7 @@ A *refusal* says why a topic cannot move, whatever the flags.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -111,12 +111,13 @@ class Planner:
         # The later moves count too, so that none is refused after the first one has run.
         if moving := [each for share in shares for each in share.partitions]:
             _require_room(target, shares, await self._ask(target, (), target))
+        warnings, objections = _warnings_and_objections(request, moving, self._groups)
         plan = MovePlan(
             source=sources[0],
             target=target,
             topics=by_topic(first.partitions, first.sizes),
-            warnings=(*_warnings(request, moving, self._groups), *map(_later_warning, later)),
-            objections=tuple(_objections(request, moving, self._groups)),
+            warnings=(*warnings, *map(_later_warning, later)),
+            objections=tuple(objections),
             unmovable=tuple(sorted(first.unmovable.items())),
             later_sources=tuple(sources[1:]),
         )
@@ -264,34 +265,30 @@ def _later_warning(share: Share) -> str:
     return f"The {size} on shard {share.partitions[0].shard} switch later, in a move of their own."
 
 
-def _warnings(
+def _warnings_and_objections(
     request: MoveRequest, moving: Sequence[AnyPartition], groups: TransactingGroups
-) -> Iterator[str]:
+) -> tuple[list[str], list[str]]:
+    """Describe the effects of a move, and object to those that the request has not accepted."""
     if not moving:
-        return
+        return [], []
+    warnings = []
+    objections = []
     if leaving := _topics_leaving_first_shard(moving):
-        yield LEAVES_FIRST_SHARD.format(topics=names_text(leaving))
-        yield from groups.warnings(leaving)
+        warnings.append(LEAVES_FIRST_SHARD.format(topics=names_text(leaving)))
+        warnings.extend(groups.warnings(leaving))
+        if not request.allows_leaving_first_shard:
+            effect = f"{names_text(leaving)} would leave shard 0"
+            if stopped := list(groups.writing_to(leaving)):
+                effect += f", which stops the exactly-once workers of {names_text(stopped)}"
+            objections.append(f"{effect}: pass --allow-leaving-first-shard to accept that")
     if split := _split_topics(moving):
-        yield SPLITS.format(topics=names_text(split))
+        warnings.append(SPLITS.format(topics=names_text(split)))
+        if not request.allows_split:
+            effect = f"the move would split {names_text(split)}"
+            objections.append(f"{effect}: pass --allow-split to accept that")
     if request.reruns_jobs:
-        yield RERUNS_JOBS
-    yield SHARED_TRANSACTIONS
-    yield OLDER_PRODUCERS
-
-
-def _objections(
-    request: MoveRequest, moving: Sequence[AnyPartition], groups: TransactingGroups
-) -> Iterator[str]:
-    leaving = _topics_leaving_first_shard(moving)
-    if leaving and not request.allows_leaving_first_shard:
-        effect = f"{names_text(leaving)} would leave shard 0"
-        if stopped := list(groups.writing_to(leaving)):
-            effect += f", which stops the exactly-once workers of {names_text(stopped)}"
-        yield f"{effect}: pass --allow-leaving-first-shard to accept that"
-    split = _split_topics(moving)
-    if split and not request.allows_split:
-        yield f"the move would split {names_text(split)}: pass --allow-split to accept that"
+        warnings.append(RERUNS_JOBS)
+    return [*warnings, SHARED_TRANSACTIONS, OLDER_PRODUCERS], objections
 
 
 def _topics_leaving_first_shard(moving: Sequence[AnyPartition]) -> list[str]:
