@@ -388,7 +388,7 @@ class Archiver:
         # An older release may have marked a store that it cannot list.  Such a cluster goes on, or
         # its disks would fill.  Its inventory reports the problem.
         if state.archived_count == 0:
-            await mark.require_listing(replica, may_fail=True)
+            await mark.require_listing(replica, allows_unlistable=True)
         try:
             archived = await self.workers.submit(describe_segment, disk, path, frozen, cluster_id)
             chunks = Chunks(lambda: object_chunks(disk, path, archived.listing))

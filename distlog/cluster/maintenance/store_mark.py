@@ -104,11 +104,11 @@ class StoreMark:
         if not await self._find(_key_of(replica)):
             await self._mark(replica)
 
-    async def require_listing(self, replica: Replica, *, may_fail: bool = False) -> None:
+    async def require_listing(self, replica: Replica, *, allows_unlistable: bool = False) -> None:
         """Raise ObjectStoreFailed unless a listing shows the mark.  Call `require` first.
 
         Args:
-            may_fail: Whether to raise only if a listing succeeds and lacks the mark.
+            allows_unlistable: Whether to skip the check if the request for the listing fails.
         """
         store = self._store
         if self._is_listed:
@@ -116,7 +116,7 @@ class StoreMark:
         try:
             has_mark = await self._workers.submit(_has_any, store, {_key_of(replica)}, {})
         except ObjectStoreFailed:
-            if may_fail:
+            if allows_unlistable:
                 return
             raise
         if not has_mark:
