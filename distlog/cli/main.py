@@ -53,6 +53,11 @@ COMMANDS = (
         "distlog.cli.records.export",
         "write a topic as Parquet files, to a directory or a bucket",
     ),
+    Command(
+        "mirror",
+        "distlog.cli.mirror",
+        "copy topics and groups from Kafka or another distlog, with the same offsets",
+    ),
     Command("cluster", "distlog.cli.admin.cluster", "show the nodes, and change the members"),
     Command("shard", "distlog.cli.admin.shard", "list, remove and replace shards"),
     Command("doctor", "distlog.cli.admin.doctor", "find what is wrong with a running cluster"),

@@ -1,1 +1,25 @@
-"""Copies topics and groups from Kafka, or from another cluster, with the same offsets."""
+"""The work of `distlog mirror`: copies topics and groups from Kafka, with the same offsets.
+
+The *source* is Kafka, or the Kafka port of another distlog.  The *target* is our cluster, which
+messages call "here".
+
+    source.py   topics, ends, groups --+--> topics.py --+--> target.py   AppendMirrored,
+    reader.py   records, as batches ---+    groups.py --+                commits, settings
+
+    mirror.py      runs both copiers until it is cancelled
+    preview.py     --dry-run
+    promotion.py   --promote and --failover
+    obstacles.py   decides whether a topic can be copied
+    connecting.py  logs in at the source
+
+Invariants:
+
+- An offset holds the source's committed record, or none.  librdkafka skips a damaged batch after
+  it has reported it, so any error discards what was read of that topic.
+- The target has the only state.  After an error or a restart, the copy asks for the target's ends,
+  and compares the last records.  Each append names the end that it expects.
+- The copy lowers no group's offset, and writes nothing to the source.
+
+There is no renaming, no writing on both sides and no automatic failover.  Users, rules, quotas,
+producer ids and the states of queues are not copied.
+"""

@@ -110,6 +110,11 @@ class SourceRegistry:
             return f"Basic {base64.b64encode(self._login.encode()).decode()}"
         return f"Bearer {self._login}"
 
+    def subjects(self) -> list[str]:
+        """Return the names of the subjects, including deleted ones."""
+        names: list[str] = self._get("/subjects?deleted=true", list[str])
+        return names
+
     def level(self, subject: str = "") -> str:
         """Return a subject's own compatibility level, or without a subject the default level.
 
@@ -136,7 +141,7 @@ class SourceRegistry:
         Each version comes after its references and after the earlier versions of its subject.
         The subject "" has the default level.
         """
-        subjects = self._get("/subjects?deleted=true", list[str])
+        subjects = self.subjects()
         found: dict[tuple[str, int], SourceVersion] = {}
         with ThreadPoolExecutor(READER_COUNT) as readers:
             names = ["", *subjects]
@@ -156,12 +161,49 @@ class SourceRegistry:
             raise ConfigurationInvalid(self._url, "has schemas that refer to each other") from None
 
 
+async def _read(source: SourceRegistry) -> tuple[list[SourceVersion], dict[str, str]]:
+    try:
+        return await asyncio.to_thread(source.everything)
+    except asyncio.CancelledError:
+        source.is_abandoned = True
+        raise
+
+
+async def preview_import(client: Client, source: SourceRegistry) -> ImportResult:
+    """Return what `import_schemas` would do, as far as that is known without parsing a schema."""
+    versions, _ = await _read(source)
+    ids = {
+        (subject.name, version): schema_id
+        for subject in await client.list_schemas()
+        for version, schema_id in {**subject.versions, **subject.deleted_versions}.items()
+    }
+    source_ids = {(each.subject, each.version): each.id for each in versions}
+    # The ids of the schemas that were registered here, and not imported.
+    own_ids = set(ids.values()) - {schema_id for _, schema_id in ids.items() & source_ids.items()}
+    result = ImportResult()
+    for each in versions:
+        if ids.get((each.subject, each.version)) == each.id:
+            result.present += 1
+            continue
+        try:
+            _require_supported(each)
+        except SchemaInvalid as error:
+            result.problems.append(_problem_text(each, str(error)))
+            continue
+        if (each.subject, each.version) in ids or each.id in own_ids:
+            result.problems.append(_problem_text(each, "its version or its id is taken here"))
+        else:
+            result.imported += 1
+    return result
+
+
+def _problem_text(version: SourceVersion, problem: str) -> str:
+    return f"version {version.version} of {version.subject} (id {version.id}): {problem}"
+
+
 async def import_schemas(client: Client, source: SourceRegistry) -> ImportResult:
     """Copy what the cluster lacks.  A version that it refuses does not stop the others."""
-    try:
-        versions, levels = await asyncio.to_thread(source.everything)
-    finally:
-        source.is_abandoned = True
+    versions, levels = await _read(source)
     before = {each.name: each for each in await client.list_schemas()}
     if not before and levels[""]:
         # Only an empty registry takes the source's default level.  Set it first, because after an
@@ -195,9 +237,7 @@ async def import_schemas(client: Client, source: SourceRegistry) -> ImportResult
                     await client.configure_schemas(each.subject, mode="IMPORT", force=True)
                 await _register(client, each)
             except (SchemaInvalid, SchemaChangeRefused, SchemaNotFound) as error:
-                result.problems.append(
-                    f"version {each.version} of {each.subject} (id {each.id}): {error}"
-                )
+                result.problems.append(_problem_text(each, str(error)))
             else:
                 result.imported += 1
                 copied.append(each)

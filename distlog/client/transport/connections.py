@@ -68,7 +68,12 @@ GET_SERVERS = "/log.v1.Log/GetServers"
 PLACING = {f"/log.v1.Cluster/{each}" for each in ("CreateTopic", "AddPartitions", "ConfigureTopic")}
 # The unary calls that carry records.
 CONSUME = "/log.v1.Log/Consume"
-WITH_RECORDS = {CONSUME, "/log.v1.Log/Produce", "/log.v1.Log/Transact"}
+WITH_RECORDS = {
+    CONSUME,
+    "/log.v1.Log/Produce",
+    "/log.v1.Log/Transact",
+    "/log.v1.Cluster/AppendMirrored",
+}
 HEARTBEAT = "/log.v1.Groups/AttendGroup"
 # Nodes of all versions answer this call at once, and without a login.
 PROBE = "/grpc.health.v1.Health/Check"

@@ -110,15 +110,19 @@ class SparseBatches:
                 self.next_offset += OFFSET_COUNT_MAX
                 yield control_batch(OFFSET_COUNT_MAX)
 
+    def fill_to(self, offset: int) -> Iterator[bytes]:
+        """Yield the collected records, and then control batches for the offsets before `offset`."""
+        yield from self.flush()
+        while gap := min(offset - self.next_offset, OFFSET_COUNT_MAX):
+            self.next_offset += gap
+            yield control_batch(gap)
+
     def copy(self, batch: bytes, base_offset: int) -> Iterator[bytes]:
         """Yield the collected records, and then a copy of a whole batch without its producer.
 
         The records of that batch are not compressed again.
         """
-        yield from self.flush()
-        while gap := min(base_offset - self.next_offset, OFFSET_COUNT_MAX):
-            self.next_offset += gap
-            yield control_batch(gap)
+        yield from self.fill_to(base_offset)
         header = HEADER.unpack_from(batch)
         attributes = header[ATTRIBUTES] & (CODEC_MASK | LOG_APPEND_TIME)
         offset_count = header[LAST_DELTA] + 1

@@ -1,0 +1,118 @@
+"""Runs the copies of topics, groups and schemas side by side, and reports the lag."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
+
+from distlog.base.display import count_text, duration_text, size_text
+from distlog.base.runtime import Clock
+from distlog.client import Client
+from distlog.mirror.concurrency import together
+from distlog.mirror.groups import GroupCopier
+from distlog.mirror.obstacles import NO_TOPICS
+from distlog.mirror.report import MirrorReport
+from distlog.mirror.topics import TopicCopier, problem_text
+from distlog.mirror.values import FAILURES, MirrorOptions
+
+if TYPE_CHECKING:
+    from distlog.mirror.reader import SourceReader
+    from distlog.mirror.source import KafkaSource
+
+FOLLOW_INTERVAL_S = 5.0
+REPORT_INTERVAL_S = 60.0
+SCHEMA_INTERVAL_S = 60.0
+# The lag counts as unknown after this long without a survey.
+SURVEY_AGE_MAX_S = 30.0
+# Copies the source's schemas, and returns a line for each one that it could not copy.
+CopySchemas = Callable[[], Awaitable[list[str]]]
+
+
+class Mirror:
+    """The parts of one run of the command."""
+
+    def __init__(
+        self,
+        client: Client,
+        source: KafkaSource,
+        reader: SourceReader,
+        copy_schemas: CopySchemas,
+        options: MirrorOptions,
+        clock: Clock,
+        report: MirrorReport,
+    ) -> None:
+        self.client = client
+        self.source = source
+        self.copy_schemas = copy_schemas
+        self.options = options
+        self.clock = clock
+        self.report = report
+        self.topics = TopicCopier(client, source, reader, options, clock, report)
+        self.groups = GroupCopier(client, source, self.topics, options, clock, report)
+
+    async def run(self) -> None:
+        """Copy until cancelled, through the outages of both clusters."""
+        await together(
+            self._follow_topics, self._follow_groups, self._follow_schemas, self._report_lag
+        )
+
+    def status(self) -> str:
+        """Return the progress and the lag, as one line."""
+        topics = self.topics
+        text = f"copied {size_text(topics.copied_size)}"
+        age_s = self.clock.monotonic() - topics.surveyed_at
+        if age_s > SURVEY_AGE_MAX_S:
+            return f"{text}; lag unknown for {duration_text(1000 * age_s)}"
+        text += f"; lag {topics.lag():,} in {count_text(len(topics.copies), 'topic')}"
+        if topics.problems:
+            text += f"; {count_text(len(topics.problems), 'topic')} stopped or interrupted"
+        return text
+
+    async def _follow_topics(self) -> None:
+        has_caught_up = False
+        while True:
+            try:
+                await self.topics.survey()
+            except FAILURES as error:
+                self.report.warn(f"all topics are interrupted: {error}")
+                await asyncio.sleep(FOLLOW_INTERVAL_S)
+                continue
+            self._warn_of_topics()
+            await self.topics.copy(FOLLOW_INTERVAL_S)
+            self._warn_of_topics()
+            if not has_caught_up and self.topics.copies and self.topics.is_caught_up:
+                has_caught_up = True
+                self.report.say(f"caught up: {self.status()}")
+
+    def _warn_of_topics(self) -> None:
+        for name, error in self.topics.problems.items():
+            self.report.warn(problem_text(name, error))
+        if not self.topics.copies and not self.topics.problems:
+            self.report.warn(NO_TOPICS)
+
+    async def _follow_groups(self) -> None:
+        async def copy_groups() -> list[str]:
+            return (await self.groups.copy()).failures
+
+        await self._repeat("groups", copy_groups, FOLLOW_INTERVAL_S)
+
+    async def _follow_schemas(self) -> None:
+        await self._repeat("schemas", self.copy_schemas, SCHEMA_INTERVAL_S)
+
+    async def _repeat(
+        self, subject: str, copy: Callable[[], Awaitable[list[str]]], pause_s: float
+    ) -> None:
+        while True:
+            try:
+                problems = await copy()
+            except FAILURES as error:
+                problems = [f"the {subject} are not copied: {error}"]
+            for problem in problems:
+                self.report.warn(problem)
+            await asyncio.sleep(pause_s)
+
+    async def _report_lag(self) -> None:
+        while True:
+            await asyncio.sleep(REPORT_INTERVAL_S)
+            self.report.say(self.status())

@@ -1,0 +1,73 @@
+"""Decides whether a topic of the source can be copied to the target's topic of the same name."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from distlog.base.display import duration_text
+from distlog.client import TopicRange
+from distlog.client.values import DEFAULT_TOPIC
+from distlog.mirror.values import MirrorOptions, SourceTopic, SourceTopics
+from distlog.state.configs import COMPACT, MIRROR_SOURCE, MIRROR_SYNCED
+
+# A compacted topic may be behind for this long, however briefly the source keeps its tombstones.
+BEHIND_MIN_MS = 3_600_000
+COPY_AGAIN = "delete the topic here to copy it again, or keep it with --failover --topics NAME"
+LEAVE_OUT = "trim the source beyond that record and restart, or leave the topic out with --topics"
+NO_TOPICS = "the source shows no selected topic: check --topics, and the rights of its login"
+UPGRADE = "this cluster has no mirror topics yet: upgrade all its nodes"
+NOT_SHOWN = (
+    "the source no longer shows it: check the login's rights, delete the topic here, or keep it "
+    "with --failover --topics NAME"
+)
+
+
+def ends_of(topic: TopicRange) -> list[int]:
+    return [int(each.high_watermark) for each in topic.partitions]
+
+
+def is_unused_default(source: SourceTopic) -> bool:
+    """Tell whether this is the topic that every distlog has, and it has no records."""
+    return source.name == DEFAULT_TOPIC and source.starts == source.ends
+
+
+def is_promoted(source: SourceTopic, here: TopicRange) -> bool:
+    """Tell whether the target has an ordinary topic with the source's ends."""
+    return MIRROR_SOURCE not in here.configs and ends_of(here) == source.ends
+
+
+def orphans(source: SourceTopics, here: Iterable[TopicRange], options: MirrorOptions) -> list[str]:
+    """Return the selected mirror topics of this source that the source does not list."""
+    listed = source.topics.keys() | source.failures.keys()
+    return [
+        topic.name
+        for topic in here
+        if topic.configs.get(MIRROR_SOURCE, "").startswith(f"{source.cluster_id}/")
+        if options.selects_topic(topic.name) and topic.name not in listed
+    ]
+
+
+def obstacle_of(source: SourceTopic, here: TopicRange, now_ms: int) -> str | None:
+    """Return why the copy must not continue, with the remedy.
+
+    Describe the target first: another command could take it beyond an earlier end of the source.
+    """
+    if source.name == DEFAULT_TOPIC:
+        return "every cluster has its own topic of this name: leave it out with --topics"
+    if MIRROR_SOURCE not in here.configs:
+        return "it exists here, and is no mirror: leave it out with --topics, or delete it here"
+    if here.configs[MIRROR_SOURCE] != source.source_id:
+        return f"it mirrors another cluster, or a deleted topic of this name: {COPY_AGAIN}"
+    ends = ends_of(here)
+    for number, (ours, theirs) in enumerate(zip(ends, source.ends, strict=False)):
+        if theirs < ours:
+            problem = f"partition {number} ends at {theirs} there, and at {ours} here"
+            return f"the source has lost records, for {problem}: {COPY_AGAIN}"
+    if len(ends) > len(source.ends):
+        return f"it has {len(ends)} partitions here, and {len(source.ends)} there: {COPY_AGAIN}"
+    if COMPACT in source.configs.get("cleanup.policy", "") and ends != source.ends:
+        behind_ms = now_ms - int(here.configs.get(MIRROR_SYNCED, 0))
+        if behind_ms > max(int(source.configs.get("delete.retention.ms", 0)), BEHIND_MIN_MS):
+            problem = f"it was last caught up {duration_text(behind_ms)} ago"
+            return f"{problem}, so the source may have removed tombstones since: {COPY_AGAIN}"
+    return None

@@ -1,0 +1,123 @@
+"""Lists what a mirror would copy, and what would stop it.  It changes neither cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from distlog.api.log.v1 import log_pb2
+from distlog.base.display import count_text, names_text
+from distlog.client import Client, TopicRange
+from distlog.client.admin import routing_of
+from distlog.errors import (
+    DistlogError,
+    InvalidRequest,
+    NotAuthorized,
+    TopicNotFound,
+    causes,
+)
+from distlog.mirror import obstacles, target
+from distlog.mirror.groups import NO_GROUPS, readers_by_topic, readers_text
+from distlog.mirror.mirror import Mirror
+from distlog.mirror.values import MirrorOptions, SourceGroups, SourceTopic
+from distlog.server.common.topic_configs import ClusterFacts, change_of
+from distlog.state.groups.stored import check_group_name
+from distlog.state.kinds.topics import PARTITION_COUNT_MAX
+from distlog.state.settings import TopicDefaults
+from distlog.state.shards.placement_text import parse_placement
+
+
+async def preview(mirror: Mirror) -> list[str]:
+    """Print the topics with their groups, and return the obstacles.  Raises FAILURES."""
+    options = mirror.options
+    here = {topic.name: topic for topic in await mirror.client.list_topics()}
+    there = await mirror.source.topics(options)
+    topics = [each for each in there.topics.values() if not obstacles.is_unused_default(each)]
+    groups = SourceGroups({}, [])
+    if options.wants_groups:
+        groups = await mirror.source.groups(options, is_thorough=True)
+    readers = readers_by_topic(groups)
+    problems = dict(there.failures)
+    for name in obstacles.orphans(there, here.values(), options):
+        problems[name] = obstacles.NOT_SHOWN
+    for name in await mirror.source.unreadable([topic.name for topic in topics]):
+        problems[name] = "the source refuses access: give its login Read on the topic"
+    for topic in topics:
+        mirror.report.say(_topic_text(topic, readers.get(topic.name)))
+        if problem := await _topic_obstacle(mirror, topic, here.get(topic.name)):
+            problems[topic.name] = problem
+    if others := sorted(name for name, group in groups.groups.items() if not group.positions):
+        kinds = "queues, share groups and other groups without offsets"
+        mirror.report.say(f"{kinds} are not copied: {names_text(others)}")
+    if options.wants_groups and not groups.groups:
+        mirror.report.warn(NO_GROUPS)
+    found = [f"topic {name}: {problem}" for name, problem in sorted(problems.items())]
+    if not topics and not problems:
+        found.append(obstacles.NO_TOPICS)
+    found += await _cluster_obstacles(mirror.client, options, topics, here)
+    found += groups.failures
+    for name in sorted({group for topic in topics for group in readers.get(topic.name, ())}):
+        if problem := await _group_obstacle(mirror.client, name):
+            found.append(f"group {name!r} (--groups can leave it out): {problem}")
+    return found
+
+
+def _topic_text(topic: SourceTopic, readers: list[str] | None) -> str:
+    partitions = count_text(len(topic.ends), "partition")
+    offsets = count_text(sum(topic.ends) - sum(topic.starts), "offset")
+    text = f"topic {topic.name}: {partitions}, {offsets}; {readers_text(readers)}"
+    if topic.other_configs:
+        text += f"; settings that are not copied: {', '.join(topic.other_configs)}"
+    return text
+
+
+async def _topic_obstacle(
+    mirror: Mirror, topic: SourceTopic, here: TopicRange | None
+) -> str | None:
+    if here and (obstacle := obstacles.obstacle_of(topic, here, mirror.clock.wall_ms())):
+        return obstacle
+    defaults = TopicDefaults()
+    voter_count = len(await mirror.client.servers())
+    facts = ClusterFacts(0, voter_count, defaults, has_object_store=True)
+    try:
+        change_of({**topic.configs, **mirror.options.configs}, defaults.configuration, facts)
+    except InvalidRequest as error:
+        return f"{error}; --set gives new topics their own settings"
+    try:
+        # A node checks the caller's rights before it refuses a request without batches.
+        await target.send_append(mirror.client, log_pb2.AppendMirroredRequest(topic=topic.name))
+    except NotAuthorized as error:
+        return str(error)
+    except InvalidRequest as error:
+        if error.cause == causes.METHOD_UNKNOWN:
+            return obstacles.UPGRADE
+    except TopicNotFound:
+        pass
+    return None
+
+
+async def _cluster_obstacles(
+    client: Client,
+    options: MirrorOptions,
+    topics: list[SourceTopic],
+    here: Mapping[str, TopicRange],
+) -> list[str]:
+    found = []
+    counts = {name: len(topic.partitions) for name, topic in here.items()}
+    counts |= {topic.name: len(topic.ends) for topic in topics}
+    if (count := sum(counts.values())) > PARTITION_COUNT_MAX:
+        problem = f"the cluster would have {count} partitions, and holds {PARTITION_COUNT_MAX}"
+        found.append(f"{problem}: choose fewer with --topics")
+    if options.shards:
+        known = await routing_of(client).shard_numbers()
+        for shard in sorted(set(parse_placement(options.shards) or ()) - set(known)):
+            found.append(f"--shards: there is no shard {shard}: see `distlog shard list`")
+    return found
+
+
+async def _group_obstacle(client: Client, name: str) -> str | None:
+    try:
+        check_group_name(name)
+        await target.fetch_positions(client, name)
+    except DistlogError as error:
+        return str(error)
+    return None

@@ -1,0 +1,235 @@
+"""Turns mirror topics into ordinary ones: after checks against the source, or without it."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+
+from distlog.base.display import count_text, names_text, time_text
+from distlog.client import Client, PartitionRange, TopicRange
+from distlog.client.admin import list_available
+from distlog.errors import DistlogError
+from distlog.mirror import obstacles, target
+from distlog.mirror.concurrency import for_each
+from distlog.mirror.groups import NO_GROUPS, further_text, readers_by_topic, readers_text
+from distlog.mirror.mirror import FOLLOW_INTERVAL_S, REPORT_INTERVAL_S, Mirror
+from distlog.mirror.report import MirrorReport
+from distlog.mirror.topics import problem_text
+from distlog.mirror.values import MirrorOptions, SourceGroups, TopicStopped
+from distlog.records.partitions import TopicPartition
+from distlog.state.configs import DELETE, MIRROR_SOURCE, MIRROR_SYNCED
+
+# The source must stand still for this long.
+QUIET_S = 5.0
+# A promotion gives up when the copy has made no progress for this long.
+STALL_S = 30.0
+# A group's backlog is estimated from its offsets.  Its records may be this much above the average.
+BACKLOG_MARGIN = 2
+
+
+class PromotionRefused(Exception):
+    """Nothing was promoted.  Each argument is a reason with its remedy."""
+
+
+def _refuse(reasons: Collection[str]) -> None:
+    if reasons:
+        raise PromotionRefused(*reasons)
+
+
+class Promotion:
+    """Copies the rest, and promotes the selected topics if nothing would be lost."""
+
+    def __init__(self, mirror: Mirror) -> None:
+        self._mirror = mirror
+        self._topics = mirror.topics
+        self._clock = mirror.clock
+        self._report = mirror.report
+        # The source's ends of each topic when the promotion first saw it.
+        self._ends: dict[str, Sequence[int]] = {}
+        # When the latest of these topics will have stood still for long enough.
+        self._quiet_at = 0.0
+
+    async def run(self) -> list[str]:
+        """Return a line for each topic that the target has failed to promote.
+
+        Raises PromotionRefused or FAILURES before it promotes any topic.
+        """
+        mirror = self._mirror
+        await self._survey()
+        if not self._topics.copies and not self._problems():
+            _refuse([] if self._topics.problems else [obstacles.NO_TOPICS])
+            self._report.say("all topics are promoted already")
+            return []
+        before = await mirror.groups.copy(is_thorough=True)
+        if mirror.options.wants_groups and not before.groups:
+            _refuse(before.failures or [NO_GROUPS])
+        self._quiet_at = self._clock.monotonic() + QUIET_S
+        await self._copy_rest()
+        _refuse(await mirror.copy_schemas())
+        groups = await mirror.groups.copy(is_thorough=True)
+        _refuse([*groups.failures, *self._moving_groups(before, groups)])
+        _refuse(await self._endangered_groups())
+        # These steps took time, in which a producer may have returned.
+        await self._survey()
+        if not self._is_complete():
+            _refuse(self._unfinished())
+        self._list_groups(groups)
+        return await _release(mirror.client, sorted(self._topics.copies), self._report)
+
+    # --- Topics ---
+
+    async def _survey(self) -> None:
+        """Follow the source's topics, and refuse for each reason that waiting does not remove."""
+        await self._topics.survey()
+        reasons = [
+            problem_text(name, error)
+            for name, error in self._problems().items()
+            if isinstance(error, TopicStopped)
+        ]
+        sources = [copy.source for copy in self._topics.copies.values()]
+        new = [each for each in sources if each.name not in self._ends]
+        if new:
+            self._ends |= {each.name: each.ends for each in new}
+            self._quiet_at = self._clock.monotonic() + QUIET_S
+            for name in await self._mirror.source.in_transaction(new):
+                remedy = "let its producer end it, or wait for its timeout"
+                reasons.append(f"topic {name} has an open transaction at the source: {remedy}")
+        for each in sources:
+            if each.ends != self._ends[each.name]:
+                reasons.append(f"topic {each.name} still grows at the source: stop its producers")
+        _refuse(reasons)
+
+    def _problems(self) -> dict[str, Exception]:
+        """Return the problems of the topics that no earlier run has promoted."""
+        topics = self._topics
+        shared = topics.there.keys() & topics.here.keys()
+        done = {n for n in shared if obstacles.is_promoted(topics.there[n], topics.here[n])}
+        return {name: error for name, error in topics.problems.items() if name not in done}
+
+    def _is_complete(self) -> bool:
+        is_quiet = self._clock.monotonic() >= self._quiet_at
+        return is_quiet and self._topics.is_caught_up and not self._problems()
+
+    def _unfinished(self) -> list[str]:
+        problems = [problem_text(name, error) for name, error in self._problems().items()]
+        behind = [name for name, copy in self._topics.copies.items() if not copy.is_caught_up]
+        return problems or [f"the source has not sent all records of {names_text(behind)}"]
+
+    async def _copy_rest(self) -> None:
+        progressed_at = self._clock.monotonic()
+        reported_at = progressed_at
+        while not self._is_complete():
+            size = self._topics.copied_size
+            await self._topics.copy(FOLLOW_INTERVAL_S)
+            now = self._clock.monotonic()
+            if self._topics.copied_size > size:
+                progressed_at = now
+            elif now - progressed_at > STALL_S and not self._is_complete():
+                _refuse(self._unfinished())
+            if now - reported_at >= REPORT_INTERVAL_S:
+                reported_at = now
+                self._report.say(self._mirror.status())
+            await self._survey()
+
+    # --- Groups ---
+
+    def _moving_groups(self, before: SourceGroups, after: SourceGroups) -> list[str]:
+        reasons = []
+        for name, group in sorted(after.groups.items()):
+            earlier = before.groups[name].positions if name in before.groups else {}
+            moved = {
+                partition.topic
+                for partition, position in group.positions.items()
+                if partition not in earlier or earlier[partition].offset != position.offset
+            }
+            if topics := sorted(moved & self._topics.copies.keys()):
+                problem = f"still commits in {names_text(topics)} at the source"
+                reasons.append(f"group {name!r} {problem}: stop its consumers")
+        return reasons
+
+    async def _endangered_groups(self) -> list[str]:
+        """Return a reason for each group that would lose records once the retention applies.
+
+        Kafka deletes only whole segments, so it keeps records for longer than the target does.
+        """
+        reasons = []
+
+        async def check(group: str) -> None:
+            copy = self._mirror.groups.copies[group]
+            for name in {partition.topic for partition in copy.wanted}:
+                topic = self._topics.here[name]
+                for each in topic.partitions:
+                    position = copy.here.get(TopicPartition(name, each.partition))
+                    offset = max(int(each.start_offset), position.offset if position else 0)
+                    if limit := await self._exceeded_limit(topic, each, offset):
+                        reasons.append(
+                            f"group {group!r} has not read records of topic {name} that {limit} "
+                            "would delete here: let it read them, raise that setting at the "
+                            "source, or leave the group out with --groups"
+                        )
+                        break
+
+        await for_each(self._mirror.groups.copies, check)
+        return sorted(reasons)
+
+    async def _exceeded_limit(
+        self, topic: TopicRange, partition: PartitionRange, offset: int
+    ) -> str | None:
+        """Return the setting that would delete records from `offset` on, if one would."""
+        end = int(partition.high_watermark)
+        if DELETE not in topic.cleanup_policy or offset >= end:
+            return None
+        unread_share = (end - offset) / (end - partition.start_offset)
+        if 0 < topic.retention_size < partition.size * min(1, BACKLOG_MARGIN * unread_share):
+            return "retention.bytes"
+        if topic.retention_age_ms:
+            name = TopicPartition(topic.name, partition.partition)
+            record = await target.first_record(self._mirror.client, name, offset, end)
+            if record and 0 <= record.timestamp_ms < self._clock.wall_ms() - topic.retention_age_ms:
+                return "retention.ms"
+        return None
+
+    def _list_groups(self, groups: SourceGroups) -> None:
+        readers = readers_by_topic(groups)
+        for name in sorted(self._topics.copies):
+            self._report.say(f"topic {name}: {readers_text(readers.get(name))}")
+        for name, copy in sorted(self._mirror.groups.copies.items()):
+            if text := further_text(name, copy):
+                self._report.say(text)
+            if copy.wanted and groups.groups[name].has_members:
+                self._report.warn(f"group {name!r} still has members at the source: stop them")
+
+
+async def fail_over(client: Client, options: MirrorOptions, report: MirrorReport) -> list[str]:
+    """Promote mirror topics as they are.  Return a line for each topic that may still be one."""
+
+    def is_selected(name: str) -> bool:
+        # An earlier run may have selected internal topics too.
+        return options.topics is None or options.selects_topic(name)
+
+    listed, unavailable = await list_available(client)
+    mirrors = [each for each in listed if MIRROR_SOURCE in each.configs and is_selected(each.name)]
+    for topic in mirrors:
+        if synced := topic.configs.get(MIRROR_SYNCED):
+            report.say(f"topic {topic.name}: last noted as caught up at {time_text(int(synced))}")
+    failures = await _release(client, [topic.name for topic in mirrors], report)
+    for name in filter(is_selected, unavailable):
+        failures.append(f"topic {name} may still be a mirror: one of its shards is down")
+    return failures
+
+
+async def _release(client: Client, names: Sequence[str], report: MirrorReport) -> list[str]:
+    """Remove the configs of mirror topics, and print their ends.  Return the failures."""
+    failures = []
+
+    async def release(name: str) -> None:
+        try:
+            await client.configure_topic(name, configs={MIRROR_SOURCE: None, MIRROR_SYNCED: None})
+            ends = obstacles.ends_of(await client.describe_topic(name))
+        except DistlogError as error:
+            failures.append(f"topic {name} may still be a mirror: {error}")
+        else:
+            report.say(f"topic {name}: writable; its partitions end at {' '.join(map(str, ends))}")
+
+    await for_each(names, release)
+    report.say(f"promoted {count_text(len(names) - len(failures), 'topic')}")
+    return failures

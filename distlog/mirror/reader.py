@@ -1,0 +1,209 @@
+"""Reads the source's committed records, and packs them into batches with the same offsets."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import groupby
+from operator import attrgetter
+from typing import Any, NamedTuple
+
+import confluent_kafka as kafka
+
+from distlog.base.runtime import Worker
+from distlog.mirror.obstacles import COPY_AGAIN, LEAVE_OUT
+from distlog.mirror.source import Explain, failure_of
+from distlog.mirror.values import (
+    Fingerprint,
+    ReadBatches,
+    Reading,
+    ResumePoint,
+    SourceFailed,
+    TopicStopped,
+)
+from distlog.records.kafka.control import NO_TIME
+from distlog.records.kafka.encoding import encode_fields
+from distlog.records.kafka.sparse import SparseBatches
+from distlog.records.partitions import TopicPartition
+
+BATCH_SIZE = 256 << 10
+# A read ends when its records take this much memory.
+READ_SIZE = 8 << 20
+# The memory of a record in addition to its key, value and headers.
+RECORD_OVERHEAD_SIZE = 200
+# The library limits a call by its number of records, whatever their size.
+CONSUMED_COUNT_MAX = 100
+# The operator may change this setting, because a distant source needs larger fetches.
+FETCH_SIZE = "fetch.max.bytes"
+CONSUMER_SETTINGS = {
+    "auto.offset.reset": "error",
+    "check.crcs": True,
+    "enable.partition.eof": True,
+    # The library decompresses a whole response of each broker at once, so only this size limits
+    # its memory.  It demands that the limit for requests is no greater.
+    FETCH_SIZE: 512 << 10,
+    "message.max.bytes": 64 << 10,
+    "queued.max.messages.kbytes": 16 << 10,
+    "queued.min.messages": 50_000,
+    # By default, a full queue pauses the fetches for a second.
+    "fetch.queue.backoff.ms": 10,
+    "fetch.wait.max.ms": 200,
+}
+
+
+def consumer_settings(properties: Mapping[str, str]) -> dict[str, object]:
+    """Return the consumer's settings, given the properties of --source-config."""
+    chosen = properties.get(FETCH_SIZE, CONSUMER_SETTINGS[FETCH_SIZE])
+    return {**CONSUMER_SETTINGS, FETCH_SIZE: chosen}
+
+
+class SourceRecord(NamedTuple):
+    offset: int
+    timestamp_ms: int
+    # The timestamp again, if its type is LogAppendTime.
+    append_time: int | None
+    fields: bytes
+
+
+class SourceReader:
+    """Reads the assigned partitions.  Only its worker touches the consumer and the packers."""
+
+    def __init__(self, consumer: Any, explain: Explain, worker: Worker, codec: int) -> None:
+        """Take a consumer with `consumer_settings`."""
+        self._consumer = consumer
+        self._explain = explain
+        self._worker = worker
+        self._codec = codec
+        # Topic name -> partition number -> the packer of an assigned partition.
+        self._packers: dict[str, dict[int, PartitionPacker]] = {}
+
+    async def assign(self, topic: str, points: Mapping[int, ResumePoint]) -> None:
+        """Begin to read further partitions of a topic."""
+        await self._worker.submit(self._assign, topic, points)
+
+    def _assign(self, topic: str, points: Mapping[int, ResumePoint]) -> None:
+        packers = self._packers.setdefault(topic, {})
+        assigned = []
+        for number, point in points.items():
+            packers[number] = PartitionPacker(TopicPartition(topic, number), point)
+            offset = point.last.offset if point.last else max(point.next_offset, point.source_start)
+            assigned.append(kafka.TopicPartition(topic, number, offset))
+        self._consumer.incremental_assign(assigned)
+
+    async def unassign(self, topic: str) -> None:
+        """Stop reading a topic.  The library discards the records that it has fetched ahead."""
+        await self._worker.submit(self._unassign, topic)
+
+    def _unassign(self, topic: str) -> None:
+        if numbers := self._packers.pop(topic, None):
+            self._consumer.incremental_unassign([kafka.TopicPartition(topic, n) for n in numbers])
+
+    async def read(self) -> Reading:
+        """Return the records that have arrived, up to about READ_SIZE."""
+        return await self._worker.submit(self._read)
+
+    def _read(self) -> Reading:
+        errors: dict[str, SourceFailed | TopicStopped] = {}
+        size = 0
+        while size < READ_SIZE and (messages := self._consume(errors)):
+            size += RECORD_OVERHEAD_SIZE * len(messages)
+            for message in messages:
+                size += self._take(message, errors)
+        parts = [
+            packer.pack(self._codec)
+            for topic, packers in self._packers.items()
+            if topic not in errors
+            for packer in packers.values()
+            if packer.has_news
+        ]
+        return Reading(parts, errors, is_drained=size < READ_SIZE)
+
+    def _consume(self, errors: dict[str, SourceFailed | TopicStopped]) -> list[Any]:
+        try:
+            messages: list[Any] = self._consumer.consume(CONSUMED_COUNT_MAX, 0)
+        except kafka.KafkaException as error:
+            # The library has dropped the messages of this call, which may be of any topic.
+            errors.update(dict.fromkeys(self._packers, failure_of(error.args[0], self._explain)))
+            return []
+        return messages
+
+    def _take(self, message: Any, errors: dict[str, SourceFailed | TopicStopped]) -> int:
+        """Pass a record or an event to its packer, or add it to `errors`.  Return its size."""
+        topic = message.topic()
+        packers = self._packers.get(topic)
+        if packers is None or topic in errors:
+            # Errors without a topic concern the consumer's group, which it never joins.
+            return 0
+        error = message.error()
+        if error is None:
+            try:
+                return packers[message.partition()].add(message)
+            except TopicStopped as stop:
+                errors[topic] = stop
+        elif error.code() == kafka.KafkaError._PARTITION_EOF:
+            packers[message.partition()].reach_end(message.offset())
+        else:
+            errors[topic] = failure_of(error, self._explain)
+        return 0
+
+
+class PartitionPacker:
+    """Collects the records of one partition, and packs them from the target's end on."""
+
+    def __init__(self, partition: TopicPartition, point: ResumePoint) -> None:
+        self._partition = partition
+        self._last = point.last
+        self._batches = SparseBatches(point.next_offset, BATCH_SIZE)
+        self._records: list[SourceRecord] = []
+        # Every record before this offset is at the target, packed, or in `_records`.
+        self._next_offset = point.next_offset
+        # Whether a new record or the source's end has arrived since the last `pack`.
+        self.has_news = False
+
+    def add(self, message: Any) -> int:
+        """Collect a record, and return its size.  Raises TopicStopped."""
+        offset = message.offset()
+        time_type, timestamp_ms = message.timestamp()
+        if time_type == kafka.TIMESTAMP_NOT_AVAILABLE:
+            timestamp_ms = NO_TIME
+        try:
+            headers = message.headers() or ()
+        except (UnicodeDecodeError, SystemError):
+            problem = f"{self._record_text(offset)} has a header whose name is not UTF-8"
+            raise TopicStopped(f"{problem}: {LEAVE_OUT}") from None
+        fields = encode_fields(message.value(), message.key(), headers)
+        if offset < self._next_offset:
+            self._compare(Fingerprint.of(offset, timestamp_ms, fields))
+            return len(fields)
+        append_time = timestamp_ms if time_type == kafka.TIMESTAMP_LOG_APPEND_TIME else None
+        self._records.append(SourceRecord(offset, timestamp_ms, append_time, fields))
+        self._next_offset = offset + 1
+        self.has_news = True
+        return len(fields)
+
+    def _compare(self, found: Fingerprint) -> None:
+        # A record that only one side has is no difference: the other may have compacted it.
+        if self._last and self._last.offset == found.offset and self._last != found:
+            problem = f"the source has lost records, for {self._record_text(found.offset)} differs"
+            raise TopicStopped(f"{problem}: {COPY_AGAIN}")
+
+    def _record_text(self, offset: int) -> str:
+        return f"the record at offset {offset} of partition {self._partition.partition}"
+
+    def reach_end(self, offset: int) -> None:
+        """Note that the source has no further record before this offset."""
+        if offset >= self._next_offset:
+            self._next_offset = offset
+            self.has_news = True
+
+    def pack(self, codec: int) -> ReadBatches:
+        """Return the collected records, and control batches for the offsets after them."""
+        base_offset = self._batches.next_offset
+        batches: list[bytes] = []
+        for append_time, records in groupby(self._records, attrgetter("append_time")):
+            offsets, times, _, fields = zip(*records, strict=True)
+            batches += self._batches.switch_to(append_time)
+            batches += self._batches.add(offsets, times, fields, codec)
+        batches += self._batches.fill_to(self._next_offset)
+        self._records = []
+        self.has_news = False
+        return ReadBatches(self._partition, base_offset, batches)

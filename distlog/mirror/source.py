@@ -1,0 +1,242 @@
+"""Asks the source for its topics and groups, with confluent-kafka's admin client."""
+
+from __future__ import annotations
+
+import asyncio
+import warnings
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, TypeVar
+
+import confluent_kafka as kafka
+from confluent_kafka import admin
+
+from distlog.base.runtime import Worker
+from distlog.mirror.concurrency import for_each
+from distlog.mirror.values import (
+    COPIED_CONFIGS,
+    GroupPosition,
+    MirrorOptions,
+    SourceFailed,
+    SourceGroup,
+    SourceGroups,
+    SourceTopic,
+    SourceTopics,
+)
+from distlog.records.partitions import TopicPartition
+
+TIMEOUT_S = 10.0
+COMMITTED = kafka.IsolationLevel.READ_COMMITTED
+UNCOMMITTED = kafka.IsolationLevel.READ_UNCOMMITTED
+# Brokers before Kafka 2.6 list no states.
+IDLE_STATES = (kafka.ConsumerGroupState.EMPTY, kafka.ConsumerGroupState.UNKNOWN)
+REFUSALS = {
+    kafka.KafkaError.TOPIC_AUTHORIZATION_FAILED: "Read and DescribeConfigs on the topic",
+    kafka.KafkaError.GROUP_AUTHORIZATION_FAILED: "Describe on the group",
+}
+Explain = Callable[[kafka.KafkaError], str]
+Result = TypeVar("Result")
+
+
+def failure_of(error: kafka.KafkaError, explain: Explain) -> SourceFailed:
+    if rights := REFUSALS.get(error.code()):
+        return SourceFailed(f"the source refuses access: give its login {rights}")
+    return SourceFailed(f"the source failed: {explain(error)}")
+
+
+class KafkaSource:
+    """Describes the source.  Every method raises SourceFailed."""
+
+    def __init__(self, client: admin.AdminClient, explain: Explain, worker: Worker) -> None:
+        self._client = client
+        self._explain = explain
+        # The worker waits for the client's blocking calls and futures.
+        self._worker = worker
+        # The cluster id in the latest list of topics.
+        self._cluster_id = ""
+
+    # --- Topics ---
+
+    async def topics(self, options: MirrorOptions) -> SourceTopics:
+        """Return the selected topics.  A topic that fails does not hide the others."""
+        return await self._run(self._topics, options)
+
+    def _topics(self, options: MirrorOptions) -> SourceTopics:
+        # Polling runs the client's callbacks, which renew its token.
+        self._client.poll(0)
+        cluster = self._client.list_topics(timeout=TIMEOUT_S)
+        self._cluster_id = cluster.cluster_id or ""
+        found = SourceTopics(self._cluster_id, {}, {})
+        counts = {}
+        for name in filter(options.selects_topic, sorted(cluster.topics)):
+            partitions = cluster.topics[name].partitions.values()
+            # One partition without a leader would fail the requests for all offsets.
+            if partitions and all(each.leader in cluster.brokers for each in partitions):
+                counts[name] = len(partitions)
+            else:
+                found.failures[name] = "a partition has no leader at the source"
+        if not counts:
+            return found
+        descriptions = self._describe(counts)
+        starts = self._list_offsets(counts, admin.OffsetSpec.earliest(), UNCOMMITTED)
+        ends = self._list_offsets(counts, admin.OffsetSpec.latest(), UNCOMMITTED)
+        resources = [admin.ConfigResource("topic", name) for name in counts]
+        configs = self._client.describe_configs(resources, request_timeout=TIMEOUT_S)
+        for name, resource in zip(counts, resources, strict=True):
+            try:
+                entries = configs[resource].result().values()
+                found.topics[name] = SourceTopic(
+                    name,
+                    self._source_id(descriptions[name].result()),
+                    starts=_offsets_of(starts[name]),
+                    ends=_offsets_of(ends[name]),
+                    configs={each.name: each.value for each in entries if _is_copied(each)},
+                    other_configs=sorted(each.name for each in entries if _is_left_out(each)),
+                )
+            except kafka.KafkaException as error:
+                found.failures[name] = str(self._failure(error))
+        return found
+
+    async def source_ids(self, names: Collection[str]) -> dict[str, str]:
+        """Return the present `SourceTopic.source_id` of those topics that the source describes."""
+        descriptions = self._describe(names)
+        found = {}
+        for name, future in descriptions.items():
+            try:
+                found[name] = self._source_id(await self._result(future))
+            except SourceFailed:
+                continue
+        return found
+
+    async def unreadable(self, names: Collection[str]) -> list[str]:
+        """Return the topics that the login may not read, if the source tells."""
+        found = []
+        for name, future in self._describe(names, include_authorized_operations=True).items():
+            allowed = (await self._result(future)).authorized_operations
+            if allowed and admin.AclOperation.READ not in allowed:
+                found.append(name)
+        return found
+
+    async def in_transaction(self, topics: Collection[SourceTopic]) -> list[str]:
+        """Return the topics that have records of an open transaction before their `ends`."""
+        counts = {topic.name: len(topic.ends) for topic in topics}
+        stable = self._list_offsets(counts, admin.OffsetSpec.latest(), COMMITTED)
+        found = []
+        for topic in topics:
+            offsets = await self._run(_offsets_of, stable[topic.name])
+            if any(offset < end for offset, end in zip(offsets, topic.ends, strict=True)):
+                found.append(topic.name)
+        return found
+
+    def _describe(self, names: Collection[str], **options: bool) -> Mapping[str, Any]:
+        if not names:
+            return {}
+        topics = kafka.TopicCollection(list(names))
+        return self._client.describe_topics(topics, request_timeout=TIMEOUT_S, **options)
+
+    def _source_id(self, description: Any) -> str:
+        return f"{self._cluster_id}/{description.topic_id}"
+
+    def _list_offsets(
+        self, counts: Mapping[str, int], which: admin.OffsetSpec, level: kafka.IsolationLevel
+    ) -> dict[str, list[Any]]:
+        """Return a future for each partition of topics with these numbers of partitions."""
+        partitions = {
+            name: [kafka.TopicPartition(name, number) for number in range(count)]
+            for name, count in counts.items()
+        }
+        asked = {each: which for some in partitions.values() for each in some}
+        futures = self._client.list_offsets(asked, isolation_level=level, request_timeout=TIMEOUT_S)
+        return {name: [futures[each] for each in some] for name, some in partitions.items()}
+
+    # --- Groups ---
+
+    async def groups(self, options: MirrorOptions, *, is_thorough: bool) -> SourceGroups:
+        """Return the selected groups that the login may describe.
+
+        Args:
+            is_thorough: Whether to wait for offsets in open transactions, and to include groups
+                of other protocols than the consumers', such as Streams groups.
+        """
+        listing = await self._result(self._client.list_consumer_groups(request_timeout=TIMEOUT_S))
+        found = SourceGroups({}, [])
+        for error in listing.errors:
+            found.failures.append(f"groups are missing: {failure_of(error, self._explain)}")
+        names = {each.group_id for each in listing.valid}
+        active = {each.group_id for each in listing.valid if each.state not in IDLE_STATES}
+        if is_thorough:
+            names.update(await self._run(self._all_groups))
+
+        async def describe(name: str) -> None:
+            try:
+                positions = await self._positions(name, require_stable=is_thorough)
+                found.groups[name] = SourceGroup(name in active, positions)
+            except SourceFailed as error:
+                found.failures.append(f"group {name!r}: {error}")
+
+        await for_each(filter(options.selects_group, sorted(names - {""})), describe)
+        return found
+
+    def _all_groups(self) -> list[str]:
+        # Only this deprecated call lists every protocol.  It also describes all members.
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+            return [str(each.id) for each in self._client.list_groups(timeout=TIMEOUT_S)]
+
+    async def _positions(
+        self, group: str, *, require_stable: bool
+    ) -> dict[TopicPartition, GroupPosition]:
+        futures = self._client.list_consumer_group_offsets(
+            [kafka.ConsumerGroupTopicPartitions(group)],
+            require_stable=require_stable,
+            request_timeout=TIMEOUT_S,
+        )
+        positions = {}
+        for each in (await self._result(futures[group])).topic_partitions or ():
+            if each.error:
+                raise failure_of(each.error, self._explain)
+            if each.offset >= 0:
+                partition = TopicPartition(each.topic, each.partition)
+                positions[partition] = GroupPosition(each.offset, _metadata_of(each))
+        return positions
+
+    # --- Waiting ---
+
+    async def _run(self, function: Callable[..., Result], *arguments: Any) -> Result:
+        try:
+            return await self._worker.submit(function, *arguments)
+        except kafka.KafkaException as error:
+            raise self._failure(error) from None
+
+    async def _result(self, future: Any) -> Any:
+        """Wait without the worker, so that a slow group does not hold up the records."""
+        try:
+            return await asyncio.wrap_future(future)
+        except kafka.KafkaException as error:
+            raise self._failure(error) from None
+
+    def _failure(self, error: kafka.KafkaException) -> SourceFailed:
+        return failure_of(error.args[0], self._explain)
+
+
+def _offsets_of(futures: list[Any]) -> list[int]:
+    offsets = [each.result().offset for each in futures]
+    if min(offsets) < 0:
+        # A missing end must not look like a truncated log.
+        raise kafka.KafkaException(kafka.KafkaError(kafka.KafkaError.OFFSET_NOT_AVAILABLE))
+    return offsets
+
+
+def _is_copied(entry: Any) -> bool:
+    return entry.name in COPIED_CONFIGS and entry.value is not None
+
+
+def _is_left_out(entry: Any) -> bool:
+    is_explicit = entry.source == admin.ConfigSource.DYNAMIC_TOPIC_CONFIG.value
+    return is_explicit and entry.name not in COPIED_CONFIGS
+
+
+def _metadata_of(partition: Any) -> str:
+    try:
+        return partition.metadata or ""
+    except UnicodeDecodeError as error:
+        # Kafka's own brokers replace such bytes too.
+        return error.object.decode(errors="replace")

@@ -1,0 +1,332 @@
+"""Copies the selected topics: their partitions, settings, trims and records.
+
+`survey` and `copy` take turns, so no append is in flight while a survey asks for the target's ends.
+
+    survey:  describe both sides -> create or change each topic -> assign its new partitions
+    copy:    read -> confirm the topics' ids -> append, while the next read runs
+
+An error drops only its topic.  The next survey takes the topic up again, unless it has stopped.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
+
+from distlog.base.display import count_text
+from distlog.base.runtime import Clock
+from distlog.client import Client, TopicRange
+from distlog.client.admin import list_available
+from distlog.errors import InvalidRequest, causes
+from distlog.mirror import obstacles, target
+from distlog.mirror.concurrency import for_each, together
+from distlog.mirror.report import MirrorReport
+from distlog.mirror.values import (
+    FAILURES,
+    MirrorOptions,
+    ReadBatches,
+    ResumePoint,
+    SourceFailed,
+    SourceTopic,
+    TopicStopped,
+)
+from distlog.records.partitions import TopicPartition
+from distlog.state.configs import MIRROR_SOURCE, MIRROR_SYNCED
+
+if TYPE_CHECKING:
+    from distlog.mirror.reader import SourceReader
+    from distlog.mirror.source import KafkaSource
+
+# After a read that found no further records, the next ones gather for this long.
+GATHER_S = 0.1
+SYNCED_INTERVAL_MS = 600_000
+
+
+class Goal(NamedTuple):
+    """The source's ends at some time.  A topic that reaches them is caught up as of that time."""
+
+    time_ms: int
+    ends: Sequence[int]
+
+
+@dataclass(slots=True)
+class TopicCopy:
+    """A topic that is being copied."""
+
+    source: SourceTopic
+    # The settings that the target has, in the source's spelling.
+    configs: dict[str, str]
+    # The number of partitions that the reader reads.
+    assigned_count: int = 0
+    # The target's end of each partition whose last record was compared.
+    ends: dict[int, int] = field(default_factory=dict)
+    goal: Goal | None = None
+    # The time that this copy has last stored in MIRROR_SYNCED.
+    synced_ms: int = 0
+
+    @property
+    def is_caught_up(self) -> bool:
+        return self.has_reached(self.source.ends)
+
+    def has_reached(self, ends: Sequence[int]) -> bool:
+        return all(self.ends.get(number, -1) >= end for number, end in enumerate(ends))
+
+
+class TopicCopier:
+    """Keeps the target's mirror topics equal to the source's topics."""
+
+    def __init__(
+        self,
+        client: Client,
+        source: KafkaSource,
+        reader: SourceReader,
+        options: MirrorOptions,
+        clock: Clock,
+        report: MirrorReport,
+    ) -> None:
+        self._client = client
+        self._source = source
+        self._reader = reader
+        self._options = options
+        self._clock = clock
+        self._report = report
+        # Both sides in the latest survey, by name.
+        self.here: dict[str, TopicRange] = {}
+        self.there: dict[str, SourceTopic] = {}
+        self.copies: dict[str, TopicCopy] = {}
+        # Why each of the other selected topics is not being copied.
+        self.problems: dict[str, Exception] = {}
+        # The target's topic id -> why that topic has stopped.  A later survey may miss the reason.
+        self._stops: dict[int, str] = {}
+        # The bytes of the batches that the target has acknowledged.
+        self.copied_size = 0
+        self.surveyed_at = clock.monotonic()
+
+    @property
+    def is_caught_up(self) -> bool:
+        """Whether all copies have reached the source's ends in the latest survey."""
+        return all(copy.is_caught_up for copy in self.copies.values())
+
+    def lag(self) -> int:
+        """Return how many offsets the copies lack, as of the latest survey."""
+        lag = 0
+        for name, copy in self.copies.items():
+            ends = dict(enumerate(obstacles.ends_of(self.here[name]))) | copy.ends
+            for number, end in enumerate(copy.source.ends):
+                first = max(ends.get(number, 0), copy.source.starts[number])
+                lag += max(0, end - first)
+        return lag
+
+    # --- Surveys ---
+
+    async def survey(self) -> None:
+        """Follow the source's topics.  Raises FAILURES if a cluster does not list its topics."""
+        now_ms = self._clock.wall_ms()
+        try:
+            listed, unavailable = await list_available(self._client)
+            found = await self._source.topics(self._options)
+        except FAILURES:
+            # A cluster may return from an outage with other records.
+            await for_each(list(self.copies), self._drop)
+            raise
+        here = {topic.name: topic for topic in listed}
+        problems: dict[str, Exception] = {}
+        for name, text in found.failures.items():
+            problems[name] = SourceFailed(text)
+        for name in obstacles.orphans(found, listed, self._options):
+            problems[name] = TopicStopped(obstacles.NOT_SHOWN)
+        for name in unavailable.keys() & found.topics.keys():
+            problems[name] = ConnectionError("one of its shards is down here: see `distlog doctor`")
+        for name in list(self.copies):
+            if name not in found.topics or not self._is_intact(name, here.get(name)):
+                await self._drop(name)
+        self.here = here
+        self.there = found.topics
+        self.problems = problems
+        self.surveyed_at = self._clock.monotonic()
+
+        async def follow(source: SourceTopic) -> None:
+            if source.name not in problems and not obstacles.is_unused_default(source):
+                async with self._guarding(source.name):
+                    await self._follow(source, now_ms)
+
+        await for_each(found.topics.values(), follow)
+
+    def _is_intact(self, name: str, here: TopicRange | None) -> bool:
+        """Tell whether the target still has all that was copied to it."""
+        if here is None or here.topic_id != self.here[name].topic_id:
+            return False
+        ends = dict(enumerate(obstacles.ends_of(here)))
+        return all(ends.get(number, 0) >= end for number, end in self.copies[name].ends.items())
+
+    async def _follow(self, source: SourceTopic, now_ms: int) -> None:
+        name = source.name
+        if name not in self.here:
+            await self._create(source, now_ms)
+        here = self.here[name]
+        obstacle = self._stops.get(here.topic_id) or obstacles.obstacle_of(source, here, now_ms)
+        if obstacle:
+            raise TopicStopped(obstacle)
+        copy = self.copies.setdefault(name, TopicCopy(source, _configs_of(here)))
+        copy.source = source
+        copy.goal = copy.goal or Goal(now_ms, source.ends)
+        await self._configure(copy)
+        await self._assign(copy)
+        await self._trim(copy)
+
+    async def _create(self, source: SourceTopic, now_ms: int) -> None:
+        marks = {MIRROR_SOURCE: source.source_id, MIRROR_SYNCED: str(now_ms)}
+        try:
+            await self._client.create_topic(
+                source.name,
+                partition_count=len(source.ends),
+                configs={**source.configs, **self._options.configs, **marks},
+                shards=self._options.shards,
+                exist_ok=True,
+            )
+        except InvalidRequest as error:
+            if error.cause == causes.SETTING_UNKNOWN and not self._options.configs:
+                raise TopicStopped(obstacles.UPGRADE) from None
+            raise TopicStopped(f"it cannot be created: {error}") from None
+        self.here[source.name] = await self._client.describe_topic(source.name)
+        partitions = count_text(len(source.ends), "partition")
+        self._report.say(f"topic {source.name}: created with {partitions}")
+
+    async def _configure(self, copy: TopicCopy) -> None:
+        """Follow the source's settings, and its number of partitions."""
+        name = copy.source.name
+        count = len(copy.source.ends)
+        grows = count > len(self.here[name].partitions)
+        changes = {
+            key: value
+            for key, value in copy.source.configs.items()
+            if key not in self._options.configs and copy.configs.get(key) != value
+        }
+        if grows:
+            await self._client.add_partitions(name, partition_count=count, force=True)
+            self._report.say(f"topic {name}: grown to {count} partitions")
+        if changes:
+            await self._set(copy.source, changes)
+            copy.configs |= changes
+            pairs = ", ".join(f"{key}={value}" for key, value in changes.items())
+            self._report.say(f"topic {name}: set {pairs}, as at the source")
+        if grows or changes:
+            self.here[name] = await self._client.describe_topic(name)
+
+    async def _set(self, source: SourceTopic, configs: dict[str, str]) -> None:
+        # With the source's id, the target refuses the change if the topic was promoted meanwhile.
+        configs = {**configs, MIRROR_SOURCE: source.source_id}
+        await self._client.configure_topic(source.name, configs=configs)
+
+    async def _assign(self, copy: TopicCopy) -> None:
+        name = copy.source.name
+        ranges = self.here[name].partitions
+        points = {}
+        for number in range(copy.assigned_count, len(copy.source.ends)):
+            end = int(ranges[number].high_watermark)
+            source_start = copy.source.starts[number]
+            if 0 < end < source_start:
+                self._report.warn(
+                    f"topic {name}: the source deleted the offsets {end} to {source_start - 1} of "
+                    f"partition {number} before they were copied"
+                )
+            start = max(int(ranges[number].start_offset), source_start)
+            partition = TopicPartition(name, number)
+            last = await target.last_fingerprint(self._client, partition, start, end)
+            points[number] = ResumePoint(end, source_start, last)
+        if points:
+            await self._reader.assign(name, points)
+            copy.assigned_count += len(points)
+
+    async def _trim(self, copy: TopicCopy) -> None:
+        """Follow the source's starts, which otherwise arrive only with new records."""
+        name = copy.source.name
+        ranges = self.here[name].partitions
+        for number, end in copy.ends.items():
+            start = min(copy.source.starts[number], end)
+            if start > ranges[number].start_offset:
+                await self._client.trim_topic(name, partition=number, start_offset=start)
+
+    # --- Records ---
+
+    async def copy(self, duration_s: float) -> None:
+        """Copy records for about this long.  Call it only after a survey has succeeded."""
+        until = self._clock.monotonic() + duration_s
+        parts: list[ReadBatches] = []
+        while self._clock.monotonic() < until:
+            appending = partial(for_each, parts, self._append)
+            parts = []
+            await together(appending, partial(self._read_into, parts))
+        await for_each(parts, self._append)
+        await for_each(list(self.copies.values()), self._note_caught_up)
+
+    async def _read_into(self, parts: list[ReadBatches]) -> None:
+        reading = await self._reader.read()
+        for name, error in reading.errors.items():
+            await self._fail(name, error)
+        # The library reads on in a new topic that has the name of a deleted one.
+        names = sorted({part.partition.topic for part in reading.parts})
+        source_ids = await self._source.source_ids(names)
+        for name in names:
+            if name in self.copies and source_ids.get(name) != self.copies[name].source.source_id:
+                await self._fail(name, SourceFailed("the source did not confirm the topic's id"))
+        parts += reading.parts
+        if reading.is_drained:
+            await asyncio.sleep(GATHER_S)
+
+    async def _append(self, part: ReadBatches) -> None:
+        name, number = part.partition
+        if copy := self.copies.get(name):
+            async with self._guarding(name):
+                copy.ends[number] = await target.append(self._client, copy.source, part)
+                self.copied_size += sum(map(len, part.batches))
+
+    async def _note_caught_up(self, copy: TopicCopy) -> None:
+        if copy.goal is None or not copy.has_reached(copy.goal.ends):
+            return
+        time_ms = copy.goal.time_ms
+        copy.goal = None
+        if abs(time_ms - copy.synced_ms) >= SYNCED_INTERVAL_MS:
+            async with self._guarding(copy.source.name):
+                await self._set(copy.source, {MIRROR_SYNCED: str(time_ms)})
+                copy.synced_ms = time_ms
+
+    # --- Errors ---
+
+    @asynccontextmanager
+    async def _guarding(self, name: str) -> AsyncIterator[None]:
+        try:
+            yield
+        except (TopicStopped, *FAILURES) as error:
+            await self._fail(name, error)
+
+    async def _fail(self, name: str, error: Exception) -> None:
+        if isinstance(error, TopicStopped) and name in self.here:
+            self._stops[self.here[name].topic_id] = str(error)
+        self.problems[name] = error
+        await self._drop(name)
+
+    async def _drop(self, name: str) -> None:
+        if self.copies.pop(name, None):
+            await self._reader.unassign(name)
+
+
+def problem_text(name: str, error: Exception) -> str:
+    """Return an item of `TopicCopier.problems` as a line."""
+    state = "has stopped" if isinstance(error, TopicStopped) else "is interrupted"
+    return f"topic {name} {state}: {error}"
+
+
+def _configs_of(topic: TopicRange) -> dict[str, str]:
+    return {
+        "cleanup.policy": topic.cleanup_policy,
+        "message.timestamp.type": "CreateTime",
+        "max.message.bytes": str(topic.record_size_max),
+        "retention.bytes": str(topic.retention_size or -1),
+        "retention.ms": str(topic.retention_age_ms or -1),
+        **topic.configs,
+    }

@@ -1,0 +1,150 @@
+"""The values and errors that the parts of a mirror exchange."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from distlog.errors import DistlogError
+from distlog.records.partitions import TopicPartition
+
+# The settings that a mirror topic takes from its source.  The others describe Kafka's files.
+COPIED_CONFIGS = (
+    "cleanup.policy",
+    "delete.retention.ms",
+    "max.compaction.lag.ms",
+    "max.message.bytes",
+    "message.timestamp.after.max.ms",
+    "message.timestamp.before.max.ms",
+    "message.timestamp.type",
+    "min.cleanable.dirty.ratio",
+    "min.compaction.lag.ms",
+    "retention.bytes",
+    "retention.ms",
+)
+
+
+class SourceFailed(Exception):
+    """A request to the source has failed.  The text shows no secret."""
+
+
+class TopicStopped(Exception):
+    """Another attempt cannot copy the topic.  The text has the reason and the remedy."""
+
+
+# The errors of either cluster.  Another attempt may succeed.
+FAILURES = (SourceFailed, DistlogError)
+
+
+@dataclass(frozen=True, slots=True)
+class MirrorOptions:
+    """The operator's choice of topics and groups, and the settings of new topics."""
+
+    # None selects all topics but the internal ones, and all groups.
+    topics: re.Pattern[str] | None = None
+    groups: re.Pattern[str] | None = None
+    # These settings do not follow the source.
+    configs: Mapping[str, str] = field(default_factory=dict)
+    shards: str | None = None
+
+    def selects_topic(self, name: str) -> bool:
+        if self.topics is None:
+            return not name.startswith("_")
+        return self.topics.fullmatch(name) is not None
+
+    def selects_group(self, name: str) -> bool:
+        return self.groups is None or self.groups.fullmatch(name) is not None
+
+    @property
+    def wants_groups(self) -> bool:
+        return self.groups is None or self.groups.pattern != ""
+
+
+@dataclass(frozen=True, slots=True)
+class SourceTopic:
+    """A topic at the source."""
+
+    name: str
+    # The cluster's id and the topic's id, as in the config `distlog.mirror.source`.
+    source_id: str
+    # The start offset and the high watermark of each partition.
+    starts: Sequence[int]
+    ends: Sequence[int]
+    # The values of COPIED_CONFIGS, with the brokers' defaults.
+    configs: Mapping[str, str]
+    # The names of the topic's other explicit settings.
+    other_configs: Sequence[str] = ()
+
+
+class SourceTopics(NamedTuple):
+    """The selected topics of the source."""
+
+    cluster_id: str
+    topics: dict[str, SourceTopic]
+    # Topic name -> why the source did not describe the topic.
+    failures: dict[str, str]
+
+
+class GroupPosition(NamedTuple):
+    """A committed offset."""
+
+    offset: int
+    metadata: str
+
+
+class SourceGroup(NamedTuple):
+    has_members: bool
+    positions: dict[TopicPartition, GroupPosition]
+
+
+class SourceGroups(NamedTuple):
+    """The selected groups of the source."""
+
+    groups: dict[str, SourceGroup]
+    # A text for each group or broker that did not answer.
+    failures: list[str]
+
+
+class Fingerprint(NamedTuple):
+    """Identifies a record.  The last records of all partitions might not fit in memory."""
+
+    offset: int
+    timestamp_ms: int
+    digest: bytes
+
+    @classmethod
+    def of(cls, offset: int, timestamp_ms: int, fields: bytes) -> Fingerprint:
+        """Return the fingerprint of a record, whose `fields` come from `encode_fields`."""
+        return cls(int(offset), timestamp_ms, hashlib.sha256(fields).digest())
+
+
+class ResumePoint(NamedTuple):
+    """The place where the copy of a partition continues."""
+
+    # The target's end, and the source's start.
+    next_offset: int
+    source_start: int
+    # The target's last record, if the source's range still includes it.
+    last: Fingerprint | None
+
+
+class ReadBatches(NamedTuple):
+    """Batches that cover the offsets of a partition from `base_offset` on, without a break."""
+
+    partition: TopicPartition
+    base_offset: int
+    batches: list[bytes]
+
+
+class Reading(NamedTuple):
+    """The result of one read from the source."""
+
+    # Each partition occurs at most once, and only after its last record was compared.
+    parts: list[ReadBatches]
+    # The topics that must be assigned again.  They have no parts.
+    errors: dict[str, SourceFailed | TopicStopped]
+    # Whether no further records were waiting.
+    is_drained: bool

@@ -1,0 +1,256 @@
+"""A Kafka cluster in memory, and a mirror from it to a simulated cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from itertools import count
+from typing import NamedTuple
+
+from confluent_kafka import TIMESTAMP_CREATE_TIME, KafkaError
+
+from distlog.client import NULL
+from distlog.mirror.mirror import Mirror
+from distlog.mirror.promotion import Promotion
+from distlog.mirror.reader import SourceReader
+from distlog.mirror.report import MirrorReport
+from distlog.mirror.values import (
+    GroupPosition,
+    MirrorOptions,
+    SourceFailed,
+    SourceGroup,
+    SourceGroups,
+    SourceTopic,
+    SourceTopics,
+)
+from distlog.records.kafka.unpacking import NONE
+from distlog.records.partitions import TopicPartition
+from tests.support.one_node import InlineWorker
+from tests.support.simulated_client import client_of
+from tests.support.simulated_cluster import SimulatedCluster
+from tests.support.virtual_loop import VirtualClock, VirtualLoop
+
+TIME_MS = 1_700_000_000_000
+
+
+class Stored(NamedTuple):
+    value: bytes | None
+    key: bytes | None = None
+    headers: tuple = ()
+    time_ms: int = TIME_MS
+    time_type: int = TIMESTAMP_CREATE_TIME
+
+
+@dataclass
+class FakeLog:
+    records: dict[int, Stored] = field(default_factory=dict)
+    start: int = 0
+    end: int = 0
+    # The offsets whose batches fail their checksums.
+    damaged: set[int] = field(default_factory=set)
+
+    def append(self, *records):
+        for each in records:
+            self.records[self.end] = each if isinstance(each, Stored) else Stored(each)
+            self.end += 1
+
+    def cut(self, start, end):
+        self.start = start
+        self.end = end
+        self.records = {at: each for at, each in self.records.items() if start <= at < end}
+
+
+class FakeTopic(NamedTuple):
+    source_id: str
+    logs: list[FakeLog]
+    configs: dict[str, str]
+
+
+class FakeSource:
+    """Stands in for `KafkaSource`."""
+
+    def __init__(self):
+        self.by_name = {}
+        self.positions = {}
+        self.active_groups = set()
+        self.transacting = set()
+        self.is_down = False
+        self._ids = count()
+
+    def create(self, name, partition_count=1, configs=()):
+        logs = [FakeLog() for _ in range(partition_count)]
+        self.by_name[name] = FakeTopic(f"kafka/{next(self._ids)}", logs, dict(configs))
+        return logs[0]
+
+    def commit(self, group, topic, offset, metadata="", partition=0):
+        positions = self.positions.setdefault(group, {})
+        positions[TopicPartition(topic, partition)] = GroupPosition(offset, metadata)
+
+    async def _answer(self):
+        await asyncio.sleep(0.01)
+        if self.is_down:
+            raise SourceFailed("the source is down")
+
+    async def topics(self, options):
+        await self._answer()
+        found = {}
+        for name, (source_id, logs, configs) in self.by_name.items():
+            if options.selects_topic(name):
+                starts = [log.start for log in logs]
+                ends = [log.end for log in logs]
+                found[name] = SourceTopic(name, source_id, starts, ends, dict(configs))
+        return SourceTopics("kafka", found, {})
+
+    async def source_ids(self, names):
+        return {name: self.by_name[name].source_id for name in names if name in self.by_name}
+
+    async def unreadable(self, names):
+        return []
+
+    async def in_transaction(self, topics):
+        return [each.name for each in topics if each.name in self.transacting]
+
+    async def groups(self, options, *, is_thorough):
+        await self._answer()
+        names = filter(options.selects_group, self.positions)
+        groups = {n: SourceGroup(n in self.active_groups, dict(self.positions[n])) for n in names}
+        return SourceGroups(groups, [])
+
+
+class FakeMessage:
+    def __init__(self, partition, offset, record=None, code=None):
+        self.topic = lambda: partition.topic
+        self.partition = lambda: partition.partition
+        self.offset = lambda: offset
+        self.error = lambda: code and KafkaError(code)
+        self.value = lambda: record.value
+        self.key = lambda: record.key
+        self.headers = lambda: list(record.headers) or None
+        self.timestamp = lambda: (record.time_type, record.time_ms)
+
+
+class FakeConsumer:
+    """Reads like librdkafka: by the topic's name, and on beyond a damaged batch."""
+
+    def __init__(self, source):
+        self._source = source
+        self._offsets = {}
+        self._announced_ends = {}
+
+    def incremental_assign(self, partitions):
+        for each in partitions:
+            partition = TopicPartition(each.topic, each.partition)
+            assert partition not in self._offsets
+            self._offsets[partition] = each.offset
+            self._announced_ends[partition] = None
+
+    def incremental_unassign(self, partitions):
+        for each in partitions:
+            del self._offsets[each.topic, each.partition]
+
+    def consume(self, count, timeout_s):
+        if self._source.is_down:
+            return []
+        return [message for each in self._offsets if (message := self._next(each))]
+
+    def _next(self, partition):
+        offset = self._offsets[partition]
+        topic = self._source.by_name.get(partition.topic)
+        if offset is None or topic is None:
+            return None
+        log = topic.logs[partition.partition]
+        if not log.start <= offset <= log.end:
+            self._offsets[partition] = None
+            return FakeMessage(partition, offset, code=KafkaError._AUTO_OFFSET_RESET)
+        if self._announced_ends[partition] == log.end:
+            return None
+        offset = next((each for each in log.records if each >= offset), log.end)
+        if offset == log.end:
+            self._offsets[partition] = offset
+            self._announced_ends[partition] = offset
+            return FakeMessage(partition, offset, code=KafkaError._PARTITION_EOF)
+        self._offsets[partition] = offset + 1
+        if offset in log.damaged:
+            return FakeMessage(partition, offset, code=KafkaError._BAD_MSG)
+        return FakeMessage(partition, offset, log.records[offset])
+
+
+class Sites:
+    """The source, the target, and the output of all runs of the command."""
+
+    def __init__(self, cluster, client):
+        self.cluster = cluster
+        self.client = client
+        self.source = FakeSource()
+        self.clock = VirtualClock(asyncio.get_running_loop())
+        self.schema_problems = []
+        self.lines = []
+
+    def mirror(self, topics=None, groups=None, **options):
+        async def copy_schemas():
+            return self.schema_problems
+
+        patterns = [None if each is None else re.compile(each) for each in (topics, groups)]
+        reader = SourceReader(FakeConsumer(self.source), KafkaError.name, InlineWorker(), NONE)
+        report = MirrorReport(self.clock, self.lines.append, self.lines.append)
+        chosen = MirrorOptions(*patterns, **options)
+        return Mirror(self.client, self.source, reader, copy_schemas, chosen, self.clock, report)
+
+    @asynccontextmanager
+    async def running(self, **options):
+        task = asyncio.create_task(self.mirror(**options).run())
+        try:
+            yield
+        finally:
+            task.cancel()
+            await asyncio.wait([task])
+            assert task.cancelled(), task.result()
+
+    async def run(self, duration_s=6, **options):
+        async with self.running(**options):
+            await asyncio.sleep(duration_s)
+
+    async def promote(self, **options):
+        assert await Promotion(self.mirror(**options)).run() == []
+
+    def count(self, text):
+        return sum(text in line for line in self.lines)
+
+    async def records(self, topic, partition=0):
+        found = {}
+        async for each in self.client.consume(topic, partition=partition, end="latest"):
+            headers = tuple((name, _nullable(value)) for name, value in each.headers)
+            found[each.offset] = (_nullable(each.value), each.key, headers, each.timestamp_ms)
+        return found
+
+    async def values(self, topic):
+        return {offset: each[0] for offset, each in (await self.records(topic)).items()}
+
+    async def offset_of(self, group):
+        return (await self.client.describe_group(group)).partitions[0].offset
+
+    async def assert_equal(self, name):
+        ranges = (await self.client.describe_topic(name)).partitions
+        for log, here in zip(self.source.by_name[name].logs, ranges, strict=True):
+            assert (here.start_offset, here.high_watermark) == (log.start, log.end)
+            expected = {offset: each[:4] for offset, each in log.records.items()}
+            assert await self.records(name, here.partition) == expected
+
+
+def _nullable(value):
+    return None if value is NULL else value
+
+
+def simulated(story, seed=1, names=("n1",)):
+    async def run():
+        cluster = SimulatedCluster(asyncio.get_running_loop(), seed, names=names)
+        await cluster.start()
+        await cluster.wait_until(lambda: cluster.leader() is not None, "a leader")
+        async with client_of(cluster) as client:
+            await story(Sites(cluster, client))
+        assert not cluster.failures, cluster.failures
+
+    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
+        runner.run(run())

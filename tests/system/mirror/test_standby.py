@@ -1,0 +1,153 @@
+"""`distlog mirror` keeps a standby of a real cluster through kills, and then fails over."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import pytest
+from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
+
+from distlog import Client
+from distlog.errors import GroupNotFound, InvalidRequest, TopicNotFound
+from tests.support.commands import distlog, finish, start
+from tests.support.process_cluster import until
+
+PARTITIONS = [("orders", 0), ("orders", 1), ("payments", 0), ("users", 0)]
+
+
+async def read_all(brokers):
+    """Return the range and the records of each partition, by a client that is not librdkafka."""
+    found = {}
+    options = {"isolation_level": "read_committed", "fetch_max_wait_ms": 10}
+    async with AIOKafkaConsumer(bootstrap_servers=brokers, **options) as consumer:
+        for partition in map(TopicPartition._make, PARTITIONS):
+            consumer.assign([partition])
+            first = (await consumer.beginning_offsets([partition]))[partition]
+            end = (await consumer.end_offsets([partition]))[partition]
+            consumer.seek(partition, first)
+            records = []
+            while await consumer.position(partition) < end:
+                records += (await consumer.getmany(timeout_ms=100)).get(partition, [])
+            fields = [(r.offset, r.timestamp, r.key, r.value, r.headers) for r in records]
+            found[partition] = (first, end, fields)
+    return found
+
+
+async def fill(client, brokers):
+    """Create a trimmed, a transactional and a compacted topic, a group, a queue and a schema."""
+    await client.create_topic("orders", partition_count=2, retention_age_ms=86_400_000)
+    await client.create_topic("payments")
+    eager = {"max.compaction.lag.ms": 1}
+    await client.create_topic("users", cleanup_policy="compact", configs=eager)
+    for number in range(10):
+        await client.produce("orders", b"%d" % number, partition=0, headers={"h": b""})
+    await client.trim_topic("orders", partition=0, start_offset=4)
+    async with AIOKafkaProducer(bootstrap_servers=brokers, transactional_id="t") as producer:
+        async with producer.transaction():
+            for key, value in (b"a", b"old"), (b"b", b"old"), (b"a", b""), (b"b", None):
+                await producer.send("users", value, key)
+        for number, commits in enumerate([True, False, True, False]):
+            await producer.begin_transaction()
+            await producer.send_and_wait("payments", b"%d" % number, timestamp_ms=1000 + number)
+            await (producer.commit_transaction() if commits else producer.abort_transaction())
+    async with client.consume("payments", group="billing", auto_commit=False) as consumer:
+        await anext(consumer)
+        await consumer.commit()
+    async with client.queue("payments", group="jobs") as worker:
+        await anext(worker)
+    await client.register_schema("orders-value", '"string"')
+
+    async def is_compacted():
+        return len([each async for each in client.consume("users", end="latest")]) == 2
+
+    await until(is_compacted, "the compaction of the source")
+
+
+@asynccontextmanager
+async def killed_afterwards(*arguments):
+    process = await start(*arguments)
+    try:
+        yield process
+    finally:
+        if process.returncode is None:
+            process.kill()
+        print(await finish(process))
+
+
+async def ends_of(client):
+    try:
+        return [each.high_watermark for each in (await client.describe_topic("orders")).partitions]
+    except TopicNotFound:
+        return [0, 0]
+
+
+async def catch_up(source, standby):
+    goal = await ends_of(source)
+
+    async def has_reached():
+        return all(a >= b for a, b in zip(await ends_of(standby), goal, strict=True))
+
+    await until(has_reached, f"the standby reaches {goal}")
+
+
+async def test_standby_takes_over(make_cluster):
+    old = make_cluster(("n1",), "--retention-interval-s", "0.2")
+    new = make_cluster()
+    old_brokers = old.serve_kafka()
+    new_brokers = new.serve_kafka()
+    old.serve_console()
+    old.start()
+    new.start()
+    await old.all_ready()
+    await new.all_ready()
+    server = ["--server", new.addresses]
+    command = ["mirror", old_brokers, "--schema-registry", old["n1"].console_url, *server]
+    async with Client(old.addresses) as source, Client(new.addresses) as standby:
+        await fill(source, old_brokers)
+        plan = await distlog(*command, "--dry-run")
+        assert (plan.code, plan.error) == (0, ""), plan
+        assert b"topic payments: 1 partition, 4 offsets; read by 'billing'" in plan.output
+        assert b"are not copied: 'jobs'" in plan.output
+        assert b"schemas: 1 new version" in plan.output
+        is_done = asyncio.Event()
+
+        async def write():
+            for number in range(50_000):
+                await source.produce("orders", b"%d" % number, key=b"%d" % number)
+                if is_done.is_set():
+                    return
+
+        async def has_group():
+            try:
+                return (await standby.describe_group("billing")).partitions[0].offset == 1
+            except GroupNotFound:
+                return False
+
+        writing = asyncio.create_task(write())
+        async with killed_afterwards(*command):
+            await catch_up(source, standby)
+        async with killed_afterwards(*command) as process:
+            await catch_up(source, standby)
+            new.kill(await new.leader())
+            await catch_up(source, standby)
+            is_done.set()
+            await writing
+            await catch_up(source, standby)
+            await until(has_group, "the group's offset")
+            expected = await read_all(old_brokers)
+            with pytest.raises(InvalidRequest, match="mirror"):
+                await standby.produce("payments", b"too early")
+            # The source hangs, and the command must end all the same.
+            old["n1"].pause()
+            process.terminate()
+            assert (await finish(process)).code == 0
+        old.kill("n1")
+
+        failover = await distlog("mirror", "--failover", *server)
+        assert (failover.code, failover.error) == (0, "")
+        assert await read_all(new_brokers) == expected
+        assert await standby.produce("payments", b"new") == 4
+        consumer = standby.consume("payments", group="billing", end="latest")
+        assert [each.value async for each in consumer] == [b"2", b"new"]
+        assert (await standby.describe_topic("orders")).retention_age_ms == 86_400_000
+        assert (await standby.describe_topic("users")).is_compacted
+        assert (await standby.describe_schemas("orders-value")).versions == {1: 1}
