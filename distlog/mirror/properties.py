@@ -109,6 +109,9 @@ def _translate(key: str, value: str, written: dict[str, str]) -> dict[str, str]:
             return {}
         hint = nearest(key, USUAL_KEYS) or ": write NAME=VALUE, or remove the line"
         raise ValueError(f"has no known property{hint}")
+    # Later errors name the key, so it must not run into a secret.
+    if re.search(r"(password|passphrase|secret).", key):
+        raise ValueError("lacks the = after the property's name")
     if JAVA_ONLY_KEY.fullmatch(key):
         return {}
     store_type = written.get(key.removesuffix(".location") + ".type", "")

@@ -13,11 +13,20 @@ from distlog.base.addresses import host_and_port
 from distlog.cli.admin import topic
 from distlog.cli.common import arguments, units
 from distlog.errors import ConfigurationInvalid
+from distlog.mirror.properties import read_properties
 from distlog.node.config.load import load
 from distlog.node.config.table import SETTINGS
 from distlog.security.key_files import read_gossip_key, read_secret
 from tests.fuzz.parsers.parser import Parser, any_value, changed_bytes, text_field
 
+PROPERTIES = """[kafka]
+# A comment
+acks: all
+sasl.password = a#b=c\\
+ssl.truststore.location=ca.pem
+sasl.jaas.config=PlainLoginModule required \\
+    username="alice" password='secret';
+"""
 # A valid value for each kind of setting.
 WRITTEN = {
     "ID": "n1",
@@ -137,6 +146,14 @@ def setting_parsers(directory: Path) -> list[Parser[Any]]:
             "secret",
             [b"word\n"],
             in_file(lambda path: read_secret("--key", path)),
+            invalid,
+            changed_bytes,
+            3,
+        ),
+        Parser(
+            "properties of a source",
+            [PROPERTIES.encode(), PROPERTIES.encode("utf-16")],
+            in_file(read_properties),
             invalid,
             changed_bytes,
             3,
