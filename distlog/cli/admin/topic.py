@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from distlog.base.display import size_text, time_text
+from distlog.base.display import printable, size_text, time_text
 from distlog.base.shard_roles import data_shards_in
 from distlog.cli.admin.moves import add_move, run_moves
 from distlog.cli.common.arguments import (
@@ -41,6 +41,7 @@ from distlog.errors import (
 )
 from distlog.node.config import ALL, FOREVER
 from distlog.node.config.kinds import parse_shards
+from distlog.state.configs import MIRROR_SOURCE, MIRROR_SYNCED, PLACEMENT, TRIMS_FINISHED
 
 if TYPE_CHECKING:
     from distlog.client import Client, PartitionRange, TopicRange
@@ -56,8 +57,6 @@ SEGMENT_RECORD_COUNT_RANGE = range(16, (16 << 20) + 1)
 USUAL = "usual"
 NODE_DEFAULT = ", unless the nodes have another default"
 POLICIES = ("delete", "compact", "compact,delete", "delete,compact")
-TRIMS_FINISHED = "distlog.trim.finished.enable"
-PLACEMENT = "distlog.shards"
 # The flag of each changeable setting, by the client's name for it.
 SETTINGS = {
     "retention_size": "--retention-size",
@@ -593,7 +592,7 @@ def list_cells(topic: TopicRange) -> Sequence[str]:
         end,
         size_text(topic.size),
         show_last(*topic.partitions),
-        kept_text(topic),
+        "a mirror of its source" if mirror_of(topic) else kept_text(topic),
     )
 
 
@@ -613,9 +612,30 @@ def kept_text(topic: TopicRange) -> str:
     return kept
 
 
+class Mirror(NamedTuple):
+    """The source of a mirror topic, and when the topic was last caught up, if that is known."""
+
+    source: str
+    synced_ms: int | None
+
+
+def mirror_of(topic: TopicRange) -> Mirror | None:
+    source = topic.configs.get(MIRROR_SOURCE)
+    if not source:
+        return None
+    synced = topic.configs.get(MIRROR_SYNCED, "")
+    return Mirror(source, int(synced) if synced.isdecimal() else None)
+
+
 def description(topic: TopicRange) -> str:
     """Return the description of a topic, one property per line."""
     rows = [("topic", topic.name), ("id", str(topic.topic_id))]
+    if mirror := mirror_of(topic):
+        rows += [
+            ("mirror", "read-only, and without retention, until it is promoted"),
+            ("source", printable(mirror.source)),
+            ("last caught up", time_text(mirror.synced_ms) if mirror.synced_ms else "-"),
+        ]
     if data_shards_in(topic.shards):
         rows.append(("shards", numbers_text(topic.shards)))
     if topic.others:
@@ -633,7 +653,9 @@ def description(topic: TopicRange) -> str:
     ]
     if topic.record_size_max:
         rows.append(("largest record", size_text(topic.record_size_max)))
-    rows += [("setting", f"{name}={value}") for name, value in topic.configs.items()]
+    for name, value in topic.configs.items():
+        if not mirror or name not in (MIRROR_SOURCE, MIRROR_SYNCED):
+            rows.append(("setting", f"{name}={value}"))
     text = "\n".join(f"{name + ':':<15} {value}" for name, value in rows)
     if not topic.others:
         return text
@@ -682,6 +704,8 @@ def topic_fields(topic: TopicRange) -> dict[str, Any]:
         "cleanup_policy": topic.cleanup_policy,
         "configs": dict(topic.configs),
     }
+    if mirror := mirror_of(topic):
+        fields["mirror"] = mirror._asdict()
     partitions = [partition_fields(each) for each in topic.partitions]
     if data_shards_in(topic.shards):
         fields["shards"] = list(topic.shards)

@@ -3,6 +3,7 @@
 import { Failure, get, poll, readMerged, readPage, readTail, url } from "./api.js";
 import { h, patch } from "./dom.js";
 import { count, plural } from "./format.js";
+import { isMirror } from "./mirrors.js";
 import { ask, badge, button, doubts, empty, field, go, muted, needs, pager, problem, select, withQuery } from "./parts.js";
 import { exportButton, PREVIEW_SIZE, RecordTable, readDetail, recordDetail, visible } from "./records.js";
 import { partitionChoices } from "./writing.js";
@@ -25,7 +26,7 @@ const AFRESH = { ...NOWHERE, first: null };
 /** @param {Topic} topic @param {import("./parts.js").Place} place */
 export function browse(topic, { query, rights, signal }) {
   if (!rights.topic.includes("consume")) return [needs("consume", "this topic")];
-  const table = new RecordTable({ topic: topic.name, mayWrite: rights.topic.includes("produce"), filters: {} });
+  const table = new RecordTable({ topic: topic.name, mayWrite: rights.topic.includes("produce") && !isMirror(topic), filters: {} });
   const browsing = { topic, query, signal, table, status: h("div", { class: "stack" }), footer: h("div") };
   const isLive = query.has("live");
   const partition = query.get("partition") ?? (topic.partition_count > 1 ? "" : "0");
@@ -57,6 +58,7 @@ export function browse(topic, { query, rights, signal }) {
 function noRecords(topic, partition) {
   if (topic.partitions.some((each) => each.held_count && ["", String(each.partition)].includes(partition)))
     return empty("No records to read yet", "They wait behind an open transaction. Load the page again when it has ended.");
+  if (isMirror(topic)) return empty("No records here", "This mirror gets its records from its source.");
   const command = `curl -d hello ${location.origin}${url("/v1/topics/{topic}/records", { topic: topic.name })}`;
   return empty("No records here", "A producer can write one, for example from a terminal.", command);
 }

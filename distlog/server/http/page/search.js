@@ -3,6 +3,7 @@
 import { get, readMerged, url } from "./api.js";
 import { h, patch } from "./dom.js";
 import { count, plural, time } from "./format.js";
+import { isMirror } from "./mirrors.js";
 import { badge, button, doubts, empty, field, form, go, heading, meter, muted, problem, select } from "./parts.js";
 import { exportButton, RecordTable } from "./records.js";
 
@@ -18,30 +19,36 @@ const FILTERS = [...CONDITIONS, "in", "exact", "ignore_case", "encoding", "heade
 
 /** @param {import("./parts.js").Place} place */
 export function searchView({ root, query, rights, signal }) {
-  root.append(heading("Search", "Find the records that meet all filters"), searchForm(query, signal));
+  // The search also works without this list.
+  const listing = get("/v1/topics", { partial: true }, signal).then(
+    ({ topics }) => topics,
+    () => [],
+  );
+  root.append(heading("Search", "Find the records that meet all filters"), searchForm(query, listing));
   const topic = query.get("topic");
   if (!topic || !CONDITIONS.some((name) => query.get(name))) return;
   const filters = Object.fromEntries(FILTERS.map((name) => [name, query.get(name)]));
   filters.decode = query.has("raw") ? null : "true";
   filters.as_shown = "true";
-  const table = new RecordTable({ topic, filters, mayWrite: rights.topic.includes("produce") });
+  const viewing = { topic, filters, mayWrite: rights.topic.includes("produce") };
+  listing.then((topics) => {
+    if (topics.some((each) => each.name === topic && isMirror(each))) viewing.mayWrite = false;
+  });
+  const table = new RecordTable(viewing);
   const search = new Search({ ...filters, topic, order: query.get("order") ?? "newest" }, table, signal);
   const toolbar = h("div", { class: "toolbar" }, exportButton({ ...filters, topic }, "all records that match"), table.formats);
   root.append(search.status, toolbar, table.element, search.footer);
   search.run();
 }
 
-/** @param {URLSearchParams} query @param {AbortSignal} signal */
-function searchForm(query, signal) {
+/** @param {URLSearchParams} query @param {Promise<{name: string}[]>} listing of the topics */
+function searchForm(query, listing) {
   const names = h("datalist", { id: "topic-names" });
-  // The names only help with typing, so the form also works without them.
-  get("/v1/topics", { partial: true }, signal).then(
-    ({ topics }) =>
-      patch(
-        names,
-        topics.map((each) => h("option", { value: each.name })),
-      ),
-    () => {},
+  listing.then((topics) =>
+    patch(
+      names,
+      topics.map((each) => h("option", { value: each.name })),
+    ),
   );
   /** @param {string} name @param {string} label @param {import("./dom.js").Attributes} more */
   const input = (name, label, more = {}) => field(label, h("input", { name, autocomplete: "off", value: query.get(name), ...more }));

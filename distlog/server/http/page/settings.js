@@ -2,6 +2,7 @@
 
 import { h } from "./dom.js";
 import { DURATIONS, inUnits, pairs, SIZES } from "./format.js";
+import { MIRROR_CONFIGS } from "./mirrors.js";
 import { field, select } from "./parts.js";
 
 /** @typedef {import("./api.js").Got<"/v1/topics/{topic}">["settings"]} Settings */
@@ -31,6 +32,9 @@ const finishedOf = (settings) => settings.configs?.[TRIMS_FINISHED] ?? "false";
 
 /** @param {Settings} settings */
 const policyOf = (settings) => settings.configs?.["cleanup.policy"] ?? "delete";
+
+/** The form leaves out a mirror's configs, because deleting their lines would promote it. @param {Settings} settings */
+const editableConfigs = (settings) => Object.entries(settings.configs ?? {}).filter(([name]) => !MIRROR_CONFIGS.includes(name));
 
 /** @param {Settings} settings */
 export function retentionText(settings) {
@@ -77,7 +81,7 @@ export function settingsFields(settings) {
       ),
     );
   });
-  const others = Object.entries(settings.configs ?? {}).filter(([name]) => name !== "cleanup.policy" && name !== TRIMS_FINISHED);
+  const others = editableConfigs(settings).filter(([name]) => name !== "cleanup.policy" && name !== TRIMS_FINISHED);
   const lines = h(
     "textarea",
     { name: "configs", rows: 2, placeholder: "delete.retention.ms=86400000" },
@@ -112,7 +116,8 @@ export function changedSettings(values, old) {
     if (wanted.has(name)) throw new Error(`Set ${name} in the field “${label}”.`);
   wanted.set("cleanup.policy", values.cleanup_policy);
   if (values.trims_finished === "true") wanted.set(TRIMS_FINISHED, "true");
-  const before = new Map(Object.entries({ ...old.configs, "cleanup.policy": policyOf(old) }));
+  const before = new Map(editableConfigs(old));
+  before.set("cleanup.policy", policyOf(old));
   if (finishedOf(old) !== "true") before.delete(TRIMS_FINISHED);
   const configs = [...new Set([...wanted.keys(), ...before.keys()])].filter((name) => wanted.get(name) !== before.get(name));
   if (configs.length) changes.configs = Object.fromEntries(configs.map((name) => [name, wanted.get(name) ?? null]));

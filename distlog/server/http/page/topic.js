@@ -2,9 +2,10 @@
 
 import { get, send, url } from "./api.js";
 import { browse } from "./browse.js";
-import { h } from "./dom.js";
+import { h, patch } from "./dom.js";
 import { ago, count, plural, size } from "./format.js";
 import { groupList, some } from "./groups.js";
+import { isMirror, mirrorNotice } from "./mirrors.js";
 import { ask, button, confirmLoss, field, form, go, heading, live, muted, stats, table, tabs, toast } from "./parts.js";
 import { Rates } from "./rates.js";
 import { changedSettings, retentionText, settingsFields, TRIMS_FINISHED } from "./settings.js";
@@ -29,12 +30,15 @@ export function topicView(place) {
     TABS.map(([each, label]) => [label, url(`/topics/{topic}${each && `/${each}`}`, { topic: name }), each === tab]),
   );
   const content = h("div", { class: "stack" });
+  const writeRecord = () => write(name).catch((error) => error.name === "AbortError" || toast(error.message));
+  const writing = h("div");
   /** @type {Topic | undefined} */
   let topic;
   const load = async () => {
     const isFirst = !topic;
     topic = await get("/v1/topics/{topic}", { topic: name, partial: true }, signal);
     rates.note(topic.unavailable_shards ? [] : [[topic.topic_id, topic.records_written]], topic.time_ms);
+    patch(writing, rights.topic.includes("produce") && !isMirror(topic) && button("Write a record", writeRecord, "primary"));
     if (isFirst && tab === "groups") content.append(groupList(signal, name).element);
     else if (isFirst && tab === "settings")
       content.append(...settings(topic, rights.topic.includes("administer"), () => /** @type {Topic} */ (topic)));
@@ -56,17 +60,13 @@ export function topicView(place) {
         ? "To read or write, choose a partition of another shard."
         : "Until it answers, this page cannot read or write the topic.",
     ),
+    mirrorNotice(each),
     heldNotice(each),
     links.cloneNode(true),
     ...(tab === "partitions" ? partitions(each) : []),
   ]);
-  const writeRecord = () => write(name).catch((error) => error.name === "AbortError" || toast(error.message));
   const back = h("a", { href: url("/topics") }, "All topics");
-  root.append(
-    heading(name, back, rights.topic.includes("produce") && button("Write a record", writeRecord, "primary")),
-    figures.element,
-    content,
-  );
+  root.append(heading(name, back, writing), figures.element, content);
 }
 
 /** @param {Topic} topic */
@@ -112,10 +112,12 @@ function settings(topic, mayChange, latest) {
     name: "partitions",
     type: "number",
     required: true,
+    readonly: isMirror(topic),
     min: topic.partition_count,
     value: topic.partition_count,
   });
-  const fields = [field("Partitions", partitionCount, "Partitions can only be added."), ...settingsFields(topic.settings)];
+  const hint = isMirror(topic) ? "A mirror has the partitions of its source." : "Partitions can only be added.";
+  const fields = [field("Partitions", partitionCount, hint), ...settingsFields(topic.settings)];
   if (!mayChange) return [h("fieldset", { class: "card padded narrow stack", disabled: true, "aria-label": "Settings" }, fields)];
   return [
     h(
@@ -125,7 +127,7 @@ function settings(topic, mayChange, latest) {
     ),
     h(
       "div",
-      { class: "card padded narrow spread" },
+      { class: "card padded narrow spread", hidden: isMirror(topic) },
       h("div", {}, h("strong", {}, "Empty this topic"), h("p", { class: "muted" }, "Its records are removed, and its settings stay.")),
       button("Empty topic", () => clear(latest()), "danger"),
     ),

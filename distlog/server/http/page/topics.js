@@ -5,7 +5,8 @@ import { firstSteps } from "./cluster.js";
 import { h, patch } from "./dom.js";
 import { ago, count, size } from "./format.js";
 import { LAG_NOTE } from "./groups.js";
-import { ask, button, empty, field, filterBox, filtered, go, heading, live, muted, table } from "./parts.js";
+import { isMirror } from "./mirrors.js";
+import { ask, badge, button, empty, field, filterBox, filtered, go, heading, live, muted, table } from "./parts.js";
 import { Rates } from "./rates.js";
 import { changedSettings, retentionText, settingsFields } from "./settings.js";
 import { ifWhole, outageNotice } from "./shards.js";
@@ -50,7 +51,10 @@ export function topicsView({ root, rights, signal }) {
       ...table(
         shown,
         {
-          Name: (each) => h("a", { href: url("/topics/{topic}", { topic: each.name }) }, each.name),
+          Name: (each) => [
+            h("a", { href: url("/topics/{topic}", { topic: each.name }) }, each.name),
+            isMirror(each) && [" ", badge("mirror", "accent")],
+          ],
           "#Partitions": (each) => count(each.partition_count),
           ...(rights.shards && { Shards: (each) => each.shards?.join(", ") }),
           "#Offsets": (each) => ifWhole(each, count(each.record_count)),
