@@ -313,6 +313,25 @@ tests:
             exp_annotations:
               summary: "the newest backup of distlog is more than 26 hours old"
               runbook: docs/operate/alerts.md#distlogbackupold
+  - name: MirrorBehind
+    interval: 1m
+    input_series:
+      # Two topics stop at time 0, and are promoted after 40 minutes.  The third is healthy.
+      - {series: 'distlog_mirror_synced_timestamp_seconds{job="distlog", instance="n1", topic="a"}', values: '0x40 stale'}
+      - {series: 'distlog_mirror_synced_timestamp_seconds{job="distlog", instance="n1", topic="*"}', values: '0x40 stale'}
+      - {series: 'distlog_mirror_synced_timestamp_seconds{job="distlog", instance="n1", topic="b"}', values: '0x9 600x9 1200x9 1800x9 2400x9'}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: DistlogMirrorBehind
+      - eval_time: 33m
+        alertname: DistlogMirrorBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, job: distlog}
+            exp_annotations:
+              summary: "a mirror topic of distlog was last caught up more than 30 minutes ago"
+              runbook: docs/operate/alerts.md#distlogmirrorbehind
+      - eval_time: 42m
+        alertname: DistlogMirrorBehind
   - name: SyncHangs
     interval: 1m
     input_series:

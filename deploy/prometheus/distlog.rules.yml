@@ -152,6 +152,16 @@ groups:
         annotations:
           summary: "the newest backup of {{ $labels.job }} is more than 26 hours old"
           runbook: docs/operate/alerts.md#distlogbackupold
+      - alert: DistlogMirrorBehind
+        # One alert covers all topics, because one command usually copies them all.
+        expr: >-
+          time() - min by (job, namespace, release) (distlog_mirror_synced_timestamp_seconds) > 30 * 60
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "a mirror topic of {{ $labels.job }} was last caught up more than 30 minutes ago"
+          runbook: docs/operate/alerts.md#distlogmirrorbehind
       - alert: DistlogSyncHangs
         expr: >-
           max_over_time(distlog_sync_wait_seconds[1m]) > 5

@@ -1,7 +1,7 @@
 """Find what is wrong with a running cluster, and print the remedies.
 
 Checks the nodes, their addresses, clocks, disks, certificates and versions, the number of voters,
-stuck groups and transactions, and moves of partitions, in all shards.
+stuck groups and transactions, mirror topics, and moves of partitions, in all shards.
 Exit code: 0 no findings, 3 only warnings, 4 errors, 1 no node answered or the login was refused.
 """
 

@@ -33,6 +33,7 @@ from distlog.cluster.replica.replica import Replica
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import DistlogError, GroupNotFound
 from distlog.node.logs import LogMemory
+from distlog.node.mirror_times import synced_times_ms
 from distlog.node.monitoring import metrics
 from distlog.node.monitoring.labels import Candidate, labelled
 from distlog.node.monitoring.shard_lags import ShardLags
@@ -241,6 +242,7 @@ class NodeCollector(Collector):
         _files(samples, self._sources.node)
         _compaction(samples, self._sources.node)
         _backups(samples, self._sources.node)
+        _mirrors(samples, self._sources.node)
         _archive(samples, self._sources.node)
         return samples.families()
 
@@ -566,6 +568,14 @@ def _backups(samples: MetricSamples, node: Node) -> None:
     backups = node.replicated_log.backups
     samples.put("backups_running", backups.open_count)
     samples.put("backup_timestamp_seconds", backups.completed_ms / 1000)
+
+
+def _mirrors(samples: MetricSamples, node: Node) -> None:
+    times_ms = list(synced_times_ms(node.replicated_log).items())
+    for topic, time_ms in times_ms[:TOPIC_COUNT_MAX]:
+        samples.put("mirror_synced_timestamp_seconds", time_ms / 1000, topic)
+    if others_ms := [time_ms for _, time_ms in times_ms[TOPIC_COUNT_MAX:]]:
+        samples.put("mirror_synced_timestamp_seconds", min(others_ms) / 1000, OTHERS)
 
 
 def _files(samples: MetricSamples, node: Node) -> None:

@@ -183,6 +183,7 @@ def examine(
     found += _groups(groups)
     found += _transactions(survey.status)
     found += _queues(queues)
+    found += _mirrors(survey.status)
     found += _issuers(survey)
     found += _shared_flags(survey)
     return sorted(found, key=lambda each: (each.severity, each.check, each.subject))
@@ -673,3 +674,13 @@ def _transactions(status: log_pb2.StatusResponse) -> Iterator[Finding]:
             "`distlog transaction abort`."
         )
         yield Finding("transaction", "warning", "", problem, remedy)
+
+
+def _mirrors(status: log_pb2.StatusResponse) -> Iterator[Finding]:
+    if problem := status.vitals.mirror_problem:
+        remedy = (
+            "Read the output of `distlog mirror`, and start it again if it has stopped. A long "
+            "first copy looks the same: wait while its lag falls. Promote or delete the topics "
+            "that you no longer mirror."
+        )
+        yield Finding("mirror", "warning", "", f"{problem}.", remedy)

@@ -8,9 +8,11 @@ import pytest
 
 from distlog.cluster.coordinators.group_offsets import NewOffset
 from distlog.errors import OutcomeUnknown
-from distlog.node.monitoring import shard_lags
+from distlog.node.monitoring import collector, shard_lags
 from distlog.node.monitoring.labels import LABEL_COUNT_MAX
 from distlog.records.partitions import TopicPartition
+from distlog.state.configs import MIRROR_SOURCE, MIRROR_SYNCED, NO_CONFIGS
+from distlog.state.settings import SettingsChange, TopicSettings
 from distlog.state.shards import table
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.shards.monitors import monitor
@@ -20,6 +22,7 @@ from tests.support.stories import block, wait_for_leader
 from tests.support.users import user_with
 
 LAG = "distlog_group_lag_records"
+SYNCED = "distlog_mirror_synced_timestamp_seconds"
 
 
 async def scrape(node, count):
@@ -103,3 +106,21 @@ async def test_abandoned_groups_hide_no_recent_one(shards):
         await scrape(node, 1)
         lags = {labels["group"]: lag for labels, lag in node.samples()[LAG]}
         assert (len(lags), lags["billing"]) == (LABEL_COUNT_MAX, 6)
+
+
+@run_by(sharded, 2, node_count=1)
+async def test_controller_reports_mirrors_until_promotion(shards, *, monkeypatch):
+    monkeypatch.setattr(collector, "TOPIC_COUNT_MAX", 1)
+    log = await wait_for_leader(shards[0])
+    first, second = map(monitor, shards)
+    for name, time_ms in {"a": "1000", "b": "3000", "c": "2000"}.items():
+        configs = NO_CONFIGS.changed([(MIRROR_SOURCE, f"kafka/{name}"), (MIRROR_SYNCED, time_ms)])
+        settings = TopicSettings(configs=configs)
+        await log.admin.create_topic(name, SegmentLimits(), settings=settings, shards=(1,))
+    assert first.samples()[SYNCED] == [({"topic": "a"}, 1), ({"topic": "*"}, 2)]
+    assert SYNCED not in second.samples()
+    promotion = SettingsChange(configs=((MIRROR_SOURCE, None), (MIRROR_SYNCED, None)))
+    for name in "abc":
+        await log.admin.change_settings(name, promotion)
+    await asyncio.sleep(1)
+    assert SYNCED not in first.samples()

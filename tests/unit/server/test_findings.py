@@ -65,6 +65,7 @@ def found(answers: dict[str, NodeAnswer], *groups: log_pb2.GroupSummary) -> list
         ("n1", "members.2.learner", True, "warning voters"),
         ("n1", "members.1.client_address", "localhost:1", "warning address n2"),
         ("n1", "vitals.transaction_age_ms", 61_000, "warning transaction"),
+        ("n1", "vitals.mirror_problem", "2 mirror topics are behind", "warning mirror"),
         ("n2", "vitals.time_ms", NOW_MS + 3000, "warning clock n2"),
         ("n1", "vitals.time_ms", NOW_MS - 3000, "warning clock n1"),
         ("n2", "disk_free", 4 * GIB, "warning disk n2"),

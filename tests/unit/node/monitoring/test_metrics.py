@@ -48,6 +48,7 @@ DEFENCES = {
 }
 ELSEWHERE = (
     DEFENCES
+    | {"distlog_mirror_synced_timestamp_seconds"}
     | {name for name in METRICS if name.startswith(("distlog_shard_", "distlog_move_"))}
     | {
         name
