@@ -7,6 +7,7 @@ relay_routes    finds the connection on which a gRPC call is relayed
 real            the real disk, clock and network for a node; the simulation has its own
 monitoring      metrics, health and status
 self_report     what a node reports about its process and its work
+mirror_times    when the mirror topics were last caught up
 security_setup  TLS, logins and authorization, as the settings say
 serve           a node as a process, with `kafka_port`, `console_port`, `logs` and `allocator`
 child           child processes, for `cleaner_process` and `schema_process`
