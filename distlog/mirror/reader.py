@@ -152,10 +152,11 @@ class PartitionPacker:
     def __init__(self, partition: TopicPartition, point: ResumePoint) -> None:
         self._partition = partition
         self._last = point.last
+        self._source_start = point.source_start
         self._batches = SparseBatches(point.next_offset, BATCH_SIZE)
         self._records: list[SourceRecord] = []
         # Every record before this offset is at the target, packed, or in `_records`.
-        self._next_offset = point.next_offset
+        self._next_offset = max(point.next_offset, point.source_start)
         # Whether a new record or the source's end has arrived since the last `pack`.
         self.has_news = False
 
@@ -198,7 +199,8 @@ class PartitionPacker:
     def pack(self, codec: int) -> ReadBatches:
         """Return the collected records, and control batches for the offsets after them."""
         base_offset = self._batches.next_offset
-        batches: list[bytes] = []
+        # Otherwise the first batch of records would also cover all trimmed offsets.
+        batches = list(self._batches.fill_to(max(base_offset, self._source_start)))
         for append_time, records in groupby(self._records, attrgetter("append_time")):
             offsets, times, _, fields = zip(*records, strict=True)
             batches += self._batches.switch_to(append_time)

@@ -83,10 +83,10 @@ async def send_append(client: Client, request: log_pb2.AppendMirroredRequest) ->
     deadline = Deadline(TIMEOUT_S)
     metadata = size_metadata(request.ByteSize())
 
-    def call(node: RemoteNode, timeout_s: float) -> Awaitable[object]:
-        return node.cluster.AppendMirrored(request, timeout=timeout_s, metadata=metadata)
+    async def call(node: RemoteNode, timeout_s: float) -> None:
+        await node.cluster.AppendMirrored(request, timeout=timeout_s, metadata=metadata)
 
-    def send(shard: Routing) -> Awaitable[object]:
+    def send(shard: Routing) -> Awaitable[None]:
         return retries.at_leader(
             shard,
             call,

@@ -31,6 +31,7 @@ HELPS = {
     "consume": ["consume", "--help"],
     "get": ["get", "--help"],
     "export": ["export", "--help"],
+    "mirror": ["mirror", "--help"],
     "cluster": ["cluster", "--help"],
     "cluster_status": ["cluster", "status", "--help"],
     "cluster_rejoin": ["cluster", "rejoin", "--help"],
