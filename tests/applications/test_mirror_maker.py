@@ -1,6 +1,6 @@
 """MirrorMaker copies a real Kafka to three real nodes: `make test-applications`.
 
-The settings are those of docs/use/from-kafka.md.
+The settings are those of docs/reference/workarounds.md.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from tests.applications.topics import TIMEOUT_S, Topics
 from tests.compat.kafka_parity.record import running
 from tests.support.paths import ROOT
 
-PAGE = ROOT / "docs" / "use" / "from-kafka.md"
+PAGE = ROOT / "docs" / "reference" / "workarounds.md"
 TOPICS = {
     "orders": {"retention.ms": "86400000"},
     "users": {"cleanup.policy": "compact"},
