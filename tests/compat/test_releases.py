@@ -15,6 +15,7 @@ from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.base.disk import RealDisk
 from distlog.cli.main import main
 from distlog.cluster.replica.checkpoints import recover
+from distlog.errors import OffsetInGap
 from distlog.offline.stopped_node import DirectorySurvey, survey_directory
 from distlog.offline.stored_records import producer_of, record_of
 from distlog.records.partitions import log_name, split_log_name
@@ -99,7 +100,10 @@ def shown_records(look: DirectorySurvey, name: str, start_offset: int) -> list[d
     (log,) = (each.log for each in look.partitions if each.log_name == name)
     shown = []
     for offset in range(start_offset, log.next_offset):
-        record = record_of(RealDisk(), log, offset)
+        try:
+            record = record_of(RealDisk(), log, offset)
+        except OffsetInGap:
+            continue
         assert record.is_intact
         fields: dict[str, Any] = {"offset": offset, "timestamp_ms": record.timestamp_ms}
         fields["value"] = record.value.hex()

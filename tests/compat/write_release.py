@@ -25,6 +25,7 @@ from distlog.security.users import StoredUser
 from distlog.state.commands import (
     AddPartitions,
     Append,
+    AppendMirrored,
     ChangeMove,
     ChangePolicy,
     Command,
@@ -80,6 +81,7 @@ from distlog.state.transaction_commands import (
 from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SegmentLimits
 from tests.support.kafka_batches import kafka_batch
+from tests.support.mirrored import MIRROR, SOURCE, batches_of, record_at
 from tests.support.node_files import NodeFiles
 from tests.support.paths import DATA
 from tests.support.registry import stored
@@ -352,6 +354,23 @@ def write_shrinking_move(writer: Writer) -> None:
     writer.commit(ChangeMove(advanced(move, MovePhase.CANCELLED)))
 
 
+def write_mirror(writer: Writer, offset: int, record_offsets: list[int]) -> None:
+    """Append records behind gaps to a mirror topic, whose retention would delete them all."""
+    start_offset = 5_000_000_000
+    if "mirrored" not in writer.topics:
+        (created,) = writer.commit(CreateTopic("mirrored", SMALL, RETENTION, settings=MIRROR))
+        topic = {"topic_id": created.topic_id, "start_offset": start_offset, "records": []}
+        writer.topics["mirrored"] = topic
+    topic = writer.topics["mirrored"]
+    records = list(map(record_at, record_offsets))
+    for block in map(Block.from_kafka, batches_of(records, offset)):
+        writer.commit(AppendMirrored(topic["topic_id"], SOURCE, offset, start_offset, block))
+        offset += block.record_count
+    for each in records:
+        shown = {"value": each.value.hex(), "key": each.key.hex(), "headers": {}}
+        topic["records"].append({"offset": each.offset, "timestamp_ms": each.timestamp_ms, **shown})
+
+
 def write(path: Path, name: str) -> dict[str, Any]:
     """Write the directory with this name; return what it holds."""
     version = name.partition("-")[0]
@@ -401,6 +420,7 @@ def write(path: Path, name: str) -> dict[str, Any]:
         write_level_7(writer, "orders-value")
     if level >= 8:
         write_shrinking_move(writer)
+        write_mirror(writer, 0, [5_000_000_000, 5_000_000_003])
     # Another leader wins, and two uncommitted entries are truncated.
     block = Block.from_records([b"never committed"])
     for _ in range(2):
@@ -426,9 +446,12 @@ def write(path: Path, name: str) -> dict[str, Any]:
         write_level_7(writer, "common")
         # A controller writes entries by itself, and their time would expire the producers.
         writer.commit(RemoveShard(1))
+    if level >= 8:
+        write_mirror(writer, 5_000_000_004, [5_000_000_007])
     node.close()
     for topic in writer.topics.values():
-        topic["records"] = topic["records"][topic["start_offset"] :]
+        start_offset = topic["start_offset"]
+        topic["records"] = [each for each in topic["records"] if each["offset"] >= start_offset]
     return {
         "version": version,
         "node_id": "n1",

@@ -10,10 +10,12 @@ from distlog.api.log.v1 import log_pb2
 from distlog.records.kafka import KafkaRecord
 from distlog.records.kafka.encoding import encode_fields
 from distlog.records.kafka.sparse import SparseBatches
-from distlog.state.configs import MIRROR_SOURCE, MIRROR_SYNCED
+from distlog.state.configs import MIRROR_SOURCE, MIRROR_SYNCED, NO_CONFIGS
+from distlog.state.settings import TopicSettings
 
 SOURCE = "cluster/topic"
 MIRROR_CONFIGS = {MIRROR_SOURCE: SOURCE, MIRROR_SYNCED: "5"}
+MIRROR = TopicSettings(configs=NO_CONFIGS.changed(MIRROR_CONFIGS.items()))
 # Long before the clock of any test.
 OLD_MS = 1_000_000_000_000
 
