@@ -173,7 +173,9 @@ def restore(
                 expiring_topics=tuple(
                     each.name
                     for each in topics
-                    if each.retention.age_ms and not target.keeps_old_records
+                    if each.retention.age_ms
+                    and each.settings.mirror_source is None
+                    and not target.keeps_old_records
                 ),
                 emptied_topics=tuple(
                     each.name for each in topics if target.topics and each.name not in target.topics
