@@ -18,6 +18,7 @@ from distlog.state.commands import (
     AddPartitions,
     Append,
     AppendCleaned,
+    AppendMirrored,
     ArchiveSegment,
     Atomic,
     BeginCleaning,
@@ -139,7 +140,7 @@ def comparable(value: Any) -> Any:
         return (value.partition_id, value.block.encode(), value.producer, value.expected_offset)
     if isinstance(value, Atomic):
         return (comparable(value.appends), value.commit, value.previous_offsets)
-    if isinstance(value, AppendCleaned | WriteDeadLetter | RedriveDeadLetters):
+    if isinstance(value, AppendCleaned | AppendMirrored | WriteDeadLetter | RedriveDeadLetters):
         return encode_entry([value], 0)
     if isinstance(value, TopicNotFound):
         # A node knows the name of a deleted topic only until it restarts, and its id afterwards.
@@ -246,6 +247,7 @@ def cleaning_commands() -> st.SearchStrategy[Command]:
     return st.one_of(
         st.builds(BeginCleaning, small, small),
         st.builds(AppendCleaned, small, small, small, st.integers(-1, 1 << 62), U64, batch),
+        st.builds(AppendMirrored, small, st.text(max_size=8), U64, U64, batch),
         st.builds(FinishCleaning, small, small, small, small),
         st.builds(AbandonCleaning, small, small),
         st.builds(TrimLocal, small, small),

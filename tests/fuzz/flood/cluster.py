@@ -34,9 +34,10 @@ from distlog.server.grpc.services import Services
 from distlog.server.kafka.listen import KafkaListener
 from distlog.server.kafka.steps.topic_ids import find_uuid
 from tests.fuzz.flood.draw import IDLE_GROUP, WIDE_TOPIC, Draw, Member
-from tests.fuzz.flood.grpc_requests import METHODS, grpc_messages
+from tests.fuzz.flood.grpc_requests import METHODS, MIRROR_TOPIC, grpc_messages
 from tests.fuzz.flood.kafka_requests import KAFKA, KEYS, kafka_frame, versions_of
 from tests.support.kafka_protocol import SIZE, read_response, request
+from tests.support.mirrored import MIRROR
 from tests.support.partitions import partition_named
 from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.simulated_machine import Machine, SimulatedWorker
@@ -153,6 +154,8 @@ class ServedCluster:
                     await log.writes.propose_append(
                         partition_named(topic), Block.from_records([b"first"])
                     )
+            with contextlib.suppress(TopicExists):
+                await log.admin.create_topic(MIRROR_TOPIC, SegmentLimits(), settings=MIRROR)
             await log.users.set(StoredUser(SPARE, CREDENTIALS))
             await log.queue_admin.configure("queue", {})
             # A leader that a request has just brought in resets no queue before workers can rejoin.

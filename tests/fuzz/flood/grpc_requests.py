@@ -11,11 +11,13 @@ from typing import Any
 from google.protobuf.message_factory import GetMessageClass
 
 from distlog.records.block import Block
+from distlog.records.kafka.mirrored import BATCH_COUNT_MAX
 from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.services import CLUSTER, GROUPS, HEALTH, LOG, QUEUES, REFLECTION, SCHEMAS
 from distlog.server.grpc.work_call import NAMED_COUNT_MAX
 from distlog.state.groups.limits import SESSIONS
 from tests.fuzz.flood.draw import GROUP_NAME_SIZE_MAX, Draw
+from tests.support.mirrored import SOURCE, batches_of, record_at
 
 Fields = dict[str, Any]
 METHODS = {
@@ -27,6 +29,7 @@ LIMITS = ServerLimits()
 RULE_COUNT_MAX = 1000
 # gRPC's texts have no limit but that of the message.
 LONG = 400_000
+MIRROR_TOPIC = "mirror"
 
 
 def grpc_messages(name: str, draw: Draw) -> list[bytes]:
@@ -53,6 +56,18 @@ def nothing(draw: Draw) -> Fields:
 
 def _partition(draw: Draw, number: int = 0) -> Fields:
     return {"topic": draw.topic(number), "partition": draw.unsigned(draw.partition(number))}
+
+
+def append_mirrored(draw: Draw) -> Fields:
+    batches = batches_of([record_at(1 << 31)], codec=draw.choice(0, 1))
+    return {
+        "topic": draw.choice(MIRROR_TOPIC, draw.topic()),
+        "partition": draw.unsigned(0),
+        "source": draw.choice(SOURCE, "", "s" * LONG),
+        "expected_offset": draw.unsigned(0, 64),
+        "start_offset": draw.unsigned(0, 64),
+        "batches": draw.each(lambda _number: draw.choice(*batches), BATCH_COUNT_MAX),
+    }
 
 
 def _partitions(draw: Draw) -> list[Fields]:
@@ -266,6 +281,7 @@ GRPC: dict[str, Callable[[Draw], Fields | list[Fields]]] = {
     "log.v1.Cluster.TrimTopic": lambda draw: (
         _partition(draw) | {"start_offset": draw.unsigned(0, 64)}
     ),
+    "log.v1.Cluster.AppendMirrored": append_mirrored,
     "log.v1.Cluster.AddPartitions": lambda draw: {
         "topic": draw.topic(),
         "partition_count": draw.unsigned(draw.partition_count + 1),

@@ -6,13 +6,15 @@ import struct
 from contextlib import suppress
 from random import Random
 
-from distlog.records.block import Block
+from distlog.records.block import PREFIX_SIZE, Block
 from distlog.records.kafka import BatchRefused, check_batch, records_of
 from distlog.records.kafka.header import HEADER_SIZE
+from distlog.records.kafka.mirrored import mirrored_block
 from distlog.records.kafka.reading import LazyBatch, has_gaps, is_gap
 from tests.fuzz.parsers.parser import Parser, changed_bytes
 from tests.support.batch_readers import READERS, seen, stored
 from tests.support.gaps import control_batch, sparse_batch
+from tests.support.mirrored import OLD_MS, batches_of, record_at
 from tests.support.record_batches import ENCODERS, InputRecord, encoded, sealed
 
 FEW = [
@@ -33,7 +35,16 @@ def record_batch_parsers() -> list[Parser[bytes]]:
         sparse_batch(dict.fromkeys(range(1, count, 3), (b"k", b"v")), count)
         for count in (1, 9, 100)
     ]
+    records = [record_at(offset, OLD_MS - offset) for offset in range(2, 150, 3)]
+    mirrored = [
+        *batches_of([record_at(1 << 31)]),
+        *batches_of(records[:3]),
+        *batches_of(records[:3], append_time=OLD_MS),
+        *batches_of(records),
+        *batches_of(records, codec=1),
+    ]
     return [
+        Parser("mirrored Kafka batch", mirrored, read_mirrored, (BatchRefused,), batch_field, 3),
         Parser("Kafka record batch", batches, read_batch, (BatchRefused,), batch_field, 3),
         Parser(
             "Kafka batch with gaps",
@@ -48,10 +59,29 @@ def record_batch_parsers() -> list[Parser[bytes]]:
 def read_batch(data: bytes) -> object:
     """Check a batch as a node does.  All readers must agree on an accepted batch."""
     checked = check_batch(data, size_max=1 << 20)
-    batch = stored(Block.from_kafka(checked.data))
-    records = [tuple(record) for record in records_of(batch)]
+    records = read_by_all(bytes(checked.data))
     assert len(records) == checked.record_count
-    fetched = struct.pack(">q", batch.base_offset) + bytes(checked.data[8:])
+    return records
+
+
+def read_mirrored(data: bytes) -> object:
+    """As `read_batch`.  An accepted batch is a gap, or ends with a record."""
+    block = mirrored_block(data, size_max=1 << 20)
+    batch = stored(block)
+    try:
+        offsets = [record.offset for record in records_of(batch)]
+    except BatchRefused as error:
+        raise AssertionError("an accepted batch is unreadable") from error
+    if offsets:
+        assert offsets[-1] == batch.next_offset - 1
+        read_by_all(bytes(block.frames[PREFIX_SIZE:]))
+    return offsets
+
+
+def read_by_all(data: bytes) -> list[tuple[object, ...]]:
+    batch = stored(Block.from_kafka(data))
+    records = [tuple(record) for record in records_of(batch)]
+    fetched = struct.pack(">q", batch.base_offset) + data[8:]
     for name, reader in READERS.items():
         # aiokafka returns None for a missing timestamp.
         found = [(*rest, -1 if ms is None else ms) for *rest, ms in seen(reader, fetched)]

@@ -140,8 +140,10 @@ def test_every_operation_has_a_call() -> None:
 @pytest.mark.slow
 @run_by(serve)
 async def test_the_rights_of_the_table_suffice(ports: Ports, *, operation: Operation) -> None:
-    rights = operation.rights.items()
     for call in calls_of(operation):
+        rights = list(operation.rights.items())
+        if call.method == "AppendMirrored":
+            rights += Operation.CHANGE_TOPIC.rights.items()
         await ports.reset(Permission("*", RESOURCES[on], action) for on, action in rights)
         response = await ports.send(call)
         assert response is not None, call

@@ -25,6 +25,7 @@ from distlog.state.commands import (
     AddPartitions,
     Append,
     AppendCleaned,
+    AppendMirrored,
     ApplyMetadata,
     ArchiveSegment,
     Atomic,
@@ -106,6 +107,7 @@ from distlog.storage.retention import Retention
 from distlog.storage.segment_files import SegmentLimits
 from tests.support.entries import CHANGES, REPLACEMENT, append, comparable
 from tests.support.kafka_batches import kafka_batch
+from tests.support.mirrored import MIRROR, SOURCE
 from tests.support.moved_states import copy_commands, steps_of
 from tests.support.registry import stored
 from tests.support.released import RELEASES
@@ -224,6 +226,9 @@ SAMPLES: list[tuple[int, int, Command]] = [
     (61, 6, ReplaceShards(REPLACEMENT)),
     (61, 7, ReplaceShards(REPLACEMENT, Repair(1, {}, None, {1: Revive((2,), (3,))}, {1: {3: 0}}))),
     (80, 7, DiscardStale()),
+    (81, 8, AppendMirrored(1, SOURCE, 2, 3, Block.from_kafka(kafka_batch([b"v"])))),
+    (15, 8, replace(TOPIC, settings=MIRROR)),
+    (15, 8, replace(TOPIC, settings=MIRROR, shards=(2,))),
     (62, 6, RemoveShard(1)),
     (63, 6, Retire("group")),
     (67, 7, PublishNoOp((1, 2), 3)),

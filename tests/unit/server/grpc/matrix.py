@@ -18,6 +18,7 @@ from distlog.client.users import user_request
 from distlog.errors import NotAuthorized
 from distlog.records.block import Block
 from distlog.security.policy import Permission, Policy, RoleMembership
+from tests.support.mirrored import batches_of, record_at, request_of
 from tests.support.registry import add_schema
 from tests.support.secured_server import Secured
 
@@ -85,6 +86,8 @@ ConfigureTopic nowhere          - - - - - - +
 TrimTopic orders-1              - - - + - - +
 TrimTopic bills                 - - - - - - +
 TrimTopic nowhere               - - - - - - +
+AppendMirrored orders-1         - - - - - - +
+AppendMirrored nowhere          - - - - - - +
 AddPartitions orders-1          - - - + - - +
 AddPartitions bills             - - - - - - +
 AddPartitions nowhere           - - - - - - +
@@ -205,6 +208,7 @@ REQUESTS: dict[str, Callable[[str], Any]] = {
     "CreateTopic": lambda topic: log_pb2.CreateTopicRequest(topic=topic),
     "ConfigureTopic": lambda topic: log_pb2.ConfigureTopicRequest(topic=topic, retention_size=1),
     "TrimTopic": lambda topic: log_pb2.TrimTopicRequest(topic=topic),
+    "AppendMirrored": lambda topic: request_of(batches_of([record_at(0)]), topic=topic),
     "AddPartitions": lambda topic: log_pb2.AddPartitionsRequest(topic=topic, partition_count=2),
     "DeleteTopic": lambda topic: log_pb2.DeleteTopicRequest(topic=topic),
     "Status": lambda topic: log_pb2.StatusRequest(),

@@ -29,7 +29,9 @@ from tests.unit.server.grpc.matrix import (
 pytestmark = pytest.mark.usefixtures("both_ways")
 
 ACTIONS = {
-    "produce": "Produce ProduceStream ProduceBatch Transact OpenProducer RegisterSchema",
+    "produce": (
+        "Produce ProduceStream ProduceBatch Transact AppendMirrored OpenProducer RegisterSchema"
+    ),
     "consume": (
         "Consume ConsumeStream ConsumeRecords ConsumeBatch AttendGroup LeaveGroup CommitOffsets "
         "Work TakeJobs SettleJobs"
@@ -71,8 +73,8 @@ async def test_every_call_follows_table(subject: str) -> None:
             if row.allowed[subject]:
                 assert not isinstance(answer, NotAuthorized), where
                 # An allowed call may fail only because the topic, the lock or the shard is missing,
-                # or the topic exists.
-                odd_methods = ("CreateTopic", "SettleJobs", "ReplaceShard")
+                # or the topic exists, or is no mirror.
+                odd_methods = ("CreateTopic", "SettleJobs", "ReplaceShard", "AppendMirrored")
                 odd_methods += ("PlanMove", "StartMove", "CancelMove", "ResumeMove")
                 is_odd = row.topic == "nowhere" or row.method in odd_methods
                 assert is_odd or not isinstance(answer, DistlogError), where
@@ -80,6 +82,9 @@ async def test_every_call_follows_table(subject: str) -> None:
             else:
                 assert isinstance(answer, NotAuthorized), where
                 action = next(a for a, methods in ACTIONS.items() if row.method in methods.split())
+                may_produce = subject in ("writer", "exact") and row.topic == "orders-1"
+                if row.method == "AppendMirrored" and may_produce:
+                    action = "administer"
                 expected = (subject, action, row.topic or "*")
                 assert (answer.subject, answer.action, answer.resource) == expected, where
 
