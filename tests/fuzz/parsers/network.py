@@ -42,6 +42,7 @@ from distlog.server.grpc.requests import check_topic, parse
 from distlog.state.commands import (
     AbandonCleaning,
     AppendCleaned,
+    AppendMirrored,
     BeginCleaning,
     FinishCleaning,
     decode_entry,
@@ -163,6 +164,7 @@ def peer_parsers() -> list[Parser[bytes]]:
         Parser(
             "entry", [(GOLDEN / "entry").read_bytes()], decode_entry, broken_entry, changed_bytes
         ),
+        Parser("mirror entry", [mirror_entry()], decode_entry, broken_entry, changed_bytes),
         Parser("compaction entry", [cleaning_entry()], decode_entry, broken_entry, changed_bytes),
         Parser(
             "configuration entry",
@@ -409,6 +411,11 @@ def finding_parsers() -> list[Parser[bytes]]:
             protobuf_field,
         ),
     ]
+
+
+def mirror_entry() -> bytes:
+    block = Block.from_kafka(sparse_batch({4: (b"k", b"v")}, 5))
+    return encode_entry([AppendMirrored(2, "cluster/topic", 10, 3, block)], 1000)
 
 
 def cleaning_entry() -> bytes:
