@@ -14,10 +14,11 @@ from distlog.node.config import nearest
 
 FLAG = "--source-config"
 FILE_SIZE_MAX = 64 << 10
-# The properties that say how to connect and log in.  No others reach librdkafka, so a file cannot
-# change which records the command reads, or make it write to the source.
+# The properties that say how to connect and log in, and the size of a response.  No others reach
+# librdkafka, so a file cannot change which records the command reads, or make it write.
 CONNECTION_KEY = re.compile(
     r"(security|ssl|sasl|https|socket|client|connections|broker\.address|enable\.(ssl|sasl))\..+"
+    r"|fetch\.max\.bytes"
 )
 # The first words of the other properties of producers, consumers and schema registries.
 OTHER_KEY = re.compile(
@@ -43,6 +44,7 @@ USUAL_KEYS = (
     "ssl.key.location",
 )
 PROPERTY = re.compile(r"([\w.-]*)\s*[=:]?\s*(.*)")
+QUOTED = re.compile(r"""(["']).*\1""")
 JAAS_OPTION = re.compile(r"""\b(\w+)\s*=\s*(?:"((?:\\.|[^"\\])*)"|'((?:\\.|[^'\\])*)'|([^\s;]+))""")
 
 
@@ -70,6 +72,9 @@ def _parse(text: str) -> dict[str, str]:
     lines = list(_property_lines(text))
     if not lines:
         raise ValueError("it has no properties: write lines such as security.protocol=SASL_SSL")
+    # Quotes may belong to a password, so they are removed only if every value has them.
+    if all(QUOTED.fullmatch(value) for _, _, value in lines):
+        lines = [(number, key, value[1:-1]) for number, key, value in lines]
     written = {key: value for _, key, value in lines}
     properties: dict[str, str] = {}
     for number, key, value in lines:
@@ -82,7 +87,7 @@ def _parse(text: str) -> dict[str, str]:
 
 def _property_lines(text: str) -> Iterator[tuple[int, str, str]]:
     """Yield the line number, key and value of each property.  Values have no escapes."""
-    lines = enumerate((line.strip() for line in re.split(r"\r*\n|\r", text)), start=1)
+    lines = enumerate((line.strip() for line in re.split(r"\r?\n|\r", text)), start=1)
     may_be_title = True
     for number, line in lines:
         if not line or line.startswith(("#", "!", ";", "//")):

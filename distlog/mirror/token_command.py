@@ -5,6 +5,7 @@ The command's words and output may hold secrets, so no error quotes them.
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import os
 import re
@@ -15,6 +16,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable
+from functools import partial
 
 from distlog.api.login import TOKEN_SIZE_MAX
 from distlog.client.transport.login import RENEWAL_PART, seconds_left
@@ -105,6 +107,8 @@ def _output_of(words: list[str], timeout_s: float) -> tuple[int | None, bytes]:
             start_new_session=True,
         ) as process,
     ):
+        # Python does not wait for librdkafka's thread, which may be here when the process exits.
+        kill = atexit.register(partial(_kill, process))
         assert process.stdout
         selector.register(process.stdout, selectors.EVENT_READ)
         try:
@@ -117,7 +121,12 @@ def _output_of(words: list[str], timeout_s: float) -> tuple[int | None, bytes]:
                 output += chunk
             return None, output
         finally:
-            if process.returncode is None:
-                # Kill the whole group, because a script usually hangs in one of its children.
-                with contextlib.suppress(ProcessLookupError):
-                    os.killpg(process.pid, signal.SIGKILL)
+            kill()
+            atexit.unregister(kill)
+
+
+def _kill(process: subprocess.Popen[bytes]) -> None:
+    """Kill a running program with its group, because a script usually hangs in a child."""
+    if process.returncode is None:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)

@@ -48,6 +48,7 @@ def read(tmp_path: Path):
         TEXT.replace("=", ": "),
         TEXT.replace("=", "\t"),
         TEXT.replace("=", "=\\\n  "),
+        TEXT.replace("=", '="').replace("\n", '"\n'),
         TEXT.replace("sasl", "  SASL"),
         f"Our cluster: production\n\n[kafka]\n! old\n# C:\\\n{TEXT}",
         f"sasl.password=old\n{TEXT}",
@@ -61,6 +62,11 @@ def test_forms_of_a_file_are_equal(read, content: str | bytes) -> None:
 def test_password_stays_intact(read, password: str) -> None:
     found = read(f"sasl.password={password}\nsasl.username=alice")
     assert found == {**LOGIN, "sasl.password": password}
+
+
+def test_fetch_size_is_the_only_consumer_property(read) -> None:
+    text = "fetch.max.bytes=4000000\nisolation.level=read_uncommitted\ntopic.auto.offset.reset=end"
+    assert read(text) == {"fetch.max.bytes": "4000000"}
 
 
 def test_pipe_is_read() -> None:
