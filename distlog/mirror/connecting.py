@@ -132,10 +132,10 @@ class SourceLogin:
 
         Raises SourceUnusable or ConfigurationInvalid.
         """
+        started_s = time.monotonic()
         setup_timeout_ms = self._properties.get(SETUP_TIMEOUT_KEY, SETUP_TIMEOUT_MS)
         admin = self._create(AdminClient, {**ADMIN_SETTINGS, SETUP_TIMEOUT_KEY: setup_timeout_ms})
-        started_s = time.monotonic()
-        deadline_s = started_s + int(setup_timeout_ms) / 1000 + ANSWER_TIMEOUT_S
+        deadline_s = time.monotonic() + int(setup_timeout_ms) / 1000 + ANSWER_TIMEOUT_S
         while (left_s := deadline_s - time.monotonic()) > 0:
             with contextlib.suppress(KafkaException):
                 # The first answer may come over the bootstrap connection, which has no broker id.

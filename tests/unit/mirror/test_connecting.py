@@ -125,10 +125,14 @@ async def test_connection_failures_are_told_apart(tmp_path: Path, capfd) -> None
             f"advertises, '{address_of(closed)}'": (plain.address, {}),
         }
         logins = {words: SourceLogin(*case, None) for words, case in cases.items()}
+        # The library sleeps in the constructor, so this failure precedes the first request.
+        logins["offers only"] = SourceLogin(
+            tls.address, {"ssl.ca.location": tls.ca}, "echo hunter2"
+        )
         # Each case waits for the timeout, so all run at once.
-        with ThreadPoolExecutor(len(cases)) as pool:
+        with ThreadPoolExecutor(len(logins)) as pool:
             refusals = await asyncio.to_thread(list, pool.map(refusal_of, logins.values()))
-    for words, refusal in zip(cases, refusals, strict=True):
+    for words, refusal in zip(logins, refusals, strict=True):
         assert words in refusal
         assert "hunter2" not in refusal
     assert "FAIL|" not in capfd.readouterr().err
