@@ -102,6 +102,9 @@ class DeadLetterPlaces:
 
 def check_dead_letter_topic(topic: Topic) -> None:
     """Raise InvalidRequest unless the topic takes dead letters."""
+    if topic.settings.mirror_source is not None:
+        problem = f"{topic.name} is a read-only mirror: promote it first"
+        raise InvalidRequest("dead letters", problem, cause=causes.DEAD_LETTER_TOPIC_UNSUITABLE)
     if topic.settings.configs.get(TAKES_DEAD_LETTERS) != "true":
         problem = f"set {TAKES_DEAD_LETTERS}=true on the topic {topic.name}"
         raise InvalidRequest("dead letters", problem, cause=causes.DEAD_LETTER_TOPIC_UNSUITABLE)

@@ -163,8 +163,14 @@ def first_appended_since(partition: Partition, since_ms: int) -> int:
 
     A record whose time is unreadable counts as such a record.
     """
+
+    def time_at(offset: int) -> int:
+        # The gap at the start of a mirror topic has the time 0.
+        time_ms = appended_ms(partition, offset)
+        return since_ms if time_ms is None else time_ms
+
     offsets = range(partition.start_offset, partition.log.next_offset)
-    index = bisect_left(offsets, since_ms, key=lambda at: appended_ms(partition, at) or since_ms)
+    index = bisect_left(offsets, since_ms, key=time_at)
     return offsets.start + index
 
 

@@ -6,9 +6,12 @@ from random import Random
 import pytest
 from confluent_kafka import TIMESTAMP_CREATE_TIME, TIMESTAMP_LOG_APPEND_TIME
 
+from distlog.cluster.queues.starts import first_appended_since
+from distlog.errors import InvalidRequest
 from distlog.mirror.preview import preview
 from distlog.mirror.target import fetch_positions
-from distlog.state.configs import MIRROR_SYNCED
+from distlog.records.partitions import TopicPartition
+from distlog.state.configs import MIRROR_SYNCED, TAKES_DEAD_LETTERS
 from tests.simulation.mirror.fake_source import TIME_MS, FakeLog, Stored, simulated
 from tests.support.running import run_by
 
@@ -261,3 +264,23 @@ async def test_dry_run_names_each_obstacle(sites):
     assert sites.lines[0] == r"topic fine: 1 partition, 1 offset; read by 'bell\x07', 'g'"
     assert not sites.count("_internal")
     assert [each.name for each in await sites.client.list_topics()] == ["default", "taken"]
+
+
+@run_by(simulated)
+async def test_queue_starts_after_a_leading_gap(sites):
+    log = sites.source.create("t")
+    log.end = 1000
+    await sites.run(1)
+    log.append(b"old")
+    await sites.run(1)
+    state = sites.cluster.leader().replica.state_machine
+    partition = state.partition_by_name(TopicPartition("t", 0))
+    assert first_appended_since(partition, TIME_MS + HOUR_MS) == 1001
+
+
+@run_by(simulated)
+async def test_mirror_takes_no_dead_letters(sites):
+    sites.source.create("t")
+    await sites.run(1, configs={TAKES_DEAD_LETTERS: "true"})
+    with pytest.raises(InvalidRequest, match="read-only mirror"):
+        await sites.client.configure_queue("jobs", {"errors.deadletterqueue.topic.name": "t"})
