@@ -13,7 +13,7 @@ from distlog.state.configs import COMPACT, MIRROR_SOURCE, MIRROR_SYNCED
 # A compacted topic may be behind for this long, however briefly the source keeps its tombstones.
 BEHIND_MIN_MS = 3_600_000
 COPY_AGAIN = "delete the topic here to copy it again, or keep it with --failover --topics NAME"
-LEAVE_OUT = "trim the source beyond that record and restart, or leave the topic out with --topics"
+LEAVE_OUT = "trim the source beyond that record, or leave the topic out with --topics; then restart"
 NO_TOPICS = "the source shows no selected topic: check --topics, and the rights of its login"
 UPGRADE = "this cluster has no mirror topics yet: upgrade all its nodes"
 NOT_SHOWN = (

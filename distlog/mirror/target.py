@@ -25,13 +25,15 @@ from distlog.mirror.values import (
     TopicStopped,
 )
 from distlog.records.kafka.encoding import encode_fields
-from distlog.records.kafka.header import HEADER, LAST_DELTA
+from distlog.records.kafka.header import HEADER, LAST_DELTA, OFFSET_COUNT_MAX
 from distlog.records.kafka.mirrored import BATCH_COUNT_MAX
 from distlog.records.partitions import TopicPartition
 
 TIMEOUT_S = 20.0
 # The limit of a request with several batches.
 REQUEST_SIZE = 1 << 20
+# The widest batch counts as this size, because the nodes begin a segment for every second one.
+WIDE_GAP_SIZE = REQUEST_SIZE // 8
 # This many offsets fit in a commit, whatever their metadata.
 COMMIT_COUNT = 250
 
@@ -55,13 +57,14 @@ async def append(client: Client, source: SourceTopic, part: ReadBatches) -> int:
             start_offset=source.starts[number],
             batches=batches,
         )
-        offset += sum(HEADER.unpack_from(batch)[LAST_DELTA] + 1 for batch in batches)
+        offset += sum(map(_offset_count, batches))
         try:
             await send_append(client, request)
         except RecordTooLarge as error:
             record = f"the record at offset {offset - 1} of partition {number}"
             problem = f"{record} exceeds the limit of {error.size_max} bytes"
-            raise TopicStopped(f"{problem}: {LEAVE_OUT}") from None
+            remedy = f"raise the nodes' --record-size-max, {LEAVE_OUT}"
+            raise TopicStopped(f"{problem}: {remedy}") from None
     return offset
 
 
@@ -69,14 +72,21 @@ def _requests_of(batches: Sequence[bytes]) -> Iterator[list[bytes]]:
     request: list[bytes] = []
     size = 0
     for batch in batches:
-        if request and (size + len(batch) > REQUEST_SIZE or len(request) == BATCH_COUNT_MAX):
+        batch_size = len(batch)
+        if _offset_count(batch) == OFFSET_COUNT_MAX:
+            batch_size = max(batch_size, WIDE_GAP_SIZE)
+        if request and (size + batch_size > REQUEST_SIZE or len(request) == BATCH_COUNT_MAX):
             yield request
             request = []
             size = 0
         request.append(batch)
-        size += len(batch)
+        size += batch_size
     if request:
         yield request
+
+
+def _offset_count(batch: bytes) -> int:
+    return int(HEADER.unpack_from(batch)[LAST_DELTA]) + 1
 
 
 async def send_append(client: Client, request: log_pb2.AppendMirroredRequest) -> None:
