@@ -175,7 +175,8 @@ async def _with_source(
     registry = _registry_of(namespace)
     asking = ThreadWorker("mirror-source")
     reading = ThreadWorker("mirror-reader")
-    source = KafkaSource(await asking.submit(login.admin), login.explain, asking)
+    admin = await asking.submit(login.admin)
+    source = KafkaSource(admin, login.explain, asking, ThreadWorker("mirror-groups"))
     if registry:
         await asking.submit(registry.subjects)
     consumer = await reading.submit(login.consumer, consumer_settings(properties))

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import warnings
 from collections.abc import Callable, Collection, Mapping
+from concurrent.futures import Future as ClientFuture
+from functools import partial
 from typing import Any, TypeVar
 
 import confluent_kafka as kafka
@@ -12,6 +14,7 @@ from confluent_kafka import admin
 
 from distlog.base.runtime import Worker
 from distlog.mirror.concurrency import for_each
+from distlog.mirror.exact_offsets import exact_positions
 from distlog.mirror.values import (
     COPIED_CONFIGS,
     GroupPosition,
@@ -46,11 +49,18 @@ def failure_of(error: kafka.KafkaError, explain: Explain) -> SourceFailed:
 class KafkaSource:
     """Describes the source.  Every method raises SourceFailed."""
 
-    def __init__(self, client: admin.AdminClient, explain: Explain, worker: Worker) -> None:
+    def __init__(
+        self,
+        client: admin.AdminClient,
+        explain: Explain,
+        topic_worker: Worker,
+        group_worker: Worker,
+    ) -> None:
         self._client = client
         self._explain = explain
-        # The worker waits for the client's blocking calls and futures.
-        self._worker = worker
+        # The workers run the client's blocking calls.  A slow group must not hold up the records.
+        self._topic_worker = topic_worker
+        self._group_worker = group_worker
         # The cluster id in the latest list of topics.
         self._cluster_id = ""
 
@@ -58,7 +68,7 @@ class KafkaSource:
 
     async def topics(self, options: MirrorOptions) -> SourceTopics:
         """Return the selected topics.  A topic that fails does not hide the others."""
-        return await self._run(self._topics, options)
+        return await self._result(self._topic_worker.submit(self._topics, options))
 
     def _topics(self, options: MirrorOptions) -> SourceTopics:
         # Polling runs the client's callbacks, which renew its token.
@@ -122,7 +132,7 @@ class KafkaSource:
         stable = self._list_offsets(counts, admin.OffsetSpec.latest(), COMMITTED)
         found = []
         for topic in topics:
-            offsets = await self._run(_offsets_of, stable[topic.name])
+            offsets = await self._result(self._topic_worker.submit(_offsets_of, stable[topic.name]))
             if any(offset < end for offset, end in zip(offsets, topic.ends, strict=True)):
                 found.append(topic.name)
         return found
@@ -164,7 +174,7 @@ class KafkaSource:
         names = {each.group_id for each in listing.valid}
         active = {each.group_id for each in listing.valid if each.state not in IDLE_STATES}
         if is_thorough:
-            names.update(await self._run(self._all_groups))
+            names.update(await self._result(self._group_worker.submit(self._all_groups)))
 
         async def describe(name: str) -> None:
             try:
@@ -189,25 +199,22 @@ class KafkaSource:
             require_stable=require_stable,
             request_timeout=TIMEOUT_S,
         )
+        partitions = (await self._result(futures[group])).topic_partitions or ()
+        if any(map(_has_metadata, partitions)):
+            read = partial(exact_positions, require_stable=require_stable, timeout_s=TIMEOUT_S)
+            return await self._result(self._group_worker.submit(read, self._client, group))
         positions = {}
-        for each in (await self._result(futures[group])).topic_partitions or ():
+        for each in partitions:
             if each.error:
                 raise failure_of(each.error, self._explain)
             if each.offset >= 0:
                 partition = TopicPartition(each.topic, each.partition)
-                positions[partition] = GroupPosition(each.offset, _metadata_of(each))
+                positions[partition] = GroupPosition(each.offset, "")
         return positions
 
     # --- Waiting ---
 
-    async def _run(self, function: Callable[..., Result], *arguments: Any) -> Result:
-        try:
-            return await self._worker.submit(function, *arguments)
-        except kafka.KafkaException as error:
-            raise self._failure(error) from None
-
-    async def _result(self, future: Any) -> Any:
-        """Wait without the worker, so that a slow group does not hold up the records."""
+    async def _result(self, future: asyncio.Future[Result] | ClientFuture[Result]) -> Result:
         try:
             return await asyncio.wrap_future(future)
         except kafka.KafkaException as error:
@@ -234,9 +241,8 @@ def _is_left_out(entry: Any) -> bool:
     return is_explicit and entry.name not in COPIED_CONFIGS
 
 
-def _metadata_of(partition: Any) -> str:
+def _has_metadata(partition: Any) -> bool:
     try:
-        return partition.metadata or ""
-    except UnicodeDecodeError as error:
-        # Kafka's own brokers replace such bytes too.
-        return error.object.decode(errors="replace")
+        return bool(partition.metadata)
+    except UnicodeDecodeError:
+        return True

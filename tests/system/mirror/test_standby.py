@@ -8,6 +8,8 @@ from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
 
 from distlog import Client
 from distlog.errors import GroupNotFound, InvalidRequest, TopicNotFound
+from distlog.mirror.target import commit_forward
+from distlog.mirror.values import GroupPosition
 from tests.support.commands import distlog, finish, start
 from tests.support.process_cluster import until
 
@@ -151,3 +153,22 @@ async def test_standby_takes_over(make_cluster):
         assert (await standby.describe_topic("orders")).retention_age_ms == 86_400_000
         assert (await standby.describe_topic("users")).is_compacted
         assert (await standby.describe_schemas("orders-value")).versions == {1: 1}
+
+
+async def test_promotion_keeps_the_metadata_of_offsets(make_cluster):
+    """confluent-kafka's own reader appends bytes of the heap to most of these texts."""
+    old = make_cluster(("n1",))
+    new = make_cluster(("n1",))
+    brokers = old.serve_kafka()
+    old.start()
+    new.start()
+    texts = ["", "a\0b", "größer", *("m" * length for length in range(1, 60))]
+    positions = {("t", number): GroupPosition(0, text) for number, text in enumerate(texts)}
+    await old.all_ready()
+    await new.all_ready()
+    async with Client(old.addresses) as source, Client(new.addresses) as standby:
+        await source.create_topic("t", partition_count=len(texts))
+        await commit_forward(source, "g", positions)
+        done = await distlog("mirror", brokers, "--promote", "--server", new.addresses)
+        assert (done.code, done.error) == (0, "")
+        assert [each.metadata for each in (await standby.describe_group("g")).partitions] == texts
