@@ -211,7 +211,8 @@ class Partition:
 
         offsets = self.kafka.offsets(*self.place)
         offset = offsets.start + bisect_left(offsets, True, key=is_unread)
-        return TopicPartition(*self.place, offset, committed.metadata or "")
+        # Leave out the metadata, because confluent-kafka reads beyond its end.
+        return TopicPartition(*self.place, offset)
 
 
 def batches(records: Iterable[Record]) -> Iterator[list[Record]]:

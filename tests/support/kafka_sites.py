@@ -12,6 +12,7 @@ from contextlib import asynccontextmanager
 from typing import Any, NamedTuple
 
 import aiokafka
+from aiokafka.admin import AIOKafkaAdminClient
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
 from tests.applications.topics import TIMEOUT_S, Topics
@@ -88,15 +89,27 @@ class Site(Topics):
         return Consumer(self.settings | settings)
 
     def commit(self, group: str, topic: str, offset: int, metadata: str = "") -> None:
-        with self.member(group) as member:
-            # Unlike a commit, this call waits until a new broker coordinates groups.
-            member.committed([TopicPartition(topic, 0)], TIMEOUT_S)
-            member.commit(offsets=[TopicPartition(topic, 0, offset, metadata)], asynchronous=False)
+        """Commit in partition 0.  Unlike confluent-kafka, aiokafka adds no NUL to the metadata."""
+        place = aiokafka.TopicPartition(topic, 0)
 
-    def committed(self, group: str, topic: str) -> tuple[int, str]:
-        with self.member(group) as member:
-            (found,) = member.committed([TopicPartition(topic, 0)], TIMEOUT_S)
-        return found.offset, found.metadata or ""
+        async def commit() -> None:
+            async with self._reader(place, group) as member:
+                await member.commit({place: (offset, metadata)})
+
+        asyncio.run(commit())
+
+    def committed(self, group: str, topic: str) -> tuple[int, str] | None:
+        """Return a group's offset and metadata in partition 0."""
+
+        async def ask() -> dict:
+            admin = AIOKafkaAdminClient(bootstrap_servers=self.bootstrap)
+            await admin.start()
+            try:
+                return await admin.list_consumer_group_offsets(group)
+            finally:
+                await admin.close()
+
+        return asyncio.run(ask()).get((topic, 0))
 
     def next_value(self, group: str, topic: str) -> bytes:
         """Return the first value that a new member of the group gets."""
@@ -138,10 +151,12 @@ class Site(Topics):
 
     @asynccontextmanager
     async def _reader(
-        self, place: aiokafka.TopicPartition
+        self, place: aiokafka.TopicPartition, group: str | None = None
     ) -> AsyncIterator[aiokafka.AIOKafkaConsumer]:
         reader = aiokafka.AIOKafkaConsumer(
             bootstrap_servers=self.bootstrap,
+            group_id=group,
+            enable_auto_commit=False,
             isolation_level="read_committed",
             fetch_max_wait_ms=10,
         )

@@ -58,10 +58,10 @@ def test_records_and_groups_go_back_once(distlog: Site, kafka: Site, topic: str)
 
     distlog.append(topic, [{"key": "k", "value": None}])
     for group, offset in {"old": 1, "in-gap": 5, "new": 8, "done": 11}.items():
-        distlog.commit(group, topic, offset, "note")
+        distlog.commit(group, topic, offset)
     assert "copied 1 records" in go_back(distlog, kafka, topic)
     for group, offset in {"old": 1, "in-gap": 3, "new": 4, "done": 7}.items():
-        assert kafka.committed(group, topic) == (offset, "note")
+        assert kafka.committed(group, topic) == (offset, "")
     for copy, original in zip(kafka.log(topic).records, distlog.log(topic).records, strict=True):
         assert copy._replace(offset=original.offset, headers=copy.headers[:-1]) == original
 
