@@ -96,18 +96,18 @@ def _leads(address: str) -> bool:
 
 
 @contextlib.contextmanager
-def kafka_cluster(root: Path) -> Iterator[KafkaCluster]:
-    """Run three nodes of Kafka, each a broker and a controller."""
+def kafka_cluster(root: Path, names: Sequence[str] = NAMES) -> Iterator[KafkaCluster]:
+    """Run a node of Kafka for each name.  Each is a broker and a controller."""
     from confluent_kafka import KafkaException
     from confluent_kafka.admin import AdminClient
 
-    ports = free_ports(2 * len(NAMES))
-    brokers = [f"{HOST}:{port}" for port in ports[: len(NAMES)]]
-    controllers = [f"{HOST}:{port}" for port in ports[len(NAMES) :]]
+    ports = free_ports(2 * len(names))
+    brokers = [f"{HOST}:{port}" for port in ports[: len(names)]]
+    controllers = [f"{HOST}:{port}" for port in ports[len(names) :]]
     java = [*JAVA, "-cp", f"{JARS}/*"]
     nodes = {}
     for number, (name, broker, controller) in enumerate(
-        zip(NAMES, brokers, controllers, strict=True), 1
+        zip(names, brokers, controllers, strict=True), 1
     ):
         nodes[name] = {
             "process.roles": "broker,controller",
@@ -121,7 +121,8 @@ def kafka_cluster(root: Path) -> Iterator[KafkaCluster]:
             "inter.broker.listener.name": "PLAINTEXT",
             "controller.listener.names": "CONTROLLER",
             "log.dirs": root / name,
-            "min.insync.replicas": 2,
+            "min.insync.replicas": min(2, len(names)),
+            "offsets.topic.replication.factor": len(names),
             # By default, the files of a deleted topic go a minute later, during another load.
             "log.segment.delete.delay.ms": 200,
             "log.initial.task.delay.ms": 200,

@@ -126,13 +126,13 @@ class Kafka:
 
 
 @contextmanager
-def running(jars: Path) -> Iterator[tuple[int, int]]:
+def running(jars: Path, settings: dict[str, object] = SETTINGS) -> Iterator[tuple[int, int]]:
     """Run a broker on loopback; yield its port, and the one that asks for a login."""
     port, login_port, controller_port = free_ports(3)
     listeners = f"PLAINTEXT://{HOST}:{port},LOGIN://{HOST}:{login_port}"
     with tempfile.TemporaryDirectory() as directory:
         root = Path(directory)
-        settings = SETTINGS | {
+        settings = settings | {
             "controller.quorum.voters": f"1@{HOST}:{controller_port}",
             "listeners": f"{listeners},CONTROLLER://{HOST}:{controller_port}",
             "advertised.listeners": listeners,
