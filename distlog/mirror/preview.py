@@ -3,24 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.display import count_text, names_text
 from distlog.client import Client, TopicRange
-from distlog.client.admin import routing_of
-from distlog.errors import (
-    DistlogError,
-    InvalidRequest,
-    NotAuthorized,
-    TopicNotFound,
-    causes,
-)
+from distlog.client.admin import at_shard, routing_of
+from distlog.errors import DistlogError, InvalidRequest, NotAuthorized, TopicNotFound
 from distlog.mirror import obstacles, target
 from distlog.mirror.groups import NO_GROUPS, readers_by_topic, readers_text
 from distlog.mirror.mirror import Mirror
 from distlog.mirror.values import MirrorOptions, SourceGroups, SourceTopic
 from distlog.server.common.topic_configs import ClusterFacts, change_of
 from distlog.state.groups.stored import check_group_name
+from distlog.state.kinds.mirroring import MIRRORS
 from distlog.state.kinds.topics import PARTITION_COUNT_MAX
 from distlog.state.settings import TopicDefaults
 from distlog.state.shards.placement_text import parse_placement
@@ -29,6 +25,10 @@ from distlog.state.shards.placement_text import parse_placement
 async def preview(mirror: Mirror) -> list[str]:
     """Print the topics with their groups, and return the obstacles.  Raises FAILURES."""
     options = mirror.options
+    if older := await _older_nodes(mirror.client):
+        return [f"mirror topics need a newer version: upgrade {names_text(older)}"]
+    voter_count = len(await mirror.client.servers())
+    facts = ClusterFacts(0, voter_count, TopicDefaults(), has_object_store=True)
     here = {topic.name: topic for topic in await mirror.client.list_topics()}
     there = await mirror.source.topics(options)
     topics = [each for each in there.topics.values() if not obstacles.is_unused_default(each)]
@@ -43,7 +43,7 @@ async def preview(mirror: Mirror) -> list[str]:
         problems[name] = "the source refuses access: give its login Read on the topic"
     for topic in topics:
         mirror.report.say(_topic_text(topic, readers.get(topic.name)))
-        if problem := await _topic_obstacle(mirror, topic, here.get(topic.name)):
+        if problem := await _topic_obstacle(mirror, topic, here.get(topic.name), facts):
             problems[topic.name] = problem
     if others := sorted(name for name, group in groups.groups.items() if not group.positions):
         kinds = "queues, share groups and other groups without offsets"
@@ -61,6 +61,16 @@ async def preview(mirror: Mirror) -> list[str]:
     return found
 
 
+async def _older_nodes(client: Client) -> list[str]:
+    older = []
+    # The copy itself needs no right to describe the cluster.
+    with suppress(NotAuthorized):
+        for shard in await routing_of(client).shard_numbers():
+            members = await at_shard(client, shard).members()
+            older += [each.node_id for each in members if 0 < each.level_max < MIRRORS.level]
+    return older
+
+
 def _topic_text(topic: SourceTopic, readers: list[str] | None) -> str:
     partitions = count_text(len(topic.ends), "partition")
     offsets = count_text(sum(topic.ends) - sum(topic.starts), "offset")
@@ -71,15 +81,12 @@ def _topic_text(topic: SourceTopic, readers: list[str] | None) -> str:
 
 
 async def _topic_obstacle(
-    mirror: Mirror, topic: SourceTopic, here: TopicRange | None
+    mirror: Mirror, topic: SourceTopic, here: TopicRange | None, facts: ClusterFacts
 ) -> str | None:
     if here and (obstacle := obstacles.obstacle_of(topic, here, mirror.clock.wall_ms())):
         return obstacle
-    defaults = TopicDefaults()
-    voter_count = len(await mirror.client.servers())
-    facts = ClusterFacts(0, voter_count, defaults, has_object_store=True)
     try:
-        change_of({**topic.configs, **mirror.options.configs}, defaults.configuration, facts)
+        change_of({**topic.configs, **mirror.options.configs}, facts.defaults.configuration, facts)
     except InvalidRequest as error:
         return f"{error}; --set gives new topics their own settings"
     try:
@@ -87,10 +94,7 @@ async def _topic_obstacle(
         await target.send_append(mirror.client, log_pb2.AppendMirroredRequest(topic=topic.name))
     except NotAuthorized as error:
         return str(error)
-    except InvalidRequest as error:
-        if error.cause == causes.METHOD_UNKNOWN:
-            return obstacles.UPGRADE
-    except TopicNotFound:
+    except (InvalidRequest, TopicNotFound):
         pass
     return None
 

@@ -73,7 +73,11 @@ class KafkaSource:
     def _topics(self, options: MirrorOptions) -> SourceTopics:
         # Polling runs the client's callbacks, which renew its token.
         self._client.poll(0)
-        cluster = self._client.list_topics(timeout=TIMEOUT_S)
+        try:
+            cluster = self._client.list_topics(timeout=TIMEOUT_S)
+        finally:
+            # Polling also delivers the log, which has the cause of a timeout.
+            self._client.poll(0)
         self._cluster_id = cluster.cluster_id or ""
         found = SourceTopics(self._cluster_id, {}, {})
         counts = {}

@@ -243,9 +243,9 @@ def _nullable(value):
     return None if value is NULL else value
 
 
-def simulated(story, seed=1, names=("n1",)):
+def simulated(story, seed=1, names=("n1",), **options):
     async def run():
-        cluster = SimulatedCluster(asyncio.get_running_loop(), seed, names=names)
+        cluster = SimulatedCluster(asyncio.get_running_loop(), seed, names=names, **options)
         await cluster.start()
         await cluster.wait_until(lambda: cluster.leader() is not None, "a leader")
         async with client_of(cluster) as client:

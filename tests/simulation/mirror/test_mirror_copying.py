@@ -284,3 +284,10 @@ async def test_mirror_takes_no_dead_letters(sites):
     await sites.run(1, configs={TAKES_DEAD_LETTERS: "true"})
     with pytest.raises(InvalidRequest, match="read-only mirror"):
         await sites.client.configure_queue("jobs", {"errors.deadletterqueue.topic.name": "t"})
+
+
+@run_by(simulated, names=("n1", "n2", "n3"), released=("n3",), version="0.6.0")
+async def test_dry_run_names_older_nodes(sites):
+    sites.source.create("t")
+    await asyncio.sleep(1)
+    assert await preview(sites.mirror()) == ["mirror topics need a newer version: upgrade 'n3'"]
