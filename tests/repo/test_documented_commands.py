@@ -45,9 +45,11 @@ PLACE = re.compile(r"\b[A-Z_]{3,}\b(?!\.)|\.\.\.|…")
 # Flags of our test and benchmark commands, of the examples, and of other programs.
 OTHERS_FLAGS = {
     "--calls",
+    "--distlog-config",
     "--enable-threads",
     "--full",
     "--full-counts",
+    "--kafka-config",
     "--max-tasks-per-child",
     "--only",
     "--quick",
