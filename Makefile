@@ -251,6 +251,7 @@ bench: $(VENV)/installed-dev ## run all benchmarks, and write the tables of docs
 	python -m benchmarks.quotas --write $(BENCH)
 	python -m benchmarks.scaling --write $(BENCH)
 	python -m benchmarks.moves $(BENCH)
+	python -m benchmarks.mirror --write $(BENCH)
 	python -m benchmarks.frames $(BENCH)
 	python -m benchmarks.overhead $(BENCH)
 	python -m benchmarks.storage $(BENCH)

@@ -21,6 +21,7 @@ transactions     commits a second beside Kafka, and what filtering aborted recor
 quotas           how well a quota holds a client that floods the leader; writes a table of
                  docs/change/measurements.md
 scaling          one topic on one to three shards; writes two tables and a plot of performance.md
+mirror           the rate and memory of `distlog mirror`; writes a table of measurements-scale.md
 schemas          lookups and writes with a full schema registry
 frames           a scan into Polars beside confluent-kafka with json.loads, and an export's memory
 scrape           how long a scrape blocks the event loop

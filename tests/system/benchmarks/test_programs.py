@@ -20,6 +20,7 @@ from benchmarks import (
     console,
     frames,
     many_clients,
+    mirror,
     moves,
     one_address,
     operations,
@@ -159,6 +160,11 @@ def test_celery_with_late_acknowledgements_loses_no_task(bench: Bench) -> None:
     figures = celery_faults.figures_of("distlog, late", bench)
     lost = [each.median for each in figures if each.name.endswith("lost")]
     assert lost == [0] * len(celery_faults.FAULTS)
+
+
+def test_mirror_is_measured_without_kafka(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(mirror, "source_of", lambda _: bench.cluster.addresses("kafka"))
+    assert [each.median > 0 for each in mirror.SECTIONS["small"](bench)] == [True] * 3
 
 
 def test_quotas_are_measured(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
