@@ -6,7 +6,8 @@ gzip, none              200 MiB in 10 partitions, stored with these codecs
 dense                   512 MiB of equal records, so that a small fetch unpacks to a great size
 
 Each section fills one topic with records of 1 KiB, and each run copies it to a new cluster.
-The default is three runs.  The program needs Java and `make kafka-broker`.
+The default is three runs, but 2 GiB are copied only once without --full.
+The program needs Java and `make kafka-broker`.
 """
 
 from __future__ import annotations
@@ -90,7 +91,8 @@ def section(topic: str, bench: Bench) -> list[Figure]:
     admin.create_topics([NewTopic(topic, load.partition_count)])[topic].result(TIMEOUT_S)
     checksums = fill(source, topic, load)
     costs = []
-    for _ in range(bench.runs):
+    run_count = bench.runs if load.size_mib < 1024 else bench.size(1, 1, bench.runs)
+    for _ in range(run_count):
         with running_cluster(bench.directory) as cluster:
             cluster.settle()
             costs.append(copy(source, cluster, topic, load))
