@@ -167,7 +167,9 @@ async def _with_source(
     # Imported here, so that a mistake in the flags is reported without loading the libraries.
     from distlog.mirror.connecting import SourceLogin
     from distlog.mirror.mirror import Mirror
+    from distlog.mirror.positions import PositionReader
     from distlog.mirror.reader import SourceReader, consumer_settings
+    from distlog.mirror.source import TIMEOUT_S as SOURCE_TIMEOUT_S
     from distlog.mirror.source import KafkaSource
 
     properties = read_properties(namespace.source_config) if namespace.source_config else {}
@@ -176,7 +178,8 @@ async def _with_source(
     asking = ThreadWorker("mirror-source")
     reading = ThreadWorker("mirror-reader")
     admin = await asking.submit(login.admin)
-    source = KafkaSource(admin, login.explain, asking, ThreadWorker("mirror-groups"))
+    positions = PositionReader(partial(login.consumer, {}), SOURCE_TIMEOUT_S)
+    source = KafkaSource(admin, positions, login.explain, asking, ThreadWorker("mirror-groups"))
     if registry:
         await asking.submit(registry.subjects)
     consumer = await reading.submit(login.consumer, consumer_settings(properties))

@@ -10,6 +10,7 @@ messages call "here".
     preview.py     --dry-run
     promotion.py   --promote and --failover
     obstacles.py   decides whether a topic can be copied
+    positions.py   reads the offsets of the source's groups
     connecting.py  logs in at the source
 
 Invariants:

@@ -38,9 +38,6 @@ RETRY_PAUSE_S = 0.05
 FAILURE_AGE_MAX_S = 60.0
 FAILURE_COUNT_MAX = 32
 READ_ONLY = {"allow.auto.create.topics": False, "enable.metrics.push": False}
-# After an outage, librdkafka 2.16 would replace its brokers, but go on asking an old one about
-# groups.  These requests would time out for ever.
-ADMIN_SETTINGS = {"metadata.recovery.strategy": "none"}
 CONSUMER_DEFAULTS = {
     # The library requires a group.  A consumer that only assigns partitions never joins it.
     "group.id": "distlog-mirror",
@@ -134,7 +131,7 @@ class SourceLogin:
         """
         started_s = time.monotonic()
         setup_timeout_ms = self._properties.get(SETUP_TIMEOUT_KEY, SETUP_TIMEOUT_MS)
-        admin = self._create(AdminClient, {**ADMIN_SETTINGS, SETUP_TIMEOUT_KEY: setup_timeout_ms})
+        admin = self._create(AdminClient, {SETUP_TIMEOUT_KEY: setup_timeout_ms})
         deadline_s = time.monotonic() + int(setup_timeout_ms) / 1000 + ANSWER_TIMEOUT_S
         while (left_s := deadline_s - time.monotonic()) > 0:
             with contextlib.suppress(KafkaException):

@@ -12,12 +12,11 @@ from typing import Any, TypeVar
 import confluent_kafka as kafka
 from confluent_kafka import admin
 
+from distlog.base.display import names_text
 from distlog.base.runtime import Worker
-from distlog.mirror.concurrency import for_each
-from distlog.mirror.exact_offsets import exact_positions
+from distlog.mirror.positions import PositionReader
 from distlog.mirror.values import (
     COPIED_CONFIGS,
-    GroupPosition,
     MirrorOptions,
     SourceFailed,
     SourceGroup,
@@ -25,7 +24,6 @@ from distlog.mirror.values import (
     SourceTopic,
     SourceTopics,
 )
-from distlog.records.partitions import TopicPartition
 
 TIMEOUT_S = 10.0
 COMMITTED = kafka.IsolationLevel.READ_COMMITTED
@@ -52,11 +50,13 @@ class KafkaSource:
     def __init__(
         self,
         client: admin.AdminClient,
+        positions: PositionReader,
         explain: Explain,
         topic_worker: Worker,
         group_worker: Worker,
     ) -> None:
         self._client = client
+        self._positions = positions
         self._explain = explain
         # The workers run the client's blocking calls.  A slow group must not hold up the records.
         self._topic_worker = topic_worker
@@ -179,42 +179,23 @@ class KafkaSource:
         active = {each.group_id for each in listing.valid if each.state not in IDLE_STATES}
         if is_thorough:
             names.update(await self._result(self._group_worker.submit(self._all_groups)))
-
-        async def describe(name: str) -> None:
-            try:
-                positions = await self._positions(name, require_stable=is_thorough)
-                found.groups[name] = SourceGroup(name in active, positions)
-            except SourceFailed as error:
-                found.failures.append(f"group {name!r}: {error}")
-
-        await for_each(filter(options.selects_group, sorted(names - {""})), describe)
+        selected = sorted(filter(options.selects_group, names - {""}))
+        read = partial(self._positions.read, selected, require_stable=is_thorough)
+        # A reason -> its groups.  One broker can fail thousands of them.
+        failed: dict[str, list[str]] = {}
+        for name, answer in (await self._result(self._group_worker.submit(read))).items():
+            if isinstance(answer, kafka.KafkaError):
+                failed.setdefault(str(failure_of(answer, self._explain)), []).append(name)
+            else:
+                found.groups[name] = SourceGroup(name in active, answer)
+        for reason, groups in failed.items():
+            found.failures.append(f"the offsets of {names_text(groups)} are not copied: {reason}")
         return found
 
     def _all_groups(self) -> list[str]:
         # Only this deprecated call lists every protocol.  It also describes all members.
         with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
             return [str(each.id) for each in self._client.list_groups(timeout=TIMEOUT_S)]
-
-    async def _positions(
-        self, group: str, *, require_stable: bool
-    ) -> dict[TopicPartition, GroupPosition]:
-        futures = self._client.list_consumer_group_offsets(
-            [kafka.ConsumerGroupTopicPartitions(group)],
-            require_stable=require_stable,
-            request_timeout=TIMEOUT_S,
-        )
-        partitions = (await self._result(futures[group])).topic_partitions or ()
-        if any(map(_has_metadata, partitions)):
-            read = partial(exact_positions, require_stable=require_stable, timeout_s=TIMEOUT_S)
-            return await self._result(self._group_worker.submit(read, self._client, group))
-        positions = {}
-        for each in partitions:
-            if each.error:
-                raise failure_of(each.error, self._explain)
-            if each.offset >= 0:
-                partition = TopicPartition(each.topic, each.partition)
-                positions[partition] = GroupPosition(each.offset, "")
-        return positions
 
     # --- Waiting ---
 
@@ -243,10 +224,3 @@ def _is_copied(entry: Any) -> bool:
 def _is_left_out(entry: Any) -> bool:
     is_explicit = entry.source == admin.ConfigSource.DYNAMIC_TOPIC_CONFIG.value
     return is_explicit and entry.name not in COPIED_CONFIGS
-
-
-def _has_metadata(partition: Any) -> bool:
-    try:
-        return bool(partition.metadata)
-    except UnicodeDecodeError:
-        return True

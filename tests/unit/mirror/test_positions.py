@@ -1,0 +1,45 @@
+"""`PositionReader` against librdkafka's own test broker, which runs in this process."""
+
+from contextlib import closing
+from ctypes import byref, c_int, c_size_t
+
+from confluent_kafka import Consumer, KafkaError, Producer
+
+from distlog.mirror.positions import ASKED_COUNT_MAX, NativePointer, PositionReader, _call
+
+TIMEOUT_S = 10
+OFFSET_FETCH = 9
+
+
+class Broker:
+    def __init__(self):
+        self._owner = Producer({"test.mock.num.brokers": 1, "log_level": 0})
+        self.consumer_count = 0
+
+    def consumer(self):
+        self.consumer_count += 1
+        (broker,) = self._owner.list_topics(timeout=TIMEOUT_S).brokers.values()
+        return Consumer({"bootstrap.servers": f"{broker.host}:{broker.port}", "group.id": "unused"})
+
+    def fail_once(self, code):
+        handle = NativePointer.from_address(id(self._owner) + object.__basicsize__)
+        cluster = _call("handle_mock_cluster", handle)
+        codes = byref(c_int(code))
+        _call("mock_push_request_errors_array", cluster, OFFSET_FETCH, c_size_t(1), codes)
+
+
+def test_moved_coordinator_gets_a_new_client():
+    """With an admin client's handle, the first read would crash this process."""
+    broker = Broker()
+    broker.fail_once(KafkaError.NOT_COORDINATOR)
+    with closing(PositionReader(broker.consumer, TIMEOUT_S)) as reader:
+        assert reader.read(["g"], require_stable=False)["g"].code() == KafkaError.NOT_COORDINATOR
+        for _ in range(2):
+            assert reader.read(["g"], require_stable=False) == {"g": {}}
+    assert broker.consumer_count == 2
+
+
+def test_each_of_many_groups_is_answered():
+    groups = [f"g{number}" for number in range(ASKED_COUNT_MAX + 1)]
+    with closing(PositionReader(Broker().consumer, TIMEOUT_S)) as reader:
+        assert reader.read(groups, require_stable=True) == {group: {} for group in groups}
