@@ -158,7 +158,7 @@ async def _fail_over(
     from distlog.mirror.promotion import fail_over
 
     async with connected(namespace, timeout_s=TIMEOUT_S) as client:
-        return _failed(await fail_over(client, options, report))
+        return _failed(await fail_over(client, options, SystemClock(), report))
 
 
 async def _with_source(

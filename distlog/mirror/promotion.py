@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from distlog.base.display import count_text, names_text, time_text
+from distlog.base.runtime import Clock
 from distlog.client import Client, PartitionRange, TopicRange
 from distlog.client.admin import list_available
 from distlog.errors import DistlogError
@@ -68,6 +69,8 @@ class Promotion:
         groups = await mirror.groups.copy(is_thorough=True)
         _refuse([*groups.failures, *self._moving_groups(before, groups)])
         _refuse(await self._endangered_groups())
+        topics = [self._topics.here[name] for name in self._topics.copies]
+        _refuse(await _leave_expired_gaps(mirror.client, topics, self._clock.wall_ms()))
         # These steps took time, in which a producer may have returned.
         await self._survey()
         if not self._is_complete():
@@ -199,7 +202,9 @@ class Promotion:
                 self._report.warn(f"group {name!r} still has members at the source: stop them")
 
 
-async def fail_over(client: Client, options: MirrorOptions, report: MirrorReport) -> list[str]:
+async def fail_over(
+    client: Client, options: MirrorOptions, clock: Clock, report: MirrorReport
+) -> list[str]:
     """Promote mirror topics as they are.  Return a line for each topic that may still be one."""
 
     def is_selected(name: str) -> bool:
@@ -211,10 +216,63 @@ async def fail_over(client: Client, options: MirrorOptions, report: MirrorReport
     for topic in mirrors:
         if synced := topic.configs.get(MIRROR_SYNCED):
             report.say(f"topic {topic.name}: last noted as caught up at {time_text(int(synced))}")
+    for problem in await _leave_expired_gaps(client, mirrors, clock.wall_ms()):
+        report.warn(problem)
     failures = await _release(client, [topic.name for topic in mirrors], report)
     for name in filter(is_selected, unavailable):
         failures.append(f"topic {name} may still be a mirror: one of its shards is down")
     return failures
+
+
+async def _leave_expired_gaps(
+    client: Client, topics: Collection[TopicRange], now_ms: int
+) -> list[str]:
+    """Move each group out of a gap that the retention is about to trim.  Return the failures.
+
+    A gap expires with the record before it.  A group in it, as at a transaction's marker, would be
+    out of range, and Kafka's consumers then skip to the end by default.
+    """
+    expiring = {each.name: each for each in topics if each.retention_age_ms}
+    failures = []
+
+    async def move(group: str) -> None:
+        try:
+            moved = {}
+            for partition, position in (await target.fetch_positions(client, group)).items():
+                if topic := expiring.get(partition.topic):
+                    offset = await _lasting_offset(
+                        client, topic, partition, position.offset, now_ms
+                    )
+                    if offset > position.offset:
+                        moved[partition] = position._replace(offset=offset)
+            await target.commit_forward(client, group, moved)
+        except DistlogError as error:
+            failures.append(f"group {group!r} may be in a gap that the retention deletes: {error}")
+
+    try:
+        groups = await client.list_groups() if expiring else []
+    except DistlogError as error:
+        return [f"groups may be in gaps that the retention deletes: {error}"]
+    idle = [each for each in groups if not each.member_count]
+    await for_each([each.name for each in idle if expiring.keys() & each.topics], move)
+    return failures
+
+
+async def _lasting_offset(
+    client: Client, topic: TopicRange, partition: TopicPartition, offset: int, now_ms: int
+) -> int:
+    """Return the end of the expired gap at an offset, or else that offset."""
+    start = int(topic.partitions[partition.partition].start_offset)
+    end = int(topic.partitions[partition.partition].high_watermark)
+    if DELETE not in topic.cleanup_policy or not start <= offset < end:
+        return offset
+    following = await target.first_record(client, partition, offset, end)
+    gap_end = int(following.offset) if following else end
+    if gap_end == offset:
+        return offset
+    previous = await target.last_fingerprint(client, partition, start, offset)
+    is_young = previous and previous.timestamp_ms >= now_ms - topic.retention_age_ms
+    return offset if is_young else gap_end
 
 
 async def _release(client: Client, names: Sequence[str], report: MirrorReport) -> list[str]:

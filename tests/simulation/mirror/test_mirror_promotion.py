@@ -130,9 +130,32 @@ async def test_failover_fences_a_running_command(sites):
     mirror = sites.mirror()
     async with sites.running(topics=".*"):
         await asyncio.sleep(1)
-        assert await fail_over(sites.client, mirror.options, mirror.report) == []
+        assert await fail_over(sites.client, mirror.options, sites.clock, mirror.report) == []
         log.append(b"of the old site")
         await asyncio.sleep(11)
     assert await mirror_topics(sites) == []
     assert sites.count("topic t: writable; its partitions end at 3")
     assert await sites.client.produce("t", b"new") == 3
+
+
+@pytest.mark.parametrize("has_source", [True, False])
+@run_by(simulated)
+async def test_groups_leave_gaps_that_expire(sites, *, has_source):
+    log = sites.source.create("t", configs={"retention.ms": str(DAY_MS)})
+    log.append(Stored(b"old", time_ms=TIME_MS - 2 * DAY_MS))
+    log.end += 1
+    await sites.run(1)
+    log.append(b"young")
+    log.end += 1
+    sites.source.commit("after old", "t", 1)
+    sites.source.commit("after young", "t", 3)
+    if has_source:
+        await sites.promote()
+    else:
+        await sites.run()
+        mirror = sites.mirror()
+        assert await fail_over(sites.client, mirror.options, sites.clock, mirror.report) == []
+    await asyncio.sleep(61)
+    assert (await sites.client.describe_topic("t")).start_offset == 2
+    assert await sites.offset_of("after old") == 2
+    assert await sites.offset_of("after young") == 3
