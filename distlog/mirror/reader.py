@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from itertools import groupby
-from operator import attrgetter
-from typing import Any, NamedTuple
+from operator import itemgetter
+from typing import Any
 
 import confluent_kafka as kafka
 
@@ -26,6 +26,8 @@ from distlog.records.kafka.sparse import SparseBatches
 from distlog.records.partitions import TopicPartition
 
 BATCH_SIZE = 256 << 10
+# The default level takes nearly twice as long, and compression is the command's greatest cost.
+ZSTD_LEVEL = 1
 # A read ends when its records take this much memory.
 READ_SIZE = 8 << 20
 # The memory of a record in addition to its key, value and headers.
@@ -44,8 +46,9 @@ CONSUMER_SETTINGS = {
     "message.max.bytes": 64 << 10,
     "queued.max.messages.kbytes": 16 << 10,
     "queued.min.messages": 50_000,
-    # By default, a full queue pauses the fetches for a second.
-    "fetch.queue.backoff.ms": 10,
+    # By default, a full queue pauses the fetches for a second.  After each pause, the library
+    # visits all partitions.
+    "fetch.queue.backoff.ms": 100,
     "fetch.wait.max.ms": 200,
 }
 
@@ -54,14 +57,6 @@ def consumer_settings(properties: Mapping[str, str]) -> dict[str, object]:
     """Return the consumer's settings, given the properties of --source-config."""
     chosen = properties.get(FETCH_SIZE, CONSUMER_SETTINGS[FETCH_SIZE])
     return {**CONSUMER_SETTINGS, FETCH_SIZE: chosen}
-
-
-class SourceRecord(NamedTuple):
-    offset: int
-    timestamp_ms: int
-    # The timestamp again, if its type is LogAppendTime.
-    append_time: int | None
-    fields: bytes
 
 
 class SourceReader:
@@ -153,8 +148,10 @@ class PartitionPacker:
         self._partition = partition
         self._last = point.last
         self._source_start = point.source_start
-        self._batches = SparseBatches(point.next_offset, BATCH_SIZE)
-        self._records: list[SourceRecord] = []
+        self._batches = SparseBatches(point.next_offset, BATCH_SIZE, ZSTD_LEVEL)
+        # For each record: its time if that is a LogAppendTime, its offset, its time, its fields.
+        # Named tuples are much slower to build.
+        self._records: list[tuple[int | None, int, int, bytes]] = []
         # Every record before this offset is at the target, packed, or in `_records`.
         self._next_offset = max(point.next_offset, point.source_start)
         # Whether a new record or the source's end has arrived since the last `pack`.
@@ -176,7 +173,7 @@ class PartitionPacker:
             self._compare(Fingerprint.of(offset, timestamp_ms, fields))
             return len(fields)
         append_time = timestamp_ms if time_type == kafka.TIMESTAMP_LOG_APPEND_TIME else None
-        self._records.append(SourceRecord(offset, timestamp_ms, append_time, fields))
+        self._records.append((append_time, offset, timestamp_ms, fields))
         self._next_offset = offset + 1
         self.has_news = True
         return len(fields)
@@ -201,8 +198,8 @@ class PartitionPacker:
         base_offset = self._batches.next_offset
         # Otherwise the first batch of records would also cover all trimmed offsets.
         batches = list(self._batches.fill_to(max(base_offset, self._source_start)))
-        for append_time, records in groupby(self._records, attrgetter("append_time")):
-            offsets, times, _, fields = zip(*records, strict=True)
+        for append_time, records in groupby(self._records, itemgetter(0)):
+            _, offsets, times, fields = zip(*records, strict=True)
             batches += self._batches.switch_to(append_time)
             batches += self._batches.add(offsets, times, fields, codec)
         batches += self._batches.fill_to(self._next_offset)

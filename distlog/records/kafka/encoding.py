@@ -89,7 +89,9 @@ def encode_fields(
     value: bytes | None, key: bytes | None, headers: Sequence[tuple[str, bytes | None]]
 ) -> bytes:
     """Return the part of a record that does not depend on its batch: key, value and headers."""
-    if not headers and key is not None and value is not None:
+    if not headers and value is not None:
+        if key is None:
+            return b"".join((NULL, _varint(len(value)), value, b"\0"))
         return b"".join((_varint(len(key)), key, _varint(len(value)), value, b"\0"))
     parts = [NULL] if key is None else [_varint(len(key)), key]
     parts += (NULL,) if value is None else (_varint(len(value)), value)

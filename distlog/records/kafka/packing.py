@@ -51,11 +51,14 @@ LZ4_BLOCK_SIZE = 64 << 10
 LZ4_STORED = 1 << 31
 
 
-def pack(codec: int, data: bytes, *, is_strong: bool = False) -> bytes:
+def pack(
+    codec: int, data: bytes, *, is_strong: bool = False, zstd_level: int | None = None
+) -> bytes:
     """Compress records.
 
     Args:
         is_strong: Whether to compress as well as any producer can, however long that takes.
+        zstd_level: Otherwise the level for zstd; None for the library's default.
     """
     if codec == GZIP:
         packer = zlib.compressobj(9 if is_strong else -1, wbits=GZIP_WINDOW)
@@ -64,7 +67,7 @@ def pack(codec: int, data: bytes, *, is_strong: bool = False) -> bytes:
         return bytes(cramjam.snappy.compress_raw(data))
     if codec == ZSTD:
         # Level 21 is the lowest whose window covers the largest batch.
-        return bytes(cramjam.zstd.compress(data, 21 if is_strong else None))
+        return bytes(cramjam.zstd.compress(data, 21 if is_strong else zstd_level))
     mode: Literal["high_compression"] | None = "high_compression" if is_strong else None
     parts = [LZ4_HEADER]
     for start in range(0, len(data), LZ4_BLOCK_SIZE):

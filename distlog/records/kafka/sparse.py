@@ -43,15 +43,17 @@ GROWTH_MAX = 1.25
 class SparseBatches:
     """Collects records in ascending order, and returns them as batches without a producer."""
 
-    def __init__(self, start_offset: int, batch_size: int) -> None:
+    def __init__(self, start_offset: int, batch_size: int, zstd_level: int | None = None) -> None:
         """Begin the first batch at `start_offset`.
 
         Args:
             batch_size: The most bytes of keys, values and headers in a batch of several records.
+            zstd_level: As for `pack`.
         """
         # The offset after the batches that were returned so far.
         self.next_offset = start_offset
         self._batch_size = batch_size
+        self._zstd_level = zstd_level
         # The records of the next batch.
         self._offsets: list[int] = []
         self._times: list[int] = []
@@ -163,7 +165,7 @@ class SparseBatches:
         data = encode_all_placed(indexes, self._fields, times - first)
         codec = self._codec
         if codec:
-            data = _packed(data, codec, self._source_size)
+            data = _packed(data, codec, self._source_size, self._zstd_level)
         self.next_offset = offsets[-1] + 1
         self._offsets = []
         self._times = []
@@ -175,9 +177,9 @@ class SparseBatches:
         yield encode_batch(data, len(offsets), 0, 0, first, attributes, last - first, count)
 
 
-def _packed(data: bytes, codec: int, source_size: int) -> bytes:
+def _packed(data: bytes, codec: int, source_size: int, zstd_level: int | None) -> bytes:
     """Compress records with their producer's codec, as consumers may support no other."""
-    packed = pack(codec, data)
+    packed = pack(codec, data, zstd_level=zstd_level)
     if len(packed) > max(LARGE_SIZE, GROWTH_MAX * source_size):
         return min(packed, pack(codec, data, is_strong=True), key=len)
     return packed
