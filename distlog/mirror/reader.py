@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from itertools import groupby
-from operator import itemgetter
+from operator import itemgetter, methodcaller
 from typing import Any
 
 import confluent_kafka as kafka
@@ -51,6 +51,9 @@ CONSUMER_SETTINGS = {
     "fetch.queue.backoff.ms": 100,
     "fetch.wait.max.ms": 200,
 }
+# For a name that is not UTF-8, the library returns a broken list and leaves an exception pending.
+# Python checks for that in an indirect call, but not in a direct one that it has optimized.
+_headers_of = methodcaller("headers")
 
 
 def consumer_settings(properties: Mapping[str, str]) -> dict[str, object]:
@@ -137,7 +140,8 @@ class SourceReader:
         elif error.code() == kafka.KafkaError._PARTITION_EOF:
             packers[message.partition()].reach_end(message.offset())
         else:
-            errors[topic] = failure_of(error, self._explain)
+            failure = failure_of(error, self._explain)
+            errors[topic] = SourceFailed(f"partition {message.partition()}: {failure}")
         return 0
 
 
@@ -164,7 +168,7 @@ class PartitionPacker:
         if time_type == kafka.TIMESTAMP_NOT_AVAILABLE:
             timestamp_ms = NO_TIME
         try:
-            headers = message.headers() or ()
+            headers = _headers_of(message) or ()
         except (UnicodeDecodeError, SystemError):
             problem = f"{self._record_text(offset)} has a header whose name is not UTF-8"
             raise TopicStopped(f"{problem}: {LEAVE_OUT}") from None

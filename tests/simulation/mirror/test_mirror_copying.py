@@ -105,7 +105,7 @@ async def test_damaged_batch_holds_only_its_topic(sites):
     sites.source.create("other").append(b"x")
     await sites.run(16)
     assert (await sites.client.describe_topic("damaged")).high_watermark <= 1
-    assert sites.count("topic damaged is interrupted") == 1
+    assert sites.count("topic damaged is interrupted: partition 0") == 1
     await sites.assert_equal("other")
 
 
