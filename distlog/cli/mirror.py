@@ -189,6 +189,7 @@ async def _with_source(
         async with connected(namespace, timeout_s=TIMEOUT_S) as client:
             copy_schemas = partial(_copy_schemas, client, registry, report)
             mirror = Mirror(client, source, reader, copy_schemas, options, SystemClock(), report)
+            await mirror.check_clusters()
             if namespace.dry_run:
                 return await _preview(mirror, registry)
             async with progress(mirror.status):

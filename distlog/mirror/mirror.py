@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 from distlog.base.display import count_text, duration_text, size_text
 from distlog.base.runtime import Clock
+from distlog.base.shard_roles import CONTROLLER
 from distlog.client import Client
+from distlog.client.admin import routing_of
+from distlog.errors import ConfigurationInvalid
 from distlog.mirror.concurrency import together
 from distlog.mirror.groups import GroupCopier
 from distlog.mirror.obstacles import NO_TOPICS
@@ -50,6 +54,14 @@ class Mirror:
         self.report = report
         self.topics = TopicCopier(client, source, reader, options, clock, report)
         self.groups = GroupCopier(client, source, self.topics, options, clock, report)
+
+    async def check_clusters(self) -> None:
+        """Refuse a source that is the target.  Our remedies would advise deleting its topics."""
+        no_topics = MirrorOptions(topics=re.compile(""))
+        source_id = (await self.source.topics(no_topics)).cluster_id
+        if source_id == routing_of(self.client).book.cluster_ids.get(CONTROLLER):
+            problem = "names the same cluster as SOURCE: give the nodes that are to get the copy"
+            raise ConfigurationInvalid("--server", problem)
 
     async def run(self) -> None:
         """Copy until cancelled, through the outages of both clusters."""

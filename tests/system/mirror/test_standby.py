@@ -172,3 +172,13 @@ async def test_promotion_keeps_the_metadata_of_offsets(make_cluster):
         done = await distlog("mirror", brokers, "--promote", "--server", new.addresses)
         assert (done.code, done.error) == (0, "")
         assert [each.metadata for each in (await standby.describe_group("g")).partitions] == texts
+
+
+async def test_cluster_cannot_mirror_itself(make_cluster):
+    cluster = make_cluster(("n1",))
+    brokers = cluster.serve_kafka()
+    cluster.start()
+    await cluster.all_ready()
+    done = await distlog("mirror", brokers, "--promote", "--server", cluster.addresses)
+    assert done.code == 2
+    assert "the same cluster as SOURCE" in done.error
