@@ -54,6 +54,8 @@ class Mirror:
         self.report = report
         self.topics = TopicCopier(client, source, reader, options, clock, report)
         self.groups = GroupCopier(client, source, self.topics, options, clock, report)
+        # The parts whose latest round had a problem: "topics", "groups" or "schemas".
+        self._failing: set[str] = set()
 
     async def check_clusters(self) -> None:
         """Refuse a source that is the target.  Our remedies would advise deleting its topics."""
@@ -74,11 +76,13 @@ class Mirror:
         topics = self.topics
         text = f"copied {size_text(topics.copied_size)}"
         age_s = self.clock.monotonic() - topics.surveyed_at
-        if age_s > SURVEY_AGE_MAX_S:
+        if age_s > SURVEY_AGE_MAX_S or "topics" in self._failing:
             return f"{text}; lag unknown for {duration_text(1000 * age_s)}"
         text += f"; lag {topics.lag():,} in {count_text(len(topics.copies), 'topic')}"
         if topics.problems:
             text += f"; {count_text(len(topics.problems), 'topic')} stopped or interrupted"
+        for subject in sorted(self._failing):
+            text += f"; not all {subject} are copied"
         return text
 
     async def _follow_topics(self) -> None:
@@ -87,9 +91,11 @@ class Mirror:
             try:
                 await self.topics.survey()
             except FAILURES as error:
+                self._failing.add("topics")
                 self.report.warn(f"all topics are interrupted: {error}")
                 await asyncio.sleep(FOLLOW_INTERVAL_S)
                 continue
+            self._failing.discard("topics")
             self._warn_of_topics()
             await self.topics.copy(FOLLOW_INTERVAL_S)
             self._warn_of_topics()
@@ -120,7 +126,9 @@ class Mirror:
                 problems = await copy()
             except FAILURES as error:
                 problems = [f"the {subject} are not copied: {error}"]
+            self._failing.discard(subject)
             for problem in problems:
+                self._failing.add(subject)
                 self.report.warn(problem)
             await asyncio.sleep(pause_s)
 

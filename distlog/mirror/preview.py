@@ -9,7 +9,14 @@ from distlog.api.log.v1 import log_pb2
 from distlog.base.display import count_text, names_text
 from distlog.client import Client, TopicRange
 from distlog.client.admin import at_shard, routing_of
-from distlog.errors import DistlogError, InvalidRequest, NotAuthorized, TopicNotFound
+from distlog.errors import (
+    DistlogError,
+    InvalidRequest,
+    NotAuthorized,
+    OffsetInGap,
+    OffsetOutOfRange,
+    TopicNotFound,
+)
 from distlog.mirror import obstacles, target
 from distlog.mirror.groups import NO_GROUPS, readers_by_topic, readers_text
 from distlog.mirror.mirror import Mirror
@@ -90,12 +97,13 @@ async def _topic_obstacle(
     except InvalidRequest as error:
         return f"{error}; --set gives new topics their own settings"
     try:
-        # A node checks the caller's rights before it refuses a request without batches.
-        await target.send_append(mirror.client, log_pb2.AppendMirroredRequest(topic=topic.name))
+        # A node checks the caller's rights before it looks at the topic, the batches or the offset.
+        with suppress(InvalidRequest, TopicNotFound):
+            await target.send_append(mirror.client, log_pb2.AppendMirroredRequest(topic=topic.name))
+        with suppress(TopicNotFound, OffsetOutOfRange, OffsetInGap):
+            await mirror.client.read(topic.name, 0, partition=0)
     except NotAuthorized as error:
         return str(error)
-    except (InvalidRequest, TopicNotFound):
-        pass
     return None
 
 

@@ -8,7 +8,7 @@ from distlog.base.display import count_text, names_text, time_text
 from distlog.base.runtime import Clock
 from distlog.client import Client, PartitionRange, TopicRange
 from distlog.client.admin import list_available
-from distlog.errors import DistlogError
+from distlog.errors import DistlogError, NotAuthorized
 from distlog.mirror import obstacles, target
 from distlog.mirror.concurrency import for_each
 from distlog.mirror.groups import NO_GROUPS, further_text, readers_by_topic, readers_text
@@ -83,11 +83,7 @@ class Promotion:
     async def _survey(self) -> None:
         """Follow the source's topics, and refuse for each reason that waiting does not remove."""
         await self._topics.survey()
-        reasons = [
-            problem_text(name, error)
-            for name, error in self._problems().items()
-            if isinstance(error, TopicStopped)
-        ]
+        reasons = self._lasting_problems()
         sources = [copy.source for copy in self._topics.copies.values()]
         new = [each for each in sources if each.name not in self._ends]
         if new:
@@ -108,6 +104,13 @@ class Promotion:
         done = {n for n in shared if obstacles.is_promoted(topics.there[n], topics.here[n])}
         return {name: error for name, error in topics.problems.items() if name not in done}
 
+    def _lasting_problems(self) -> list[str]:
+        return [
+            problem_text(name, error)
+            for name, error in self._problems().items()
+            if isinstance(error, TopicStopped | NotAuthorized)
+        ]
+
     def _is_complete(self) -> bool:
         is_quiet = self._clock.monotonic() >= self._quiet_at
         return is_quiet and self._topics.is_caught_up and not self._problems()
@@ -123,6 +126,7 @@ class Promotion:
         while not self._is_complete():
             size = self._topics.copied_size
             await self._topics.copy(FOLLOW_INTERVAL_S)
+            _refuse(self._lasting_problems())
             now = self._clock.monotonic()
             if self._topics.copied_size > size:
                 progressed_at = now
@@ -213,9 +217,12 @@ async def fail_over(
 
     listed, unavailable = await list_available(client)
     mirrors = [each for each in listed if MIRROR_SOURCE in each.configs and is_selected(each.name)]
+    if not mirrors:
+        report.warn("found no mirror topic: unless all are promoted, check --server and --topics")
     for topic in mirrors:
         if synced := topic.configs.get(MIRROR_SYNCED):
-            report.say(f"topic {topic.name}: last noted as caught up at {time_text(int(synced))}")
+            time = time_text(int(synced))
+            report.say(f"topic {topic.name}: created or last noted as caught up at {time}")
     for problem in await _leave_expired_gaps(client, mirrors, clock.wall_ms()):
         report.warn(problem)
     failures = await _release(client, [topic.name for topic in mirrors], report)

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 
 from distlog.base.display import printable
 from distlog.base.runtime import Clock
 
 WARNING_INTERVAL_S = 600.0
+# The details that differ in each attempt: a request's id, and librdkafka's durations.
+CHANGING = re.compile(r"\((request|after) .*")
 
 
 class MirrorReport:
@@ -31,6 +34,7 @@ class MirrorReport:
         if now - self._cleared_at >= WARNING_INTERVAL_S:
             self._warned.clear()
             self._cleared_at = now
-        if text not in self._warned:
-            self._warned.add(text)
+        kind = CHANGING.sub("", text)
+        if kind not in self._warned:
+            self._warned.add(kind)
             self._print_warning(printable(text))

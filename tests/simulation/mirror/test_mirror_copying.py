@@ -7,8 +7,9 @@ import pytest
 from confluent_kafka import TIMESTAMP_CREATE_TIME, TIMESTAMP_LOG_APPEND_TIME
 
 from distlog.cluster.queues.starts import first_appended_since
-from distlog.errors import InvalidRequest
+from distlog.errors import InvalidRequest, NotAuthorized
 from distlog.mirror.preview import preview
+from distlog.mirror.promotion import PromotionRefused
 from distlog.mirror.target import fetch_positions
 from distlog.records.partitions import TopicPartition
 from distlog.state.configs import MIRROR_SYNCED, TAKES_DEAD_LETTERS
@@ -211,8 +212,9 @@ async def test_lag_is_unknown_without_the_source(sites):
     async with sites.running():
         await asyncio.sleep(61)
         assert "lag 0 in 1 topic" in sites.lines[-1]
+        await asyncio.sleep(45)
         sites.source.is_down = True
-        await asyncio.sleep(60)
+        await asyncio.sleep(15)
     assert "lag unknown" in sites.lines[-1]
     assert sites.count("all topics are interrupted") == 1
 
@@ -291,3 +293,31 @@ async def test_dry_run_names_older_nodes(sites):
     sites.source.create("t")
     await asyncio.sleep(1)
     assert await preview(sites.mirror()) == ["mirror topics need a newer version: upgrade 'n3'"]
+
+
+@run_by(simulated)
+async def test_status_tells_of_failing_groups(sites):
+    sites.source.create("t").append(b"a")
+    sites.source.commit("bell\a", "t", 1)
+    async with sites.running():
+        await asyncio.sleep(61)
+        assert sites.lines[-1].endswith("lag 0 in 1 topic; not all groups are copied")
+        sites.source.positions.clear()
+        await asyncio.sleep(60)
+        assert sites.lines[-1].endswith("lag 0 in 1 topic")
+
+
+@run_by(simulated)
+async def test_missing_right_is_told_early_and_once(sites):
+    async def refuse(topic, *_, **__):
+        raise NotAuthorized("mirror", "consume", topic, request_id=str(sites.clock.wall_ms()))
+
+    sites.source.create("t").append(b"a")
+    await sites.run(1)
+    sites.client.read = refuse
+    (obstacle,) = await preview(sites.mirror())
+    assert "may not consume" in obstacle
+    await sites.run(16)
+    assert sites.count("may not consume") == 1
+    with pytest.raises(PromotionRefused, match="may not consume"):
+        await asyncio.wait_for(sites.promote(), 1)

@@ -159,3 +159,10 @@ async def test_groups_leave_gaps_that_expire(sites, *, has_source):
     assert (await sites.client.describe_topic("t")).start_offset == 2
     assert await sites.offset_of("after old") == 2
     assert await sites.offset_of("after young") == 3
+
+
+@run_by(simulated)
+async def test_failover_without_mirrors_warns(sites):
+    mirror = sites.mirror()
+    assert await fail_over(sites.client, mirror.options, sites.clock, mirror.report) == []
+    assert sites.count("found no mirror topic")
