@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from itertools import groupby
 from operator import itemgetter, methodcaller
 from typing import Any
@@ -18,6 +18,7 @@ from distlog.mirror.values import (
     Reading,
     ResumePoint,
     SourceFailed,
+    TopicErrors,
     TopicStopped,
 )
 from distlog.records.kafka.control import NO_TIME
@@ -28,8 +29,10 @@ from distlog.records.partitions import TopicPartition
 BATCH_SIZE = 256 << 10
 # The default level takes nearly twice as long, and compression is the command's greatest cost.
 ZSTD_LEVEL = 1
-# A read ends when its records take this much memory.
+# A read ends when its batches have this size.  It packs its records in steps, to save memory.
 READ_SIZE = 8 << 20
+STEP_SIZE = 4 << 20
+STEP_COUNT_MAX = 10
 # The memory of a record in addition to its key, value and headers.
 RECORD_OVERHEAD_SIZE = 200
 # The library limits a call by its number of records, whatever their size.
@@ -100,22 +103,38 @@ class SourceReader:
         return await self._worker.submit(self._read)
 
     def _read(self) -> Reading:
-        errors: dict[str, SourceFailed | TopicStopped] = {}
+        errors: TopicErrors = {}
+        parts: dict[TopicPartition, ReadBatches] = {}
         size = 0
-        while size < READ_SIZE and (messages := self._consume(errors)):
+        for _ in range(STEP_COUNT_MAX):
+            is_drained = self._collect(errors) < STEP_SIZE
+            for part in self._pack():
+                size += sum(map(len, part.batches))
+                if earlier := parts.get(part.partition):
+                    earlier.batches.extend(part.batches)
+                else:
+                    parts[part.partition] = part
+            if is_drained or size >= READ_SIZE:
+                break
+        intact = [part for part in parts.values() if part.partition.topic not in errors]
+        return Reading(intact, errors, is_drained)
+
+    def _collect(self, errors: TopicErrors) -> int:
+        """Pass the records of one step to their packers, and return their size in memory."""
+        size = 0
+        while size < STEP_SIZE and (messages := self._consume(errors)):
             size += RECORD_OVERHEAD_SIZE * len(messages)
             for message in messages:
                 size += self._take(message, errors)
-        parts = [
-            packer.pack(self._codec)
-            for topic, packers in self._packers.items()
-            if topic not in errors
-            for packer in packers.values()
-            if packer.has_news
-        ]
-        return Reading(parts, errors, is_drained=size < READ_SIZE)
+        return size
 
-    def _consume(self, errors: dict[str, SourceFailed | TopicStopped]) -> list[Any]:
+    def _pack(self) -> Iterator[ReadBatches]:
+        for packers in self._packers.values():
+            for packer in packers.values():
+                if packer.has_news:
+                    yield packer.pack(self._codec)
+
+    def _consume(self, errors: TopicErrors) -> list[Any]:
         try:
             messages: list[Any] = self._consumer.consume(CONSUMED_COUNT_MAX, 0)
         except kafka.KafkaException as error:
@@ -124,7 +143,7 @@ class SourceReader:
             return []
         return messages
 
-    def _take(self, message: Any, errors: dict[str, SourceFailed | TopicStopped]) -> int:
+    def _take(self, message: Any, errors: TopicErrors) -> int:
         """Pass a record or an event to its packer, or add it to `errors`.  Return its size."""
         topic = message.topic()
         packers = self._packers.get(topic)

@@ -37,6 +37,7 @@ class TopicStopped(Exception):
 
 # The errors of either cluster.  Another attempt may succeed.
 FAILURES = (SourceFailed, DistlogError)
+TopicErrors = dict[str, SourceFailed | TopicStopped]
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,6 +146,6 @@ class Reading(NamedTuple):
     # Each partition occurs at most once, and only after its last record was compared.
     parts: list[ReadBatches]
     # The topics that must be assigned again.  They have no parts.
-    errors: dict[str, SourceFailed | TopicStopped]
+    errors: TopicErrors
     # Whether no further records were waiting.
     is_drained: bool

@@ -8,6 +8,7 @@ from confluent_kafka import TIMESTAMP_CREATE_TIME, TIMESTAMP_LOG_APPEND_TIME
 
 from distlog.cluster.queues.starts import first_appended_since
 from distlog.errors import InvalidRequest, NotAuthorized
+from distlog.mirror import reader
 from distlog.mirror.preview import preview
 from distlog.mirror.promotion import PromotionRefused
 from distlog.mirror.target import fetch_positions
@@ -321,3 +322,16 @@ async def test_missing_right_is_told_early_and_once(sites):
     assert sites.count("may not consume") == 1
     with pytest.raises(PromotionRefused, match="may not consume"):
         await asyncio.wait_for(sites.promote(), 1)
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+@run_by(simulated)
+async def test_read_of_several_steps_leaves_no_gap(sites, *, is_damaged, monkeypatch):
+    monkeypatch.setattr(reader, "STEP_SIZE", 1000)
+    log = sites.source.create("t")
+    log.append(*(b"%d" % number for number in range(200)))
+    log.damaged = {120} if is_damaged else set()
+    await sites.run(1)
+    end = (await sites.client.describe_topic("t")).high_watermark
+    assert 0 < end <= 120 if is_damaged else end == 200
+    assert await sites.values("t") == {number: b"%d" % number for number in range(end)}
