@@ -2,7 +2,7 @@
 
 import { get, send, url } from "./api.js";
 import { browse } from "./browse.js";
-import { h, patch } from "./dom.js";
+import { h } from "./dom.js";
 import { ago, count, plural, size } from "./format.js";
 import { groupList, some } from "./groups.js";
 import { isMirror, mirrorNotice } from "./mirrors.js";
@@ -31,14 +31,14 @@ export function topicView(place) {
   );
   const content = h("div", { class: "stack" });
   const writeRecord = () => write(name).catch((error) => error.name === "AbortError" || toast(error.message));
-  const writing = h("div");
+  const writing = h("div", {}, rights.topic.includes("produce") && button("Write a record", writeRecord, "primary"));
   /** @type {Topic | undefined} */
   let topic;
   const load = async () => {
     const isFirst = !topic;
     topic = await get("/v1/topics/{topic}", { topic: name, partial: true }, signal);
     rates.note(topic.unavailable_shards ? [] : [[topic.topic_id, topic.records_written]], topic.time_ms);
-    patch(writing, rights.topic.includes("produce") && !isMirror(topic) && button("Write a record", writeRecord, "primary"));
+    writing.hidden = isMirror(topic);
     if (isFirst && tab === "groups") content.append(groupList(signal, name).element);
     else if (isFirst && tab === "settings")
       content.append(...settings(topic, rights.topic.includes("administer"), () => /** @type {Topic} */ (topic)));
