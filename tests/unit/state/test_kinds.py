@@ -301,6 +301,7 @@ def test_kinds_that_no_release_knows_need_a_new_level() -> None:
         63,
         *range(67, 75),
         80,
+        81,
     }
     level = max(each.level for each in RELEASES.values())
     assert not [row for row in SAMPLES if row[0] not in released and row[1] <= level]
@@ -313,7 +314,7 @@ def test_every_command_has_one_row() -> None:
 
 
 def test_leaders_of_releases_run_the_same_delegated_commands() -> None:
-    levels = {kind.number: kind.delegated_level for kind in KINDS if 0 < kind.delegated_level <= 7}
+    levels = {kind.number: kind.delegated_level for kind in KINDS if 0 < kind.delegated_level <= 8}
     assert levels == {2: 4, 3: 4, 4: 4, 7: 1, 9: 4, 13: 4, 14: 4, 15: 1, 27: 5, 35: 5, 41: 5, 51: 6}
 
 
