@@ -212,7 +212,16 @@ def stored_configuration(settings: NodeSettings, directory: DataDirectory) -> Co
     is_fixed = len(settings.peers) > 1
     # A cluster of one may have grown, and a node that joined later is not among the first voters.
     is_known = voters.keys() != {settings.node_id} and settings.node_id in voters
-    if (is_fixed or is_known) and voters.keys() != settings.peers.keys():
+    if is_known and not is_fixed:
+        raise ConfigurationInvalid(
+            key="--data-dir",
+            problem=(
+                f"{settings.data_dir} belongs to the cluster of {', '.join(sorted(voters))}, but "
+                "this node was started alone: for a single node, pass an empty directory as "
+                "--data-dir; to run that member, pass the flags that it had before"
+            ),
+        )
+    if is_fixed and voters.keys() != settings.peers.keys():
         raise ConfigurationInvalid(
             key="peers",
             problem=(
