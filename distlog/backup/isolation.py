@@ -16,12 +16,12 @@ import msgspec
 
 from distlog.backup.manifest import Manifest, state_key
 from distlog.backup.repository import Contents, Repository
+from distlog.base.levels import FIRST_LEVEL
 from distlog.base.object_store.interface import is_damage
 from distlog.base.shard_roles import CONTROLLER
 from distlog.errors import ObjectStoreFailed
 from distlog.state.commands import Entry, RaiseLevel
 from distlog.state.kinds.shards import ApplyMetadata
-from distlog.state.levels import FIRST_LEVEL
 from distlog.state.machine import StateMachine
 from distlog.state.shards.table import MetadataLog, ShardTable
 from distlog.state.tables import METADATA_LOGS

@@ -26,6 +26,7 @@ from distlog.backup.salvage import Salvage
 from distlog.backup.selection import selected, with_marks, with_replacements
 from distlog.base.disk import Disk
 from distlog.base.display import size_text
+from distlog.base.levels import TRANSACTIONS_LEVEL
 from distlog.base.object_store.interface import Chunks, ObjectStore, is_damage
 from distlog.base.shard_roles import CONTROLLER, data_shards_in
 from distlog.cluster.snapshot.new_history import begin_history
@@ -34,7 +35,6 @@ from distlog.state.archive import Archive, encode_archives
 from distlog.state.checkpoint import CheckpointImage
 from distlog.state.commands import Command, ConfigureTopic, RaiseLevel
 from distlog.state.configuration import Configuration
-from distlog.state.levels import TRANSACTIONS_LEVEL
 from distlog.state.machine import StateMachine
 from distlog.state.shards.moves import Parking
 from distlog.state.tables import ARCHIVES

@@ -5,6 +5,7 @@
     object_store              a directory or a bucket, for backups and archived segments
     reserve, kernel_sync      disk space for emergencies; syncs that need no thread
     paced_disk                frees the space of removed files in steps
+    levels                    the cluster levels, which clients and nodes both compare
     lazy_numpy                NumPy, imported at its first use
     tcp_counters              the kernel's byte counters of a gRPC channel
     https                     the same checks of certificates on every version of Python

@@ -11,6 +11,7 @@ from typing import TypeVar
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.addresses import address_text, host_and_port
+from distlog.base.levels import FIRST_LEVEL
 from distlog.client.values import (
     DEFAULT_TOPIC,
     NULL,
@@ -133,7 +134,7 @@ def node_status_of(response: log_pb2.StatusResponse) -> NodeStatus:
             for each in response.last_problems
         ),
         # An older node does not send its level, and supports only the first level.
-        level=response.level or 1,
+        level=response.level or FIRST_LEVEL,
         group_count=response.group_count if response.HasField("group_count") else None,
     )
 

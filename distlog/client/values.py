@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import NamedTuple
 
+from distlog.base.levels import FIRST_LEVEL
+
 # The topic that an empty name means.  It always exists.
 DEFAULT_TOPIC = "default"
 # Pairs of name and value.  Names may repeat, and the order is kept.
@@ -517,6 +519,6 @@ class NodeStatus:
     uptime_s: float = 0.0
     disk_free: int | None = None
     last_problems: tuple[LogLine, ...] = ()
-    level: int = 1
+    level: int = FIRST_LEVEL
     group_count: int | None = None
     journal_disk_free: int | None = None

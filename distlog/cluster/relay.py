@@ -31,8 +31,6 @@ from distlog.errors import (
 
 logger = logging.getLogger("distlog.peer.relay")
 
-# Versions that do not know this cluster level lack the channel, and would close the connection.
-RELAY_LEVEL = 4
 # The limit on the calls that a node runs for other nodes at the same time.
 COUNT_MAX = 1000
 # The key of the handler for all methods that have no handler of their own.

@@ -7,6 +7,7 @@ from contextlib import suppress
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.display import count_text, names_text
+from distlog.base.levels import MIRRORS_LEVEL
 from distlog.client import Client, TopicRange
 from distlog.client.admin import at_shard, routing_of
 from distlog.errors import (
@@ -23,7 +24,6 @@ from distlog.mirror.mirror import Mirror
 from distlog.mirror.values import MirrorOptions, SourceGroups, SourceTopic
 from distlog.server.common.topic_configs import ClusterFacts, change_of
 from distlog.state.groups.stored import check_group_name
-from distlog.state.kinds.mirroring import MIRRORS
 from distlog.state.kinds.topics import PARTITION_COUNT_MAX
 from distlog.state.settings import TopicDefaults
 from distlog.state.shards.placement_text import parse_placement
@@ -74,7 +74,7 @@ async def _older_nodes(client: Client) -> list[str]:
     with suppress(NotAuthorized):
         for shard in await routing_of(client).shard_numbers():
             members = await at_shard(client, shard).members()
-            older += [each.node_id for each in members if 0 < each.level_max < MIRRORS.level]
+            older += [each.node_id for each in members if 0 < each.level_max < MIRRORS_LEVEL]
     return older
 
 

@@ -19,6 +19,7 @@ from dataclasses import replace
 import google_crc32c
 
 from distlog.base.disk import Disk
+from distlog.base.levels import FIRST_LEVEL, HIGHEST_LEVEL, MOVES_LEVEL
 from distlog.errors import CorruptCheckpoint, DistlogError, EntryUnknown, FormatUnsupported
 from distlog.records.block import crc32c
 from distlog.records.partitions import log_name, split_log_name
@@ -39,7 +40,6 @@ from distlog.state.image import (
     Role,
     StableRows,
 )
-from distlog.state.levels import FENCING_LEVEL, FIRST_LEVEL, HIGHEST_LEVEL
 from distlog.state.producers import HEAD as PRODUCER_HEAD
 from distlog.state.producers import row_size
 from distlog.state.shards.moves import MoveTable, ParkedRow
@@ -192,7 +192,7 @@ def _body_parts(image: CheckpointImage) -> Iterator[bytes]:
                 for log_id, partition_id, role, mark in image.hidden_logs
             ]
             yield from _section_parts(HIDDEN_LOGS, rows)
-    if image.level >= FENCING_LEVEL and (rows := _log_id_rows(image)):
+    if image.level >= MOVES_LEVEL and (rows := _log_id_rows(image)):
         yield from _section_parts(LOG_IDS, rows)
 
 

@@ -10,12 +10,12 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import NamedTuple
 
+from distlog.base.levels import FIRST_LEVEL
 from distlog.base.shard_roles import CONTROLLER
 from distlog.records.partitions import TopicPartition
 from distlog.security.policy import NO_POLICY, Policy
 from distlog.state.configuration import Configuration
 from distlog.state.ids import first_owner_of
-from distlog.state.levels import FIRST_LEVEL
 from distlog.storage.journal.journal import JournalEntry
 from distlog.storage.log_mark import EMPTY_MARK, LogMark
 from distlog.storage.retention import KEEP_ALL, Retention

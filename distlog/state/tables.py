@@ -14,6 +14,12 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from distlog.base.levels import (
+    DORMANT_WINDOWS_LEVEL,
+    FIRST_LEVEL,
+    GROUP_LIFETIME_LEVEL,
+    ORPHANS_LEVEL,
+)
 from distlog.base.listeners import Listeners
 from distlog.errors import ShardUnavailable, TopicNotFound, WrongShard
 from distlog.records.block import Block
@@ -26,12 +32,6 @@ from distlog.state.groups.stored import GroupTable
 from distlog.state.groups.timing import TimingTable
 from distlog.state.ids import LOCAL_ID, PARTITION_ID_SHIFT
 from distlog.state.kafka_producers import KafkaProducerTable
-from distlog.state.levels import (
-    DORMANT_WINDOWS_LEVEL,
-    FIRST_LEVEL,
-    GROUP_LIFETIME_LEVEL,
-    ORPHANS_LEVEL,
-)
 from distlog.state.producers import ProducerTable, fenced_window_row
 from distlog.state.queues.table import QueueTable
 from distlog.state.quotas import QuotaTable

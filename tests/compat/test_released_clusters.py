@@ -6,14 +6,14 @@ import tarfile
 import pytest
 
 from distlog import SyncClient
+from distlog.base.levels import MOVES_LEVEL, SHARDS_LEVEL
 from distlog.cli.main import main
-from tests.compat.write_cluster import MOVES_LEVEL, VALUES, archive_of, cluster_in, project_of
+from tests.compat.write_cluster import VALUES, archive_of, cluster_in, project_of
 from tests.support.paths import ROOT
 from tests.support.released import RELEASES, variables
 from tests.system.celery.project import TIMEOUT_S
 
-# Shards came with level 6.
-VERSIONS = [version for version, release in RELEASES.items() if release.level >= 6]
+VERSIONS = [version for version, release in RELEASES.items() if release.level >= SHARDS_LEVEL]
 WITH_MOVES = [version for version in VERSIONS if RELEASES[version].level >= MOVES_LEVEL]
 
 

@@ -13,6 +13,7 @@ import pytest
 
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.base.disk import RealDisk
+from distlog.base.levels import HIGHEST_LEVEL
 from distlog.cli.main import main
 from distlog.cluster.replica.checkpoints import recover
 from distlog.errors import OffsetInGap
@@ -20,7 +21,6 @@ from distlog.offline.stopped_node import DirectorySurvey, survey_directory
 from distlog.offline.stored_records import producer_of, record_of
 from distlog.records.partitions import log_name, split_log_name
 from distlog.security.passwords import is_password_of
-from distlog.state.commands import HIGHEST_LEVEL
 from distlog.storage.data_directory import DataDirectory
 from tests.compat.write_release import LEVELS, RELEASES, write
 from tests.support.directories import tree

@@ -16,6 +16,7 @@ from pathlib import Path
 from kombu import Exchange, Queue
 
 import distlog
+from distlog.base.levels import MOVES_LEVEL
 from tests.support import released
 from tests.support.paths import DATA, ROOT
 from tests.support.process_cluster import ProcessCluster
@@ -23,8 +24,6 @@ from tests.system.celery.project import TIMEOUT_S, Project, wait
 
 # The values of the topic `spread`, by partition.
 VALUES = [[b"%d of %d" % (number, partition) for number in range(20)] for partition in range(2)]
-# Moves and Celery's priorities came with the release of this level.
-MOVES_LEVEL = 7
 
 
 def archive_of(version: str) -> Path:

@@ -17,7 +17,7 @@ from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
 from typing import Any
 
-from distlog.state.commands import HIGHEST_LEVEL
+from distlog.base.levels import HIGHEST_LEVEL
 from tests.simulation.campaign import start_pool
 from tests.simulation.schedule import Run, simulate
 from tests.support.election_schedules import (

@@ -6,6 +6,7 @@ from typing import Any
 
 from hypothesis import strategies as st
 
+from distlog.base.levels import HIGHEST_LEVEL
 from distlog.errors import TopicNotFound
 from distlog.records.block import Block
 from distlog.security.passwords import Credential, Mechanism
@@ -13,7 +14,6 @@ from distlog.security.policy import Permission, RoleMembership, Rule
 from distlog.security.users import StoredUser
 from distlog.state.archive import ArchivedSegment
 from distlog.state.commands import (
-    HIGHEST_LEVEL,
     AbandonCleaning,
     AddPartitions,
     Append,

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from random import Random
 from typing import Any
 
+from distlog.base.levels import FIRST_LEVEL, HIGHEST_LEVEL
 from distlog.base.reserve import Reserve, ReservedDisk
 from distlog.cluster.discovery.view import NOTHING_SEEN
 from distlog.cluster.raft import messages
@@ -20,9 +21,8 @@ from distlog.cluster.raft.rules import Rules, complete_rules
 from distlog.cluster.raft.space import Space
 from distlog.cluster.raft.voter import Raft, RestorePoint
 from distlog.cluster.replica.members import MembershipChanges, MembershipContext, ReplacementPolicy
-from distlog.state.commands import ENTRY_TYPE_OPAQUE, HIGHEST_LEVEL
+from distlog.state.commands import ENTRY_TYPE_OPAQUE
 from distlog.state.configuration import CONFIGURATION_START, Addresses, Configuration
-from distlog.state.levels import FIRST_LEVEL
 from distlog.storage.journal.durability import Durability
 from distlog.storage.journal.journal import FILE_SIZE_MAX, Journal
 from tests.support.simulated_disk import SimulatedDisk

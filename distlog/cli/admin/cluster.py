@@ -11,6 +11,7 @@ from itertools import zip_longest
 from typing import TYPE_CHECKING, Any
 
 from distlog.base.display import printable, size_text, time_text
+from distlog.base.levels import FIRST_LEVEL
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cli.admin import leave, members, wait
 from distlog.cli.common import watching
@@ -418,7 +419,7 @@ def _reported_by_node(node_id: str, status: NodeStatus) -> dict[str, Any]:
         "version": status.version,
         "level": status.level,
         # Older versions do not report their highest level, and support only the first.
-        "level_max": 1,
+        "level_max": FIRST_LEVEL,
         "groups": status.group_count,
         "topics": topics_of(status),
         "problem": status.problem,
@@ -431,7 +432,7 @@ def _reported_by_node(node_id: str, status: NodeStatus) -> dict[str, Any]:
     itself = next((each for each in status.members if each.node_id == node_id), None)
     if itself is not None:
         fields["rack"] = itself.rack or None
-        fields["level_max"] = itself.level_max or 1
+        fields["level_max"] = itself.level_max or FIRST_LEVEL
     # Older versions report none of these three.
     if status.state:
         fields["ready"] = status.is_ready

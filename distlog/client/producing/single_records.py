@@ -29,6 +29,7 @@ import grpc.aio
 from distlog.api import large_field
 from distlog.api.log.v1 import log_pb2
 from distlog.api.record_size import size_metadata
+from distlog.base.levels import CONDITIONS_LEVEL
 from distlog.base.tracing.spans import NO_TRACER, Span, Tracer
 from distlog.client.arguments import header_pairs
 from distlog.client.producing.identities import IDENTITY_COUNT_MAX, Delivery, IdentityPool, Response
@@ -76,8 +77,6 @@ OF_ONE_RECORD = (InvalidRequest, RecordTooLarge, TooManyDelayedJobs, UpgradeNeed
 # Larger records are sent one at a time: sixteen records of the largest size would take half a
 # gigabyte on the leader.
 LARGE_SIZE_MIN = 4 << 20
-# Nodes that support this cluster level check the expected offset.
-CONDITIONS_LEVEL = 3
 # The sort key that finds the earliest deadline.
 END = attrgetter("end")
 # An unused stream is closed after this time: it costs the node memory.

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
+from distlog.base.levels import TRANSACTIONS_LEVEL
 from distlog.base.runtime import Clock
 from distlog.cluster.coordinators.group_commits import CommitQueue
 from distlog.errors import (
@@ -42,7 +43,6 @@ from distlog.state.groups.stored import (
     StoredMember,
     check_group_name,
 )
-from distlog.state.levels import TRANSACTIONS_LEVEL
 from distlog.state.machine import StateMachine
 from distlog.state.topics import Partition
 

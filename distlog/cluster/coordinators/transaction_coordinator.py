@@ -24,11 +24,11 @@ from itertools import islice
 from random import Random
 from typing import Any, NamedTuple
 
+from distlog.base.levels import PARTICIPANTS_LEVEL
 from distlog.base.runtime import Clock
 from distlog.errors import DistlogError, TransactionNotFound, TransactionStateInvalid
 from distlog.state.commands import Command, CommitOffsets
 from distlog.state.kafka_producers import new_producer_id
-from distlog.state.levels import PARTICIPANTS_LEVEL
 from distlog.state.machine import StateMachine
 from distlog.state.metadata.transaction_copies import transaction_key
 from distlog.state.results import ProducerOpened, TransactionBegun

@@ -23,9 +23,9 @@ from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable
 from distlog.records.partitions import TopicPartition
 from distlog.state.commands import DrainShard
 from distlog.state.kinds.moves import LONG_WAITS, MOVING, check_drain
-from distlog.state.levels import Need
 from distlog.state.moves.refusals import CANCEL_FIRST, refusal_text
 from distlog.state.moves.transitions import check_idle, check_target
+from distlog.state.needs import Need
 from distlog.state.queues.table import ALL_DELAYED_COUNT_MAX
 from distlog.state.shards.records import Move
 from distlog.state.tables import State

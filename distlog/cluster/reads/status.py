@@ -12,13 +12,12 @@ from enum import Enum, auto
 from typing import NamedTuple
 
 from distlog.base.disk import SYNC_WAIT_MAX_S
+from distlog.base.levels import FIRST_LEVEL, HIGHEST_LEVEL
 from distlog.cluster.replica.replica import Replica
 from distlog.cluster.replica.staleness import LAG_MAX_S
 from distlog.cluster.replica.stalls import NO_STALLS, StallReport
 from distlog.errors.shortages import shortage_of
-from distlog.state.commands import HIGHEST_LEVEL
 from distlog.state.configuration import Addresses
-from distlog.state.levels import FIRST_LEVEL
 from distlog.state.machine import StateMachine
 from distlog.state.settings import (
     NO_SETTINGS,

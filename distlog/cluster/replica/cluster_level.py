@@ -20,6 +20,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
 from enum import Enum
 
+from distlog.base.levels import DORMANT_WINDOWS_LEVEL, FIRST_LEVEL, SEALING_LEVEL
 from distlog.cluster.raft.read_index import no_leader
 from distlog.errors import UpgradeNeeded, causes
 from distlog.state.commands import (
@@ -31,7 +32,6 @@ from distlog.state.commands import (
     kind_of,
     need_of,
 )
-from distlog.state.levels import DORMANT_WINDOWS_LEVEL, FIRST_LEVEL, SEALING_LEVEL
 from distlog.state.machine import StateMachine
 from distlog.state.shards.records import ShardInfo
 

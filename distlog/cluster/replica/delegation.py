@@ -24,6 +24,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from distlog import errors
+from distlog.base.levels import DELEGATED_LEVEL, HIGHEST_LEVEL
 from distlog.cluster.raft.messages import Delegate, Delegated, Message
 from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.raft.voter import Raft
@@ -37,18 +38,8 @@ from distlog.errors import (
     UnrecognizedError,
     UpgradeNeeded,
 )
-from distlog.state.commands import (
-    HIGHEST_LEVEL,
-    Command,
-    decode_entry,
-    encode_entry,
-    kind_of,
-    need_of,
-)
+from distlog.state.commands import Command, decode_entry, encode_entry, kind_of, need_of
 
-# A leader that supports this level reports match indexes.  Followers send it every variant of the
-# commands that can be delegated.
-DELEGATED_LEVEL = 4
 # On the wire, this topic asks for the match index of each member.  No topic can have this name.
 MATCH_INDEXES = "?match_indexes"
 # The maximum number of delegated commands that a leader runs at the same time.

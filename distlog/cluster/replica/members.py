@@ -22,6 +22,7 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any
 
+from distlog.base.levels import FIRST_LEVEL
 from distlog.base.runtime import Clock
 from distlog.cluster.discovery.view import NOTHING_SEEN, DiscoveredNode, DiscoverySnapshot, Liveness
 from distlog.cluster.raft.pysyncobj_adapter import Done
@@ -113,7 +114,7 @@ class PendingJoin:
     directory_id: str
     addresses: Addresses
     # The highest cluster level that the node supports.
-    level: int = 1
+    level: int = FIRST_LEVEL
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
+from distlog.base.levels import FENCING_LEVEL, SHARDS_LEVEL
 from distlog.base.runtime import Clock
 from distlog.base.shard_roles import CONTROLLER
 from distlog.base.throttle import Throttle
@@ -35,7 +36,6 @@ from distlog.errors import (
     UpgradeNeeded,
 )
 from distlog.state.commands import ApplyMetadata, Fence
-from distlog.state.levels import FENCING_LEVEL, SHARDING
 from distlog.state.shards.records import decode_metadata
 
 logger = logging.getLogger("distlog.consensus.shards")
@@ -108,9 +108,9 @@ class MetadataFetcher:
 
     async def _poll_once(self) -> None:
         level = self._attachment.replica.level
-        if level.reached < SHARDING.level:
+        if level.reached < SHARDS_LEVEL:
             # A member of a new group that is still connecting would count as too old.
-            await level.await_reports(level.lacking(SHARDING.level))
+            await level.await_reports(level.lacking(SHARDS_LEVEL))
         self._attachment.require_leadership()
         poll = self._poll()
         reply = await self._links.call(CONTROLLER, POLL, poll, POLL_TIMEOUT_S)

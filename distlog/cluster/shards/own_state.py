@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 
+from distlog.base.levels import FENCING_LEVEL
 from distlog.base.listeners import Listeners
 from distlog.base.runtime import Clock
 from distlog.base.shard_roles import CONTROLLER
@@ -11,7 +12,6 @@ from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.contacts import Contacts
 from distlog.cluster.shards.states import Facts, Right, ShardState, message_of, rule_of, state_of
 from distlog.cluster.shards.waiting_groups import WaitingGroups
-from distlog.state.levels import FENCING_LEVEL
 from distlog.state.shards.records import is_backup_name
 
 logger = logging.getLogger("distlog.consensus.shards")

@@ -10,6 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from distlog.base.display import count_text
+from distlog.base.levels import FENCING_LEVEL, SHARD_SCHEMAS_LEVEL
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.shards.holdings import Holdings
 from distlog.cluster.shards.merging import (
@@ -30,7 +31,6 @@ from distlog.state.access import decode_change
 from distlog.state.entry import CLEANED_ENTRY_SIZE_MAX
 from distlog.state.ids import index_of
 from distlog.state.kinds.replacing import Adoption, Replacement, ReplaceShards, partitions_checksum
-from distlog.state.levels import FENCING_LEVEL
 from distlog.state.metadata.changes import image_for
 from distlog.state.metadata.replacement import (
     Registrant,
@@ -381,11 +381,11 @@ def _effects_on_schemas(
     state: State, schemas: MergedSchemas | None, groups: Sequence[WaitingGroup]
 ) -> list[str]:
     if schemas is None:
-        if any(each.request.level >= FENCING_LEVEL for each in groups):
+        if any(each.request.level >= SHARD_SCHEMAS_LEVEL for each in groups):
             return ["No shard has newer schemas than shard 0."]
         return [
             "Schemas that were registered later are LOST, and their records cannot be decoded: "
-            f"data shards keep schemas only from cluster level {FENCING_LEVEL} on."
+            f"data shards keep schemas only from cluster level {SHARD_SCHEMAS_LEVEL} on."
         ]
     own = state.schemas
     table = schemas.table

@@ -8,10 +8,10 @@ from contextlib import suppress
 
 import msgspec
 
+from distlog.base.levels import HIGHEST_LEVEL
 from distlog.cluster.replica.replica import Replica
 from distlog.cluster.shards.links import Links, Method
 from distlog.cluster.shards.usage import Usage
-from distlog.state.levels import HIGHEST_LEVEL
 from distlog.state.shards.records import Count, ShardInfo
 from distlog.state.tables import TERM_JUMP, State
 

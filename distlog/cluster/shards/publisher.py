@@ -9,6 +9,7 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from distlog.base.flags import differing_flags
+from distlog.base.levels import EPOCH_OFFSETS_LEVEL, FENCING_LEVEL, SHARDS_LEVEL
 from distlog.base.runtime import Clock
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.maintenance.job import Job
@@ -29,7 +30,7 @@ from distlog.state.commands import (
     TruncateMetadata,
 )
 from distlog.state.kinds.shards import check_register
-from distlog.state.levels import FENCING_LEVEL, SHARDING
+from distlog.state.needs import SHARDING
 from distlog.state.shards.records import is_backup_name
 from distlog.state.shards.table import NO_OPS, MetadataLog
 from distlog.state.tables import TERM_JUMP
@@ -180,7 +181,7 @@ class MetadataPublisher:
         if flags := self.differing_flags(poll):
             problem = f"{name} differs from shard 0 in {', '.join(flags)}: start both alike"
             raise InvalidRequest("shard", problem)
-        if poll.info.level < max(self._attachment.state.level, SHARDING.level):
+        if poll.info.level < max(self._attachment.state.level, SHARDS_LEVEL):
             raise UpgradeNeeded(SHARDING.feature, f"the nodes of {name}")
 
     def differing_flags(self, poll: Poll) -> tuple[str, ...]:
@@ -229,7 +230,7 @@ class MetadataPublisher:
     async def _note_terms(self) -> None:
         """Store the terms that have changed, from which new partitions get their leader epochs."""
         state = self._attachment.state
-        if self._own.state is not ShardState.ACTIVE or state.level < FENCING_LEVEL:
+        if self._own.state is not ShardState.ACTIVE or state.level < EPOCH_OFFSETS_LEVEL:
             return
         changed = tuple(
             (shard, contact.poll.term)

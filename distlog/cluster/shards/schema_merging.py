@@ -14,9 +14,9 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 
+from distlog.base.levels import SHARD_SCHEMAS_LEVEL
 from distlog.cluster.shards.merging import WaitingGroup, is_newer
 from distlog.errors import InvalidRequest, ShardUnavailable
-from distlog.state.levels import FENCING_LEVEL
 from distlog.state.metadata.schema_metadata import SCHEMAS, table_of, whole_registry
 from distlog.state.schemas import SchemaTable, StoredSchema, Version
 from distlog.state.shards.records import PutSchemas
@@ -145,4 +145,4 @@ def _table_of(group: WaitingGroup) -> SchemaTable:
 def _has_seen_own_schemas(state: State, group: WaitingGroup) -> bool:
     """Tell whether a shard has confirmed all changes of shard 0's own registry."""
     log = state.shards.metadata_logs.get(group.number)
-    return state.level >= FENCING_LEVEL and log is not None and SCHEMAS not in log.awaited
+    return state.level >= SHARD_SCHEMAS_LEVEL and log is not None and SCHEMAS not in log.awaited

@@ -19,6 +19,8 @@ from typing import Annotated
 
 import msgspec
 
+from distlog.base.levels import FIRST_LEVEL
+
 PROTOCOL_VERSION = 2
 # A greeting in this version asks for a link between shards (cluster/shards/link_messages.py).
 LINK_VERSION = 1001
@@ -67,7 +69,7 @@ class Hello(msgspec.Struct, frozen=True, kw_only=True):
     agreed: bool = False
     # The highest cluster level that this node supports.
     # Nodes of version 0.1 support only the first level, and do not send this field.
-    level: Annotated[int, msgspec.Meta(ge=1)] = 1
+    level: Annotated[int, msgspec.Meta(ge=FIRST_LEVEL)] = FIRST_LEVEL
     # HOST:PORT where Kafka clients reach this node; "": nowhere.
     kafka_address: NameOrNone = ""
     # Whether this node sends and accepts ClockReport.  Nodes of versions 0.1 and 0.2 do not.

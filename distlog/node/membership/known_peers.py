@@ -18,12 +18,12 @@ from typing import NamedTuple
 import msgspec
 
 from distlog.base.addresses import address_text, host_and_port
+from distlog.base.levels import HIGHEST_LEVEL, RELAY_LEVEL
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.discovery.backend import Backend
 from distlog.cluster.discovery.view import NodeDescription
 from distlog.cluster.peers import LOST_LISTED_S
 from distlog.cluster.reads.read_replicas import NO_OFFER, ReadOffer
-from distlog.cluster.relay import RELAY_LEVEL
 from distlog.cluster.replica.replica import Replica
 from distlog.cluster.shards.links import ShardNode, ShardView
 from distlog.cluster.transport.handshake import Hello, other_shard_problem
@@ -32,7 +32,6 @@ from distlog.errors import InvalidRequest, PeerRefused
 from distlog.node.membership.discovered import DiscoveredNodes
 from distlog.node.membership.formation import OLD_COPY, REMOVED, TRANSIENT_REFUSALS, Formation
 from distlog.node.settings import NodeInterfaces, NodeSettings
-from distlog.state.commands import HIGHEST_LEVEL
 from distlog.state.configuration import NOWHERE, Addresses, Configuration
 
 logger = logging.getLogger("distlog.membership.known_peers")

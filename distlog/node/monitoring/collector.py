@@ -21,6 +21,7 @@ from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
 
 from distlog.base.histogram import Histogram
+from distlog.base.levels import HIGHEST_LEVEL
 from distlog.base.shard_roles import CONTROLLER
 from distlog.base.tracing.spans import SpanCounts
 from distlog.base.version import __version__
@@ -46,7 +47,6 @@ from distlog.server.kafka.handling.context import KafkaStats
 from distlog.server.kafka.handling.fetch_sessions import FetchSessions
 from distlog.server.kafka.handling.limits import KafkaLimits
 from distlog.server.kafka.wire.error_codes import Code
-from distlog.state.commands import HIGHEST_LEVEL
 from distlog.state.groups.classic import GroupState
 from distlog.state.groups.consumer import RECONCILING
 from distlog.state.machine import StateMachine

@@ -21,6 +21,7 @@ from distlog.api.client_id import CLIENT_ID
 from distlog.api.log.v1 import log_pb2
 from distlog.api.shards import KNOWS_SHARDS
 from distlog.api.status import error_from_status
+from distlog.base.levels import LEADER_CHECKS_LEVEL
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.relay import OTHER_METHODS, Relay, RelayedCall
 from distlog.cluster.replicated_log import ReplicatedLog
@@ -54,9 +55,6 @@ from distlog.server.grpc.services import Services
 LEADER_WAIT_S = 3.0
 # How long a call waits for the leader's reply: longer than the leader's own time limits.
 REPLY_TIMEOUT_S = 25.0
-# Versions that do not know this cluster level neither check the login of a relayed call, nor add
-# partitions in ConfigureTopic.
-CHECKS_LEVEL = 5
 # These calls only read, but share their operation with others that change something.
 LISTING_CALLS = ("log.v1.Cluster.GetPolicy", "log.v1.Cluster.ListUsers")
 
@@ -180,7 +178,7 @@ class Gateway:
     def has_old_leader(self) -> bool:
         """Tell whether the leader may run 0.3.0, whose missing checks this node must then make."""
         leader_id = self.log.nodes().leader_id
-        return leader_id != self.node_id and self.log.level_of(leader_id) < CHECKS_LEVEL
+        return leader_id != self.node_id and self.log.level_of(leader_id) < LEADER_CHECKS_LEVEL
 
     async def confirm(self) -> None:
         """Catch up with the leader, if any, so that callers see their own changes at any node."""

@@ -5,6 +5,15 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
+from distlog.base.levels import (
+    GROUP_RULES_LEVEL,
+    INERT_RULES_LEVEL,
+    NAMES_WITH_BLANKS_LEVEL,
+    SCHEMAS_LEVEL,
+    SHORT_SALTS_LEVEL,
+    TRANSACTIONS_LEVEL,
+    USERS_LEVEL,
+)
 from distlog.errors import DistlogError, InvalidRequest
 from distlog.security.passwords import Mechanism
 from distlog.security.policy import (
@@ -22,8 +31,8 @@ from distlog.state.access import decode_change, decode_user, encode_change, enco
 from distlog.state.entry import Command
 from distlog.state.groups.stored import FieldReader, encode_text
 from distlog.state.kinds.kind import Codec
-from distlog.state.levels import NOTHING_NEW, Need
 from distlog.state.metadata.changes import announce_rules, announce_user
+from distlog.state.needs import NOTHING_NEW, Need
 from distlog.state.results import Done, PolicyChanged
 from distlog.state.shards.table import RIGHTS
 from distlog.state.tables import State
@@ -31,14 +40,16 @@ from distlog.state.tables import State
 # The change may remove the last rule, which gives everybody full access.
 FLAG_OPEN = 1
 
-NAMES_WITH_BLANKS = Need(2, "Subjects and roles with a space in their name")
-NEWER_RULES = Need(3, "Rules for consumer groups, for the cluster alone, and to create topics")
-TRANSACTION_RULES = Need(4, "Rules for transactional ids")
-SCHEMA_RULES = Need(5, "Rules for schemas")
-INERT_RULES = Need(6, "ACLs for DescribeConfigs and IdempotentWrite")
-USERS = Need(3, "Users with passwords")
+NAMES_WITH_BLANKS = Need(NAMES_WITH_BLANKS_LEVEL, "Subjects and roles with a space in their name")
+NEWER_RULES = Need(
+    GROUP_RULES_LEVEL, "Rules for consumer groups, for the cluster alone, and to create topics"
+)
+TRANSACTION_RULES = Need(TRANSACTIONS_LEVEL, "Rules for transactional ids")
+SCHEMA_RULES = Need(SCHEMAS_LEVEL, "Rules for schemas")
+INERT_RULES = Need(INERT_RULES_LEVEL, "ACLs for DescribeConfigs and IdempotentWrite")
+USERS = Need(USERS_LEVEL, "Users with passwords")
 OLD_SALT_SIZE_MIN = 8
-SHORT_SALTS = Need(5, f"SCRAM salts of fewer than {OLD_SALT_SIZE_MIN} bytes")
+SHORT_SALTS = Need(SHORT_SALTS_LEVEL, f"SCRAM salts of fewer than {OLD_SALT_SIZE_MIN} bytes")
 
 
 def metadata_key(_state: State, _command: Command) -> str:

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from msgspec import Struct
 
+from distlog.base.levels import ATOMIC_KAFKA_LEVEL, CONDITIONS_LEVEL, KAFKA_LEVEL, KEEP_ALIVE_LEVEL
 from distlog.errors import (
     DistlogError,
     EntryCorrupt,
@@ -37,16 +38,15 @@ from distlog.state.entry import COMMAND_HEADER, Command, ProducerStamp
 from distlog.state.kafka_producers import ID_BITS
 from distlog.state.kinds.groups import CommitOffsets, apply_commit, check_commit
 from distlog.state.kinds.kind import Codec
-from distlog.state.levels import (
+from distlog.state.moves.refusals import check_quiesced_write
+from distlog.state.needs import (
     ATOMIC_WRITES,
     KAFKA_PRODUCERS,
-    KEEP_ALIVE_LEVEL,
     NOTHING_NEW,
     PARTICIPANTS,
     SHARDING,
     Need,
 )
-from distlog.state.moves.refusals import check_quiesced_write
 from distlog.state.results import AppendResult, AtomicResult, ProducerOpened
 from distlog.state.tables import Run, State
 
@@ -82,9 +82,9 @@ PRODUCER_AND_EPOCH = struct.Struct("<QI")
 # A previous offset that accepts any committed offset: see `Atomic.previous_offsets`.
 ANY_PREVIOUS_OFFSET = (1 << 64) - 1
 
-KAFKA_BATCHES = Need(2, "Kafka record batches")
-CONDITIONS = Need(3, "Appends with an expected offset")
-ATOMIC_KAFKA = Need(5, "Batches for several partitions with an idempotency key")
+KAFKA_BATCHES = Need(KAFKA_LEVEL, "Kafka record batches")
+CONDITIONS = Need(CONDITIONS_LEVEL, "Appends with an expected offset")
+ATOMIC_KAFKA = Need(ATOMIC_KAFKA_LEVEL, "Batches for several partitions with an idempotency key")
 
 
 class Append(Struct, Command, frozen=True):

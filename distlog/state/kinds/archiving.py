@@ -16,7 +16,7 @@ from distlog.state.archive import (
 )
 from distlog.state.entry import Command
 from distlog.state.kinds.kind import Codec
-from distlog.state.levels import NOTHING_NEW, Need
+from distlog.state.needs import NOTHING_NEW, Need
 from distlog.state.results import Done
 from distlog.state.tables import State
 from distlog.state.topics import Partition

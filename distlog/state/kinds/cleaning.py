@@ -15,12 +15,13 @@ from __future__ import annotations
 import struct
 from dataclasses import dataclass
 
+from distlog.base.levels import LARGE_OUTPUT_LEVEL
 from distlog.errors import DistlogError, InvalidRequest, OffsetMismatch
 from distlog.records.block import ATTRIBUTE_KAFKA, Block
 from distlog.state.entry import Command
 from distlog.state.image import Role
 from distlog.state.kinds.kind import Codec
-from distlog.state.levels import NOTHING_NEW, Need
+from distlog.state.needs import NOTHING_NEW, Need
 from distlog.state.results import Cleaned
 from distlog.state.tables import State
 from distlog.state.topics import HiddenLog, Topics
@@ -29,7 +30,7 @@ from distlog.state.topics import HiddenLog, Topics
 APPEND_HEAD = struct.Struct("<QQQqQ")
 # Nodes below level 5 may refuse a Raft message with more output of a pass than this.
 OLD_OUTPUT_SIZE_MAX = 31 << 20
-LARGE_OUTPUT = Need(5, "Compacted records of more than 31 MiB")
+LARGE_OUTPUT = Need(LARGE_OUTPUT_LEVEL, "Compacted records of more than 31 MiB")
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,6 +6,13 @@ import struct
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from distlog.base.levels import (
+    GROUP_LIFETIME_LEVEL,
+    GROUP_SETTINGS_LEVEL,
+    GROUPS_LEVEL,
+    MEMBER_EPOCHS_LEVEL,
+    NEGATIVE_OFFSETS_LEVEL,
+)
 from distlog.errors import DistlogError
 from distlog.state.entry import Command
 from distlog.state.groups.stored import (
@@ -18,7 +25,7 @@ from distlog.state.groups.stored import (
 )
 from distlog.state.groups.timing import GroupTiming, decode_timing, encode_timing
 from distlog.state.kinds.kind import Codec
-from distlog.state.levels import ATOMIC_WRITES, GROUP_LIFETIME_LEVEL, Need
+from distlog.state.needs import ATOMIC_WRITES, Need
 from distlog.state.results import Done
 from distlog.state.tables import State
 
@@ -30,11 +37,11 @@ COUNT = struct.Struct("<I")
 # topic id, partition
 PARTITION = struct.Struct("<QI")
 
-GROUPS = Need(3, "Consumer groups")
+GROUPS = Need(GROUPS_LEVEL, "Consumer groups")
 LIFETIME = Need(GROUP_LIFETIME_LEVEL, "Changes to the lifetime of committed offsets")
-MEMBER_EPOCHS = Need(4, "Groups with group.protocol=consumer")
-TIMINGS = Need(6, "Settings of consumer groups")
-NEGATIVE_OFFSETS = Need(4, "Negative committed offsets")
+MEMBER_EPOCHS = Need(MEMBER_EPOCHS_LEVEL, "Groups with group.protocol=consumer")
+TIMINGS = Need(GROUP_SETTINGS_LEVEL, "Settings of consumer groups")
+NEGATIVE_OFFSETS = Need(NEGATIVE_OFFSETS_LEVEL, "Negative committed offsets")
 
 
 def better_for_groups(_state: State, _command: Command) -> int:

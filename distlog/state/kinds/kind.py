@@ -9,7 +9,7 @@ from typing import Any, Generic, TypeVar
 
 from distlog.errors import DistlogError
 from distlog.state.entry import Command
-from distlog.state.levels import Need
+from distlog.state.needs import Need
 from distlog.state.results import AppendResult, AtomicResult, Result
 from distlog.state.shards.table import decode_stored, encode_stored
 from distlog.state.tables import State

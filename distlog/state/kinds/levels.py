@@ -5,10 +5,10 @@ from __future__ import annotations
 import struct
 from dataclasses import dataclass
 
+from distlog.base.levels import FENCING_LEVEL, HIGHEST_LEVEL
 from distlog.errors import EntryUnknown
 from distlog.state.entry import Command
 from distlog.state.kinds.kind import Codec
-from distlog.state.levels import FENCING_LEVEL, HIGHEST_LEVEL
 from distlog.state.metadata.schema_metadata import announce_registry
 from distlog.state.results import LevelRaised
 from distlog.state.tables import State

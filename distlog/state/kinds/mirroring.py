@@ -14,6 +14,7 @@ from __future__ import annotations
 import struct
 from dataclasses import dataclass
 
+from distlog.base.levels import MIRRORS_LEVEL
 from distlog.errors import DistlogError, InvalidRequest, OffsetMismatch, causes
 from distlog.records.block import ATTRIBUTE_KAFKA, PREFIX_SIZE, Block
 from distlog.records.kafka.header import (
@@ -26,11 +27,11 @@ from distlog.records.kafka.header import (
 from distlog.state.configs import MIRROR_SOURCE, MIRROR_SYNCED, TopicConfigs
 from distlog.state.entry import Command
 from distlog.state.kinds.kind import Codec
-from distlog.state.levels import Need
+from distlog.state.needs import Need
 from distlog.state.results import Done
 from distlog.state.tables import State
 
-MIRRORS = Need(8, "Mirror topics")
+MIRRORS = Need(MIRRORS_LEVEL, "Mirror topics")
 # partition_id, offset, start_offset, and the size of the source.  The source and the block follow.
 APPEND_HEAD = struct.Struct("<QQQH")
 

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+from distlog.base.levels import LONG_WAITS_LEVEL, MOVES_LEVEL
 from distlog.errors import DistlogError, InvalidRequest
 from distlog.state.entry import Command
-from distlog.state.levels import FENCING_LEVEL, Need
 from distlog.state.moves.transitions import check_transition, publish
+from distlog.state.needs import Need
 from distlog.state.results import Done
 from distlog.state.shards.records import MoveWithWait, ShardNumber, Stored, StoredMove
 from distlog.state.tables import State
 
-MOVING = Need(FENCING_LEVEL, "Moves of partitions")
-LONG_WAITS = Need(8, "Moves with --wait")
+MOVING = Need(MOVES_LEVEL, "Moves of partitions")
+LONG_WAITS = Need(LONG_WAITS_LEVEL, "Moves with --wait")
 
 
 class ChangeMove(Stored, Command, frozen=True):

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from distlog.base.levels import FOLDING_LEVEL, QUEUES_LEVEL
 from distlog.base.shard_roles import CONTROLLER
 from distlog.errors import (
     DistlogError,
@@ -21,9 +22,9 @@ from distlog.state.entry import Command
 from distlog.state.groups.stored import FieldReader, encode_text, is_group_name
 from distlog.state.kinds.appends import Append, apply_append, check_append
 from distlog.state.kinds.kind import Codec
-from distlog.state.levels import Need
 from distlog.state.metadata import queue_metadata
 from distlog.state.moves.queue_cutover import check_change, check_stayed, moving
+from distlog.state.needs import Need
 from distlog.state.queues.rows import ROW, Row, Status, decode_rows
 from distlog.state.queues.settings import DEAD_LETTER_TOPIC
 from distlog.state.queues.table import (
@@ -38,8 +39,8 @@ from distlog.state.shards.records import Count, PutCursors, PutQueueTopic, Topic
 from distlog.state.shards.table import decode_stored, encode_stored
 from distlog.state.tables import State
 
-QUEUES = Need(5, "Queues and share groups")
-FOLDING = Need(6, "Delayed jobs beyond the limit of a queue")
+QUEUES = Need(QUEUES_LEVEL, "Queues and share groups")
+FOLDING = Need(FOLDING_LEVEL, "Delayed jobs beyond the limit of a queue")
 # The cursors of a StartQueue replace existing positions.
 FLAG_RESET = 1
 

@@ -7,6 +7,17 @@ import struct
 from dataclasses import dataclass, replace
 from itertools import cycle
 
+from distlog.base.levels import (
+    APPEND_TIMES_LEVEL,
+    FINISHED_TRIMS_LEVEL,
+    ORPHANS_LEVEL,
+    PARTITIONS_LEVEL,
+    REPLICATION_FACTORS_LEVEL,
+    SEALING_LEVEL,
+    SHRINKING_MOVES_LEVEL,
+    TOPIC_CONFIGS_LEVEL,
+    TOPIC_SETTINGS_LEVEL,
+)
 from distlog.base.shard_roles import CONTROLLER
 from distlog.errors import (
     DistlogError,
@@ -36,19 +47,11 @@ from distlog.state.groups.stored import BYTES_SIZE, FieldReader
 from distlog.state.ids import first_owner_of, placed
 from distlog.state.kinds.kind import Codec
 from distlog.state.kinds.mirroring import MIRRORS, check_mirror_configs
-from distlog.state.levels import (
-    NOTHING_NEW,
-    ORPHANS_LEVEL,
-    SEALING_LEVEL,
-    SHARDING,
-    SHRINKING_MOVES_LEVEL,
-    TOPIC_CONFIGS_LEVEL,
-    Need,
-)
 from distlog.state.metadata.changes import announce_deletion, announce_topic
 from distlog.state.metadata.leader_epochs import begin_epochs, end_epochs
 from distlog.state.moves.refusals import check_not_moving, is_moving
 from distlog.state.moves.transitions import delete_copies, remove_topic
+from distlog.state.needs import NOTHING_NEW, SHARDING, Need
 from distlog.state.results import Done, PartitionsAdded, TopicConfigured, TopicCreated, TopicTrimmed
 from distlog.state.settings import (
     NO_SETTINGS,
@@ -106,12 +109,12 @@ CONFIGURE_TOPIC_BODY = struct.Struct("<QQQ")
 # topic_id; then the change.
 SET_TOPIC_SETTINGS_HEAD = struct.Struct("<Q")
 
-PARTITIONS = Need(2, "Topics with several partitions")
-TOPIC_SETTINGS = Need(3, "Per-topic record limits and changes to segment limits")
+PARTITIONS = Need(PARTITIONS_LEVEL, "Topics with several partitions")
+TOPIC_SETTINGS = Need(TOPIC_SETTINGS_LEVEL, "Per-topic record limits and changes to segment limits")
 TOPIC_CONFIGS = Need(TOPIC_CONFIGS_LEVEL, "Compaction and other new settings of topics")
-APPEND_TIMES = Need(5, "Topics with message.timestamp.type=LogAppendTime")
-FINISHED_TRIMS = Need(6, "Topics that trim finished records")
-REPLICATION_FACTORS = Need(6, "Replication factors")
+APPEND_TIMES = Need(APPEND_TIMES_LEVEL, "Topics with message.timestamp.type=LogAppendTime")
+FINISHED_TRIMS = Need(FINISHED_TRIMS_LEVEL, "Topics that trim finished records")
+REPLICATION_FACTORS = Need(REPLICATION_FACTORS_LEVEL, "Replication factors")
 
 
 @dataclass(frozen=True, slots=True)

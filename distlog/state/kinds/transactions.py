@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import struct
 
+from distlog.base.levels import TRANSACTIONS_LEVEL
 from distlog.errors import DistlogError, InvalidRequest
 from distlog.records.block import Block
 from distlog.records.kafka.control import control_batch
@@ -14,8 +15,8 @@ from distlog.state.groups.stored import FieldReader, encode_text
 from distlog.state.kinds.appends import write_run
 from distlog.state.kinds.groups import decode_commit, encode_commit
 from distlog.state.kinds.kind import Codec
-from distlog.state.levels import PARTICIPANTS, TRANSACTIONS_LEVEL, Need
 from distlog.state.metadata.transaction_copies import apply_and_publish, begin, transaction_key
+from distlog.state.needs import PARTICIPANTS, Need
 from distlog.state.results import Done, Result
 from distlog.state.tables import Run, State
 from distlog.state.transaction_commands import (

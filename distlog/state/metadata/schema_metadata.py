@@ -4,12 +4,12 @@ Records are useless without their schemas, so a shard that outlives the controll
 The copy serves no client.  `distlog shard replace 0` reads it (cluster/shards/schema_merging.py).
 
 An image has no schemas, because they may be far larger than all other metadata.  The whole registry
-precedes an image instead, if the shard needs it.  Below FENCING_LEVEL no schema is sent.
+precedes an image instead, if the shard needs it.  Below SHARD_SCHEMAS_LEVEL no schema is sent.
 """
 
 from __future__ import annotations
 
-from distlog.state.levels import FENCING_LEVEL
+from distlog.base.levels import SHARD_SCHEMAS_LEVEL
 from distlog.state.schemas import SchemaTable, StoredSchema, StoredSubject, Version
 from distlog.state.shards.records import PutSchemas
 from distlog.state.shards.table import NEXT_IMAGE
@@ -45,7 +45,7 @@ def table_of(record: PutSchemas) -> SchemaTable:
 
 
 def _has_copies(state: State) -> bool:
-    return state.level >= FENCING_LEVEL and bool(state.shards.metadata_logs)
+    return state.level >= SHARD_SCHEMAS_LEVEL and bool(state.shards.metadata_logs)
 
 
 def announce_registry(state: State) -> None:

@@ -6,8 +6,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from distlog.base.levels import SHRINKING_MOVES_LEVEL
 from distlog.errors import DistlogError, InvalidRequest, ShardUnavailable
-from distlog.state.levels import SHRINKING_MOVES_LEVEL
 from distlog.state.metadata.changes import apply_change
 from distlog.state.metadata.queue_metadata import FROM_BEGINNING, topics_of
 from distlog.state.moves.following import follow

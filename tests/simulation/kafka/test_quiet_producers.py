@@ -7,13 +7,13 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
+from distlog.base.levels import DORMANT_WINDOWS_LEVEL, FENCING_LEVEL
 from distlog.cluster.replica import leader_clock
 from distlog.cluster.shards import polls, publisher
 from distlog.errors import Overloaded, ProducerUnknown
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
 from distlog.state.commands import ProducerStamp
-from distlog.state.levels import DORMANT_WINDOWS_LEVEL, FENCING_LEVEL
 from distlog.storage.segment_files import SegmentLimits
 from tests.simulation.consoles import Console
 from tests.simulation.moves.moving import move

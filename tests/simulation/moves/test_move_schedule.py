@@ -2,9 +2,9 @@
 
 import pytest
 
+from distlog.base.levels import HIGHEST_LEVEL
 from distlog.cluster.moves import chunks, reports
 from distlog.state.kafka_producers import KafkaProducerTable
-from distlog.state.levels import HIGHEST_LEVEL
 from distlog.state.moves import following, handover, transitions
 from distlog.state.producers import ProducerTable
 from distlog.state.transactions.partitions import PartitionTransactions

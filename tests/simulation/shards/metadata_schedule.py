@@ -11,6 +11,7 @@ from contextlib import suppress
 
 import pytest
 
+from distlog.base.levels import FENCING_LEVEL
 from distlog.errors import DistlogError, InvalidRequest, TopicExists, TopicNotFound, UserNotFound
 from distlog.security.policy import Permission
 from distlog.state.commands import (
@@ -22,7 +23,6 @@ from distlog.state.commands import (
     RegisterSchema,
 )
 from distlog.state.ids import index_of
-from distlog.state.levels import FENCING_LEVEL
 from distlog.state.machine import StateMachine
 from distlog.state.metadata.changes import image_for
 from distlog.state.metadata.schema_metadata import whole_registry

@@ -8,12 +8,12 @@ import json
 import pytest
 
 from distlog import SchemaReference
+from distlog.base.levels import FENCING_LEVEL, SHARDS_LEVEL
 from distlog.cluster.shards import plans, polls, schema_uploads
 from distlog.cluster.transport.limits import CALL_SIZE_MAX
 from distlog.errors import InvalidRequest, OutcomeUnknown, SchemaNotFound, ShardUnavailable
 from distlog.state.commands import RegisterSchema
 from distlog.state.kinds.schemas import ID_JUMP
-from distlog.state.levels import FENCING_LEVEL, SHARDING
 from distlog.state.metadata.schema_metadata import SCHEMAS, whole_registry
 from distlog.state.shards import table
 from tests.simulation.shards.backups import back_up, restore_group, restored
@@ -87,7 +87,7 @@ async def require_same_schemas(shards):
 @pytest.fixture
 def upgrade(monkeypatch):
     """Keep the cluster at level 6, until the test calls the result."""
-    monkeypatch.setattr(polls, "HIGHEST_LEVEL", SHARDING.level)
+    monkeypatch.setattr(polls, "HIGHEST_LEVEL", SHARDS_LEVEL)
     return monkeypatch.undo
 
 

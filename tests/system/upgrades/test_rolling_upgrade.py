@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from distlog import Client
-from distlog.state.commands import HIGHEST_LEVEL
+from distlog.base.levels import HIGHEST_LEVEL
 from tests.support import released
 from tests.support.hidden_nodes import open_relayed_count
 from tests.support.process_cluster import NODE_IDS, ProcessCluster, until

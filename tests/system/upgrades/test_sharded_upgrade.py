@@ -9,8 +9,8 @@ from contextlib import suppress
 import pytest
 
 from distlog import Client
+from distlog.base.levels import FENCING_LEVEL
 from distlog.errors import NoLeader, OutcomeUnknown, Unreachable
-from distlog.state.levels import FENCING_LEVEL
 from tests.support.process_cluster import NODE_IDS, ProcessCluster, until
 from tests.support.released import RELEASES, variables
 from tests.system.conftest import MakeCluster

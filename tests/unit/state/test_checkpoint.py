@@ -12,6 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import structs
 
+from distlog.base.levels import HIGHEST_LEVEL
 from distlog.errors import CorruptCheckpoint, DiskFailed, FormatUnsupported, StorageFull
 from distlog.records.block import crc32c
 from distlog.records.partitions import TopicPartition
@@ -24,7 +25,7 @@ from distlog.state.checkpoint import (
     read_checkpoint,
     write_checkpoint,
 )
-from distlog.state.commands import HIGHEST_LEVEL, CreateTopic, OpenProducer, ProducerStamp
+from distlog.state.commands import CreateTopic, OpenProducer, ProducerStamp
 from distlog.state.configuration import Addresses, Configuration
 from distlog.state.producers import ProducerTable
 from distlog.state.tables import COMMITTED_OFFSETS, GROUPS

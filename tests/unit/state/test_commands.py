@@ -8,12 +8,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from distlog.base.levels import HIGHEST_LEVEL
 from distlog.errors import EntryCorrupt, EntryUnknown
 from distlog.records.block import Block
 from distlog.state.commands import (
     COMMAND_COUNT_MAX,
     ENTRY_HEADER,
-    HIGHEST_LEVEL,
     AddPartitions,
     Append,
     Command,

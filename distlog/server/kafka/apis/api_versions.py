@@ -9,6 +9,7 @@ The node announces the versions and features that all members support.
 
 from __future__ import annotations
 
+from distlog.base.levels import PARTICIPANTS_LEVEL, TOPIC_IDS_LEVEL
 from distlog.errors import NoLeader
 from distlog.security.operations import Operation
 from distlog.server.kafka.handling.context import KafkaContext
@@ -28,15 +29,9 @@ from distlog.server.kafka.messages.offset_fetch import OFFSET_FETCH
 from distlog.server.kafka.messages.produce import PRODUCE
 from distlog.server.kafka.messages.txn_offset_commit import TXN_OFFSET_COMMIT
 from distlog.server.kafka.steps.brokers import NO_BROKER_ID, own_ids
-from distlog.server.kafka.steps.topic_ids import (
-    FETCH_BY_ID,
-    OFFSETS_BY_ID,
-    PRODUCE_BY_ID,
-    TOPIC_IDS_LEVEL,
-)
+from distlog.server.kafka.steps.topic_ids import FETCH_BY_ID, OFFSETS_BY_ID, PRODUCE_BY_ID
 from distlog.server.kafka.steps.transactions import VERSION_2_FROM
 from distlog.server.kafka.wire.error_codes import Code
-from distlog.state.levels import PARTICIPANTS_LEVEL
 
 # By API key: the last version that names topics by name, and not by UUID.
 LAST_BY_NAME = {

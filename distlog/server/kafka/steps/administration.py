@@ -35,7 +35,7 @@ from distlog.server.kafka.handling.request import Request
 from distlog.server.kafka.steps.leadership import confirm_metadata, refresh_metadata
 from distlog.server.kafka.wire.error_codes import TopicRefused
 from distlog.server.kafka.wire.schema import Message
-from distlog.state.levels import Need
+from distlog.state.needs import Need
 
 RETRY_DELAY_S = 0.1
 

@@ -12,6 +12,7 @@ from enum import IntEnum
 from functools import lru_cache
 from typing import NamedTuple
 
+from distlog.base.levels import TOPIC_CONFIGS_LEVEL
 from distlog.errors import InvalidRequest, UpgradeNeeded
 from distlog.server.common import topic_configs
 from distlog.server.common.topic_configs import (
@@ -36,7 +37,6 @@ from distlog.state.configs import (
     TRIMS_FINISHED,
 )
 from distlog.state.kinds.topics import APPEND_TIMES, FINISHED_TRIMS
-from distlog.state.levels import TOPIC_CONFIGS_LEVEL
 from distlog.state.settings import SettingsChange, TopicConfiguration
 
 logger = logging.getLogger("distlog.kafka.configs")

@@ -24,8 +24,6 @@ UUID_SIZE = PREFIX_SIZE + NUMBER_SIZE
 PRODUCE_BY_ID = 13
 FETCH_BY_ID = 13
 OFFSETS_BY_ID = 10
-# Releases that know only lower cluster levels give every topic the zero UUID.
-TOPIC_IDS_LEVEL = 4
 # Anybody can guess a UUID, so no refusal of a request by UUID may tell the topic's name.
 REFUSED = "no topic has this id, or the client may not use it"
 

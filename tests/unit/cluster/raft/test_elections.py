@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from distlog.base.levels import HIGHEST_LEVEL
 from distlog.cluster.raft.messages import (
     AppendEntries,
     PreVoteReply,
@@ -14,7 +15,6 @@ from distlog.cluster.raft.messages import (
     VoteRequest,
 )
 from distlog.cluster.raft.rules import PreVote, complete_rules
-from distlog.state.commands import HIGHEST_LEVEL
 from tests.support.missing_rules import without
 from tests.support.voters import ELECTION_S, Voters, directory_of
 

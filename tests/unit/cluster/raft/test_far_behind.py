@@ -5,8 +5,8 @@ The voter is notified, stays quiet, and gets entries again after a snapshot.
 
 from __future__ import annotations
 
+from distlog.base.levels import HIGHEST_LEVEL
 from distlog.cluster.raft.messages import CheckpointNeeded
-from distlog.state.commands import HIGHEST_LEVEL
 from tests.support.voters import Voters, directory_of
 
 

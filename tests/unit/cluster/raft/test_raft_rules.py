@@ -10,11 +10,12 @@ from typing import Any
 
 import pytest
 
+from distlog.base.levels import HIGHEST_LEVEL
 from distlog.cluster.raft import messages
 from distlog.cluster.raft.messages import AppendEntries, AppendReply, VoteReply
 from distlog.cluster.raft.rules import CommitGate, ConsensusViolated, complete_rules
 from distlog.cluster.raft.voter import RestorePoint
-from distlog.state.commands import ENTRY_TYPE_OPAQUE, HIGHEST_LEVEL
+from distlog.state.commands import ENTRY_TYPE_OPAQUE
 from tests.support.election_schedules import (
     candidate_gets_duplicate_vote,
     leader_gets_old_ack,

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from distlog.base.levels import HIGHEST_LEVEL
 from distlog.cluster.discovery.view import (
     DiscoveredNode,
     DiscoverySnapshot,
@@ -25,7 +26,6 @@ from distlog.errors import (
     MembershipChangeRefused,
     MembershipChangeUnderWay,
 )
-from distlog.state.commands import HIGHEST_LEVEL
 from distlog.state.configuration import Addresses
 from tests.support.membership_schedules import (
     disjoint_majorities,
