@@ -5,7 +5,7 @@ A backup is a checkpoint of each shard, the segments that these need, and one ma
     upload                     takes a backup, from the `node_stream` of any node
     node_choice                chooses the node for each attempt
     shared_instant             pauses the writes of all shards, to find them at one instant
-    mending                    saves a segment that no node has intact
+    segment_repair             saves a segment that no node has intact
     restore                    makes a data directory from a backup, with a `selection` of topics
     isolation                  cuts a restored shard off from the cluster that was backed up
     download, salvage          fetch a backup's segments; save the intact parts of damaged segments

@@ -17,7 +17,7 @@ class NodeChoice:
     """Tries the nodes of one shard in turn.
 
     If no node gives an intact backup, a second round asks the nodes with damaged segments again.
-    The backup then mends those segments.
+    The backup then repairs those segments.
     """
 
     def __init__(self, addresses: Sequence[str], timeout_s: float) -> None:
@@ -34,7 +34,7 @@ class NodeChoice:
         # The bytes that the backup had uploaded at this shard's last failure.
         self._uploaded_size = 0
         # Whether the second round has begun.
-        self.mends = False
+        self.repairs = False
 
     @property
     def address(self) -> str:
@@ -65,9 +65,9 @@ class NodeChoice:
         is_out_of_time = time.monotonic() >= self._deadline and not self._untried
         if self._waiting and not is_out_of_time:
             return True
-        if self.mends or not self._damaged:
+        if self.repairs or not self._damaged:
             return False
-        self.mends = True
+        self.repairs = True
         self._waiting = self._damaged.copy()
         self._untried = set(self._waiting)
         self.restart_deadline()

@@ -6,7 +6,7 @@ Retention may delete archived segments before the backup copies them.  The backu
 other segments, and takes a later instant, which needs only the records appended meanwhile.
 
 If a node has damaged segments, the backup also writes the other segments, and asks the next node.
-When no node is left, it returns to a node with damage, and mends the segments that are still
+When no node is left, it returns to a node with damage, and repairs the segments that are still
 missing.
 """
 
@@ -37,7 +37,6 @@ from distlog.backup.manifest import (
     segment_key,
     state_key,
 )
-from distlog.backup.mending import Mender
 from distlog.backup.node_choice import NodeChoice
 from distlog.backup.node_stream import (
     NodeDamaged,
@@ -47,6 +46,7 @@ from distlog.backup.node_stream import (
     SegmentDeleted,
 )
 from distlog.backup.repository import Meter, Progress, Repository, segment_objects
+from distlog.backup.segment_repair import SegmentRepair
 from distlog.base.object_store.interface import (
     DAMAGED,
     UNAVAILABLE,
@@ -166,8 +166,8 @@ class Upload:
                     streams = connect({shard: each.address for shard, each in choices.items()})
                     for stream in streams:
                         stack.callback(stream.close)
-                    mended = {shard for shard, each in choices.items() if each.mends}
-                    return self.take(*streams, mended=mended)
+                    repaired = {shard for shard, each in choices.items() if each.repairs}
+                    return self.take(*streams, repaired=repaired)
             except NodeFailed as failure:
                 error = failure.error
                 is_expired = isinstance(error, LoginExpired)
@@ -194,12 +194,12 @@ class Upload:
                 for choice in choices.values():
                     choice.restart_deadline()
 
-    def take(self, *streams: NodeStream, mended: Collection[int] = ()) -> Manifest:
+    def take(self, *streams: NodeStream, repaired: Collection[int] = ()) -> Manifest:
         """Save one instant.  Raises NodeFailed, SegmentDeleted and ObjectStoreFailed.
 
         Args:
             streams: One for each shard that answers, in the order of their numbers.
-            mended: The shards in which a damaged segment does not fail the backup, which may then
+            repaired: The shards in which a damaged segment does not fail the backup, which may then
                 be incomplete.
         """
         patience = self.repository.patience
@@ -230,7 +230,7 @@ class Upload:
             earlier = [each for each in found if isinstance(each, Manifest)]
             self.previous = earlier[-1] if earlier else None
             destination = _Destination(cluster_id, sizes, earlier, stay_alive)
-            saved = self._write_shards(shards, destination, mended)
+            saved = self._write_shards(shards, destination, repaired)
             manifest = self._manifest(cluster_id, shards[0], saved)
             if not is_complete(manifest.name):
                 lease.set_guard()
@@ -255,22 +255,24 @@ class Upload:
         )
 
     def _write_shards(
-        self, shards: Sequence[_Pulled], destination: _Destination, mended: Collection[int]
+        self, shards: Sequence[_Pulled], destination: _Destination, repaired: Collection[int]
     ) -> list[SavedShard]:
         self.damages = []
         saved = []
         for shard in shards:
             # The next instant is quick only if this attempt writes the rest of every shard.
             with contextlib.suppress(SegmentDeleted):
-                mends = shard.stream.shard in mended
-                saved.append(self._write_shard(shard, destination, mends=mends))
+                repairs = shard.stream.shard in repaired
+                saved.append(self._write_shard(shard, destination, repairs=repairs))
         if len(saved) < len(shards):
             raise SegmentDeleted
         return saved
 
-    def _write_shard(self, shard: _Pulled, destination: _Destination, *, mends: bool) -> SavedShard:
+    def _write_shard(
+        self, shard: _Pulled, destination: _Destination, *, repairs: bool
+    ) -> SavedShard:
         cluster_id = destination.cluster_id
-        segments, remains = self._write_segments(shard, destination, mends=mends)
+        segments, remains = self._write_segments(shard, destination, repairs=repairs)
         listed = encode_segments(segments)
         damaged = encode_remains(remains, segments)
         objects = segment_objects(cluster_id, segments, remains)
@@ -285,7 +287,7 @@ class Upload:
         )
 
     def _write_segments(
-        self, shard: _Pulled, destination: _Destination, *, mends: bool
+        self, shard: _Pulled, destination: _Destination, *, repairs: bool
     ) -> tuple[list[LogSegment], dict[LogSegment, Digest]]:
         """Write the segments that the store lacks.
 
@@ -316,8 +318,8 @@ class Upload:
         meter = Meter(self.progress, sum(segments[each].size for each in due))
         # Whether retention has deleted a segment before this upload could copy it.
         is_overtaken = False
-        mender = self._mender(shard, destination) if mends else None
-        # By log id and base offset, so that mended segments replace the listed ones.
+        repair = self._segment_repair(shard, destination) if repairs else None
+        # By log id and base offset, so that repaired segments replace the listed ones.
         final = {(each.log_id, each.listing.base_offset): each for each in segments}
         damages = []
 
@@ -345,21 +347,21 @@ class Upload:
                 is_overtaken = True
             except SegmentDamaged as damage:
                 damages.append(str(damage))
-                if mender is not None:
+                if repair is not None:
                     del final[segment.log_id, segment.listing.base_offset]
-                    for each in mender.mend(segment, partial(stream.remains, number, patience)):
+                    for each in repair.save(segment, partial(stream.remains, number, patience)):
                         final[each.log_id, each.listing.base_offset] = each
             stream.skip([number])
         if is_overtaken:
             raise SegmentDeleted
-        if damages and mender is None:
+        if damages and repair is None:
             problem = f"has no intact copy of a segment ({damages[0]})"
             raise NodeDamaged(InvalidRequest(stream.address, problem), stream.shard)
         self.damages += damages
-        remains = mender.remains if mender else {}
+        remains = repair.remains if repair else {}
         return list(final.values()), remains
 
-    def _mender(self, shard: _Pulled, destination: _Destination) -> Mender:
+    def _segment_repair(self, shard: _Pulled, destination: _Destination) -> SegmentRepair:
         cluster_id = destination.cluster_id
         head = shard.head
         copies = self._checked[head.cluster_id].copy()
@@ -374,7 +376,7 @@ class Upload:
             for log_id, archive in archives.items()
             for row in archive.segments
         }
-        return Mender(
+        return SegmentRepair(
             self.repository,
             cluster_id,
             shard=shard.stream.shard,

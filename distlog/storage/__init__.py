@@ -17,6 +17,7 @@
       whole_files    reads, replaces, copies and moves whole files
     listing          lists the segments of a log for a snapshot transfer
     incoming         stages the transferred segments
+    damaged_segment  reads what is left of a damaged segment, for a backup
     segment_object   a segment as one object in an object store
     remote_segment   reads such an object
     survey           checks a log without changing it, using segment_scan

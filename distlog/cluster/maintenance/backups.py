@@ -30,9 +30,9 @@ from distlog.cluster.replica.replica import Replica
 from distlog.errors import CorruptBatch, DiskFailed, InvalidRequest, Overloaded
 from distlog.state.archive import Archive, ArchivedSegment
 from distlog.state.checkpoint import CheckpointImage, encode_checkpoint
+from distlog.storage.damaged_segment import empty_listing, guess_listing, read_remains
 from distlog.storage.listing import TABLES_SIZE_MAX, SegmentListing, checksum_of, first_fault
 from distlog.storage.log import Log
-from distlog.storage.remains import empty_listing, guess_listing, read_remains
 from distlog.storage.segment_files import STORE, TABLE, segment_path
 from distlog.storage.segment_object import LogSegment, object_key, read_object
 

@@ -9,7 +9,8 @@ Python workers, Kafka's share groups and the HTTP API all use this engine.
     upkeep        the periodic work
     running_queues the members and dispatchers of this term, which the files above share
     queue_admin   creates, describes, resets and deletes queues
-    across_shards joins the parts of queues that several shards have; visits: the calls to them
+    across_shards joins the parts of queues that several shards have
+    shard_calls   asks those shards about their parts
     starts        decides where a queue begins in a topic
     changes       orders the changes of topics and settings, so that permission checks stay valid
     redrive       sends dead letters back

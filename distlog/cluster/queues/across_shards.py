@@ -13,7 +13,7 @@ from dataclasses import replace
 from distlog.cluster.queues.coordinator import QueueCoordinator
 from distlog.cluster.queues.dispatch import Member
 from distlog.cluster.queues.queue_admin import QueueAdmin, QueueView
-from distlog.cluster.queues.visits import steady_owners, visit_all
+from distlog.cluster.queues.shard_calls import call_shards, steady_owners
 from distlog.cluster.reads.topic_reads import TopicReads
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.links import Method, Origin
@@ -85,7 +85,7 @@ class QueuesAcrossShards:
         for name in names:
             for shard in self._admin.data_shards(name):
                 requests.setdefault(shard, []).append(name)
-        responses = await visit_all(self._shards.links, DESCRIBE, requests)
+        responses = await call_shards(self._shards.links, DESCRIBE, requests)
         parts: dict[str, dict[int, QueueView]] = {}
         for shard, views in zip(requests, responses, strict=True):
             for view in views:
@@ -136,10 +136,10 @@ class QueuesAcrossShards:
                 ids.append(each.partition_id)
         links = self._shards.links
         try:
-            first = await visit_all(links, FINISHED_END, requests, EMPTY_TIMEOUT_S)
+            first = await call_shards(links, FINISHED_END, requests, EMPTY_TIMEOUT_S)
             if UNFINISHED in first:
                 return False
-            return first == await visit_all(links, FINISHED_END, requests, EMPTY_TIMEOUT_S)
+            return first == await call_shards(links, FINISHED_END, requests, EMPTY_TIMEOUT_S)
         except DistlogError:
             return False
 

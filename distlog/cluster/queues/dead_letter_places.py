@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from distlog.cluster.queues.visits import visit
+from distlog.cluster.queues.shard_calls import call_shard
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.links import Method, Origin
 from distlog.cluster.shards.shards import Shards
@@ -58,7 +58,7 @@ class DeadLetterPlaces:
                 cause=causes.DEAD_LETTER_TOPIC_UNSUITABLE,
             )
         if not topic.own_partitions:
-            await visit(self._shards.links, 0, ADD_PARTITION, name)
+            await call_shard(self._shards.links, 0, ADD_PARTITION, name)
             await self._shards.catch_up()
         if not topic.own_partitions:
             raise InvalidRequest(

@@ -18,8 +18,8 @@ from distlog.cluster.queues.changes import (
 )
 from distlog.cluster.queues.coordinator import QueueCoordinator
 from distlog.cluster.queues.dead_letter_places import check_dead_letter_topic
+from distlog.cluster.queues.shard_calls import call_shards
 from distlog.cluster.queues.starts import appended_ms
-from distlog.cluster.queues.visits import visit_all
 from distlog.cluster.replica.attachment import Attachment, not_found
 from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.cluster.shards.links import Method, Origin
@@ -239,7 +239,7 @@ class QueueAdmin:
     async def _require_idle(self, name: str, shards: Sequence[int]) -> None:
         # Every worker is a member at shard 0.  Only the takes of the HTTP API are not.
         requests = dict.fromkeys(data_shards_in(shards), name)
-        busy_count = sum(await visit_all(self._shards.links, COUNT_BUSY, requests))
+        busy_count = sum(await call_shards(self._shards.links, COUNT_BUSY, requests))
         if count := len(self._coordinator.queue(name).members) or busy_count:
             raise GroupNotEmpty(name, count)
         if left_s := self._coordinator.rejoin_left_s(name):

@@ -22,7 +22,7 @@ from distlog.cluster.queues.coordinator import QueueCoordinator
 from distlog.cluster.queues.dispatch import ONLY_FOR
 from distlog.cluster.queues.record_cache import Chunk
 from distlog.cluster.queues.settling import DEAD_LETTER_HEADER, own_headers
-from distlog.cluster.queues.visits import VISIT_TIMEOUT_S, steady_owners, visit_all
+from distlog.cluster.queues.shard_calls import SHARD_TIMEOUT_S, call_shards, steady_owners
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.cluster.shards.links import Method, Origin
@@ -138,7 +138,7 @@ class Redrive:
         topics = topics_of(self._attachment.state, self._coordinator.queue(name).stored)
         requests = dict.fromkeys(data_shards_in(shards_of(topics)), name)
         with steady_owners(self._attachment.state):
-            for each in await visit_all(self._shards.links, FIND_ENDS, requests):
+            for each in await call_shards(self._shards.links, FIND_ENDS, requests):
                 ends |= each
         return ends
 
@@ -151,7 +151,7 @@ class Redrive:
     async def _step_at(self, shard: int, request: StepRequest, rights: Rights) -> RedriveStep:
         # Each round checks another of the queue's topics.
         while True:
-            step, topic = await self._shards.links.call(shard, TAKE_STEP, request, VISIT_TIMEOUT_S)
+            step, topic = await self._shards.links.call(shard, TAKE_STEP, request, SHARD_TIMEOUT_S)
             if not topic:
                 return step
             rights.produce(topic)

@@ -25,8 +25,8 @@ from distlog.cluster.raft.space import (
     ENTRY_TOPIC_COUNT_MAX,
     Space,
 )
+from distlog.cluster.replica.batching_delay import BatchingDelay
 from distlog.cluster.replica.cluster_level import ClusterLevel
-from distlog.cluster.replica.gathering import Gathering
 from distlog.cluster.replica.log_settings import COUNT_QUEUE, SIZE_QUEUE
 from distlog.errors import (
     DescriptorsExhausted,
@@ -169,7 +169,7 @@ class Proposals:
         # Entry number -> its proposals, until the entry is applied.
         self._proposed: dict[int, list[Proposal]] = {}
         self._entry_count = 0
-        self.gathering = Gathering(clock, kick)
+        self.batching_delay = BatchingDelay(clock, kick)
         # Total bytes of the commands in `waiting` and `_proposed`.
         self._size = 0
         # The journal bytes of the commands that finish work, counted since the allowance was used
@@ -231,7 +231,7 @@ class Proposals:
             self.waiting.append(proposal)
             self._waiting_size += size
             self._size += size
-            self.gathering.arrived()
+            self.batching_delay.arrived()
             if self._may_propose_now:
                 self._kick()
 
@@ -311,7 +311,7 @@ class Proposals:
             if not self.waiting:
                 return ()
         self._count_finishing_size()
-        self.gathering.end()
+        self.batching_delay.end()
         timestamp_ms = self._clock.wall_ms()
         entries: list[tuple[bytes, Done]] = []
         if self._level_wanted and self._needs_level():
@@ -387,7 +387,7 @@ class Proposals:
         """
         if self._waiting_size >= WAITING_SIZE_MAX:
             return True
-        return not self._proposed and not self.gathering.missing_count
+        return not self._proposed and not self.batching_delay.missing_count
 
     def _refusal_by_full_disks(
         self, command: Command, pending_size: int = 0
@@ -450,7 +450,7 @@ class Proposals:
         if proposals is None:
             # This node has lost leadership meanwhile, and the waiters already got OutcomeUnknown.
             return
-        self.gathering.begin(len(proposals), len(self.waiting))
+        self.batching_delay.begin(len(proposals), len(self.waiting))
         if self.waiting and self._may_propose_now:
             # There is room for another entry.
             self._kick()
@@ -519,7 +519,7 @@ class Proposals:
         self._size = 0
         self._level_wanted = 0
         self._level.abandon()
-        self.gathering.end()
+        self.batching_delay.end()
         self._admission.clear()
         for proposal in waiting:
             self._settle(proposal, refusal())

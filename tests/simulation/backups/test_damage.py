@@ -272,7 +272,7 @@ def test_one_bad_read_of_a_copy_makes_no_backup_incomplete():
     def run(fault):
         store = FaultyStore()
         take(store, earlier)
-        return Upload(Repository(fault.in_store(store)), ignore).take(Replay(later), mended=[0])
+        return Upload(Repository(fault.in_store(store)), ignore).take(Replay(later), repaired=[0])
 
     counted = SingleFault()
     run(counted)

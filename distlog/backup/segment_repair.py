@@ -32,8 +32,8 @@ from distlog.base.object_store.interface import (
 )
 from distlog.errors import FormatUnsupported, ObjectStoreFailed
 from distlog.storage.batch_table import ROW_SIZE, decode_row
+from distlog.storage.damaged_segment import empty_listing
 from distlog.storage.listing import SegmentListing, first_fault
-from distlog.storage.remains import empty_listing
 from distlog.storage.remote_segment import check_object, object_disk
 from distlog.storage.segment_object import LogSegment, Part, parts_of
 
@@ -42,8 +42,8 @@ ReadRemains = Callable[[int, int], bytes]
 NOTHING = Digest.of(b"")
 
 
-class Mender:
-    """Mends the damaged segments of one shard.  All methods block, and raise as `Upload.take`."""
+class SegmentRepair:
+    """Repairs the damaged segments of one shard.  All methods block, and raise as `Upload.take`."""
 
     def __init__(
         self,
@@ -57,7 +57,7 @@ class Mender:
         put: Callable[[str, Iterable[bytes]], object],
         stay_alive: Callable[[], None],
     ) -> None:
-        """Prepare to mend.
+        """Prepare the repairs.
 
         Args:
             shard_id: The shard's own cluster id.
@@ -82,22 +82,22 @@ class Mender:
         self.remains: dict[LogSegment, Digest] = {}
         self._has_stored_nothing = False
 
-    def mend(self, segment: LogSegment, read: ReadRemains) -> list[LogSegment]:
+    def save(self, segment: LogSegment, read: ReadRemains) -> list[LogSegment]:
         """Store the rest of a damaged segment, and return the segments that replace it in the list.
 
         A node lists several missing segments as one range.  The first returned segment may begin
         before that range.  This happens if the node lacks the beginning of the range, or has listed
         that beginning as a segment of its own.
         """
-        found = self._mend(segment, read)
+        found = self._repair(segment, read)
         if self.remains.keys().isdisjoint(found):
             return found
         # One bad read, of a copy or of the node's bytes, must not make the backup incomplete.
         for each in found:
             self.remains.pop(each, None)
-        return self._mend(segment, read)
+        return self._repair(segment, read)
 
-    def _mend(self, segment: LogSegment, read: ReadRemains) -> list[LogSegment]:
+    def _repair(self, segment: LogSegment, read: ReadRemains) -> list[LogSegment]:
         log_id, listing = segment
         table_part, _, _ = parts_of(listing)
         table = read(0, table_part.size)

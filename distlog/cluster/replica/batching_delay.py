@@ -13,14 +13,14 @@ from collections.abc import Callable
 
 from distlog.base.runtime import Clock
 
-# The wait also ends when no command has arrived for GATHER_PAUSE_S, and after GATHER_TIME_MAX_S.
+# The wait also ends when no command has arrived for PAUSE_MAX_S, and after DELAY_MAX_S.
 # The event loop counts whole milliseconds, so a pause of one millisecond could end before the
 # answers have left.
-GATHER_PAUSE_S = 0.002
-GATHER_TIME_MAX_S = 0.005
+PAUSE_MAX_S = 0.002
+DELAY_MAX_S = 0.005
 
 
-class Gathering:
+class BatchingDelay:
     """The wait before the next entry."""
 
     def __init__(self, clock: Clock, kick: Callable[[], None]) -> None:
@@ -38,7 +38,7 @@ class Gathering:
         self.end()
         if answered_count + waiting_count > 1:
             self.missing_count = answered_count
-            self._watch(self._clock.monotonic() + GATHER_TIME_MAX_S)
+            self._watch(self._clock.monotonic() + DELAY_MAX_S)
 
     def arrived(self) -> None:
         """Count a new command."""
@@ -54,9 +54,7 @@ class Gathering:
             self._timer = None
 
     def _watch(self, until_s: float) -> None:
-        self._timer = self._loop.call_later(
-            GATHER_PAUSE_S, self._check, self.missing_count, until_s
-        )
+        self._timer = self._loop.call_later(PAUSE_MAX_S, self._check, self.missing_count, until_s)
 
     def _check(self, missing_before: int, until_s: float) -> None:
         if self.missing_count < missing_before and self._clock.monotonic() < until_s:

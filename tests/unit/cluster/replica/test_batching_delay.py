@@ -11,8 +11,8 @@ import pytest
 from distlog.base.reserve import Reserve
 from distlog.cluster.raft.pysyncobj_adapter import Done
 from distlog.cluster.raft.space import Space
+from distlog.cluster.replica.batching_delay import DELAY_MAX_S, PAUSE_MAX_S
 from distlog.cluster.replica.cluster_level import ClusterLevel
-from distlog.cluster.replica.gathering import GATHER_PAUSE_S, GATHER_TIME_MAX_S
 from distlog.cluster.replica.proposals import (
     WAITING_SIZE_MAX,
     Proposals,
@@ -133,14 +133,14 @@ async def test_wait_for_returning_caller_is_short(leader: Leader) -> None:
     leader.submit(3)
     answered_at = leader.loop.time()
     await leader.answer()
-    await leader.loop.pass_time(2 * GATHER_PAUSE_S)
+    await leader.loop.pass_time(2 * PAUSE_MAX_S)
     assert leader.counts == [1, 3]
-    assert leader.entries[-1][1] - answered_at <= 1.1 * GATHER_PAUSE_S
+    assert leader.entries[-1][1] - answered_at <= 1.1 * PAUSE_MAX_S
     await leader.answer()
-    await leader.loop.pass_time(2 * GATHER_PAUSE_S)
+    await leader.loop.pass_time(2 * PAUSE_MAX_S)
     leader.submit()
     await steps()
-    assert leader.counts == [1, 3, 1], "the gathering of nobody is over"
+    assert leader.counts == [1, 3, 1], "the delay has ended"
 
 
 @run_by(with_leader)
@@ -151,8 +151,8 @@ async def test_trickle_does_not_delay_waiters(leader: Leader) -> None:
     answered_at = leader.loop.time()
     while len(leader.entries) == 1:
         leader.submit()
-        await leader.loop.pass_time(GATHER_TIME_MAX_S / 10)
-    assert leader.entries[1][1] - answered_at <= GATHER_TIME_MAX_S + 2 * GATHER_PAUSE_S
+        await leader.loop.pass_time(DELAY_MAX_S / 10)
+    assert leader.entries[1][1] - answered_at <= DELAY_MAX_S + 2 * PAUSE_MAX_S
     assert leader.counts[1] >= 8
 
 

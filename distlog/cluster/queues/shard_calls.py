@@ -13,19 +13,19 @@ from distlog.state.moves.queue_cutover import moving
 from distlog.state.tables import State
 
 # Shorter than the servers' own time limits, so that the client learns which shard has failed.
-VISIT_TIMEOUT_S = 4.0
+SHARD_TIMEOUT_S = 4.0
 RETRY_DELAY_S = 0.2
 
 Request = TypeVar("Request")
 Response = TypeVar("Response")
 
 
-async def visit(
+async def call_shard(
     links: Links,
     shard: int,
     method: Method[Request, Response],
     request: Request,
-    timeout_s: float = VISIT_TIMEOUT_S,
+    timeout_s: float = SHARD_TIMEOUT_S,
     *,
     awaits_election: bool = False,
 ) -> Response:
@@ -42,15 +42,15 @@ async def visit(
         ) from None
 
 
-async def visit_all(
+async def call_shards(
     links: Links,
     method: Method[Request, Response],
     requests: Mapping[int, Request],
-    timeout_s: float = VISIT_TIMEOUT_S,
+    timeout_s: float = SHARD_TIMEOUT_S,
 ) -> list[Response]:
     """Send each shard its request.  Return the responses in order, or raise the first error."""
     tasks = [
-        asyncio.create_task(visit(links, shard, method, request, timeout_s))
+        asyncio.create_task(call_shard(links, shard, method, request, timeout_s))
         for shard, request in requests.items()
     ]
     try:
