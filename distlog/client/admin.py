@@ -357,8 +357,8 @@ class AdminMethods:
             partition_count: The new total number of partitions.
             force: Whether to add partitions even to a compacted topic.  A key that moves then keeps
                 its old value in its old partition.  Implies `allow_split`.
-            allow_split: Whether a topic on one shard may gain another.  Clients before 0.5.0 then
-                cannot use it, and `transaction` cannot write it.
+            allow_split: Whether a topic on one shard may gain another.  `transaction` then cannot
+                write it, and clients that know no shards cannot use it.
             shards: The shards for the new partitions, as in `create_topic`.  By default those that
                 the topic was created with.
 
@@ -1043,7 +1043,7 @@ class AdminMethods:
 
         Raises:
             NotAuthenticated: The node refuses the password or the token.
-            UpgradeNeeded: The node is older than 0.5.0.
+            UpgradeNeeded: The node is too old to know this call.
         """
         return await identity_at(self._routing, self._deadline())
 
@@ -1428,8 +1428,8 @@ class AdminMethods:
             rate_max: The limit of the copy in bytes per second, 50 MiB by default; 0 for none.
             allow_split: Whether a topic on one shard may end up on several.  Python's transactions
                 can then no longer write to it.
-            allow_leaving_first_shard: Whether a topic may leave shard 0.  Clients before 0.5.0
-                then lose it, and so do Python's transactions that commit offsets.
+            allow_leaving_first_shard: Whether a topic may leave shard 0.  Python's transactions
+                that commit offsets then lose it, and so do clients that know no shards.
             rerun_jobs: Whether to go ahead while jobs of queues run.  They then run again.
             wait_s: Raises the waits of a cutover to this time, at most a day.  By default it waits
                 30 s for jobs, and 10 s for Kafka's transactions.  A transaction that it holds back

@@ -571,7 +571,7 @@ class PartitionNotFound(TopicNotFound):
 class WrongShard(DistlogError):
     """Another shard stores the partition.
 
-    Nothing was read or written. Send the request to that shard, as clients do from 0.5.0 on.
+    Nothing was read or written. Send the request to that shard, or upgrade the Python client.
 
     Attributes:
         topic: The name of the topic.

@@ -124,7 +124,7 @@ def _add_start_flags(parser: argparse.ArgumentParser) -> None:
         "--allow-leaving-first-shard",
         action="store_true",
         help=(
-            "let a topic leave shard 0, although Python clients before 0.5.0 and Python's "
+            "let a topic leave shard 0, although older Python clients and Python's "
             "transactions that commit offsets then lose it"
         ),
     )

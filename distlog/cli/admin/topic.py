@@ -151,7 +151,7 @@ def _add_configure(actions: Any) -> None:
         "--allow-split",
         action="store_true",
         help=(
-            "let a topic on one shard gain another, although Python clients before 0.5.0 and "
+            "let a topic on one shard gain another, although older Python clients and "
             "Python's transactions then lose the topic"
         ),
     )

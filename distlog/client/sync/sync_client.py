@@ -290,7 +290,7 @@ class SyncClient(SyncBase):
             memory_size: The unacknowledged bytes at which `produce` begins to wait.  It waits
                 earlier if the cluster is busy.  The limit holds for each shard of the topic.
             compression: The codec, which is used only for batches that it makes smaller.  "zstd"
-                saves most.  No codec is used while a member runs version 0.1.
+                saves most.  No codec is used while a member is too old for it.
             stop_on_failure: Whether to stop after an outage or a refusal, so that no record comes
                 behind a missing one.  With False, only the records that the producer holds at that
                 time fail, and it goes on under a new id.  False does not go with `producer_id`.
@@ -348,7 +348,7 @@ class SyncClient(SyncBase):
             memory_size: The unacknowledged bytes at which `produce` begins to wait.  It waits
                 earlier if the cluster is busy.  The limit holds for each shard of the topic.
             compression: The codec, which is used only for batches that it makes smaller.  "zstd"
-                saves most.  No codec is used while a member runs version 0.1.
+                saves most.  No codec is used while a member is too old for it.
             stop_on_failure: Whether to stop after an outage or a refusal, so that no record comes
                 behind a missing one.  With False, only the records that the producer holds at that
                 time fail, and it goes on under a new id.  False does not go with `producer_id`.
@@ -877,8 +877,8 @@ class SyncClient(SyncBase):
             partition_count: The new total number of partitions.
             force: Whether to add partitions even to a compacted topic.  A key that moves then keeps
                 its old value in its old partition.  Implies `allow_split`.
-            allow_split: Whether a topic on one shard may gain another.  Clients before 0.5.0 then
-                cannot use it, and `transaction` cannot write it.
+            allow_split: Whether a topic on one shard may gain another.  `transaction` then cannot
+                write it, and clients that know no shards cannot use it.
             shards: The shards for the new partitions, as in `create_topic`.  By default those that
                 the topic was created with.
 
@@ -1459,7 +1459,7 @@ class SyncClient(SyncBase):
 
         Raises:
             NotAuthenticated: The node refuses the password or the token.
-            UpgradeNeeded: The node is older than 0.5.0.
+            UpgradeNeeded: The node is too old to know this call.
         """
         return self._thread.run(self._client.whoami())
 
@@ -1761,8 +1761,8 @@ class SyncClient(SyncBase):
             rate_max: The limit of the copy in bytes per second, 50 MiB by default; 0 for none.
             allow_split: Whether a topic on one shard may end up on several.  Python's transactions
                 can then no longer write to it.
-            allow_leaving_first_shard: Whether a topic may leave shard 0.  Clients before 0.5.0
-                then lose it, and so do Python's transactions that commit offsets.
+            allow_leaving_first_shard: Whether a topic may leave shard 0.  Python's transactions
+                that commit offsets then lose it, and so do clients that know no shards.
             rerun_jobs: Whether to go ahead while jobs of queues run.  They then run again.
             wait_s: Raises the waits of a cutover to this time, at most a day.  By default it waits
                 30 s for jobs, and 10 s for Kafka's transactions.  A transaction that it holds back

@@ -36,12 +36,12 @@ SURVEY_TIMEOUT_S = 4.0
 SHARED_TRANSACTIONS = (
     "A Python transaction writes to one shard, so move all topics of such a transaction together."
 )
-OLDER_PRODUCERS = (
-    "A Python producer of 0.5.0 stops with OutcomeUnknown if it loses a response during the switch."
+OLDER_CLIENTS = (
+    "A move can stop older Python clients: see docs/operate/versions.md#older-python-clients"
 )
 LEAVES_FIRST_SHARD = (
-    "Outside shard 0, Python clients before 0.5.0 cannot use {topics}, and Python's transactions "
-    "that commit offsets cannot write there. Moving back cures both."
+    "Outside shard 0, Python's transactions that commit offsets cannot write to {topics}. "
+    "Moving back cures that."
 )
 LEFT_OUT = f"The running move leaves out partitions of {{topics}}. {CANCEL_FIRST}."
 SPLITS = (
@@ -288,7 +288,7 @@ def _warnings_and_objections(
             objections.append(f"{effect}: pass --allow-split to accept that")
     if request.reruns_jobs:
         warnings.append(RERUNS_JOBS)
-    return [*warnings, SHARED_TRANSACTIONS, OLDER_PRODUCERS], objections
+    return [*warnings, SHARED_TRANSACTIONS, OLDER_CLIENTS], objections
 
 
 def _topics_leaving_first_shard(moving: Sequence[AnyPartition]) -> list[str]:
