@@ -155,7 +155,7 @@ test-deploy: $(VENV)/usable ## run the manual's commands on Docker, systemd and 
 	@PYTHON=$(CURDIR)/$(BIN)/python exec tests/system/deploy/engines/run.sh $(VENV)/engines $(SCENARIOS)
 
 kafka-parity: $(VENV)/installed-dev kafka-broker ## record the answers of Kafka 4 and 3.9 again, and compare distlog's; APIS=Fetch selects; needs Java and Maven
-	mvn --quiet --batch-mode --file benchmarks/kafka_broker/pom.xml dependency:copy-dependencies \
+	mvn --quiet --batch-mode --file benchmarks/harness/kafka_broker/pom.xml dependency:copy-dependencies \
 	    -Dkafka.version=3.9.1 -DoutputDirectory=$(CURDIR)/$(VENV)/kafka-broker-3.9
 	python -m tests.compat.kafka_parity.record $(APIS)
 	python -m pytest tests/compat/kafka_parity
@@ -169,7 +169,7 @@ java-avro: $(VENV)/usable ## fetch Java's Avro, which the tests compare with the
 	    -DoutputDirectory=$(CURDIR)/$(VENV)/java-avro
 
 kafka-broker: $(VENV)/usable ## fetch the Kafka broker that `make bench` compares distlog with; needs Java and Maven
-	mvn --quiet --batch-mode --file benchmarks/kafka_broker/pom.xml dependency:copy-dependencies \
+	mvn --quiet --batch-mode --file benchmarks/harness/kafka_broker/pom.xml dependency:copy-dependencies \
 	    -DoutputDirectory=$(CURDIR)/$(VENV)/kafka-broker
 
 ##@ Check and format
@@ -237,34 +237,34 @@ upgrade: $(UV) ## lock the newest allowed versions; try them first with `make te
 
 bench: $(VENV)/installed-dev ## run all benchmarks, and write the tables of docs/operate/performance.md; BENCH=--full or BENCH=--quick
 	python -m benchmarks.usual --write $(BENCH)
-	python -m benchmarks.speed --write $(BENCH)
-	python -m benchmarks.operations --write $(BENCH)
-	python -m benchmarks.clients $(BENCH)
-	python -m benchmarks.channels $(BENCH)
-	python -m benchmarks.one_address --write $(BENCH)
-	python -m benchmarks.many_clients $(BENCH)
-	python -m benchmarks.rebalance $(BENCH)
-	python -m benchmarks.transactions $(BENCH)
+	python -m benchmarks.client.speed --write $(BENCH)
+	python -m benchmarks.nodes.operations --write $(BENCH)
+	python -m benchmarks.client.clients $(BENCH)
+	python -m benchmarks.client.channels $(BENCH)
+	python -m benchmarks.client.one_address --write $(BENCH)
+	python -m benchmarks.client.many_clients $(BENCH)
+	python -m benchmarks.kafka.rebalance $(BENCH)
+	python -m benchmarks.kafka.transactions $(BENCH)
 	python -m benchmarks.queues --write $(BENCH)
-	python -m benchmarks.celery_brokers --write $(BENCH)
-	python -m benchmarks.celery_faults --runs 1 --write $(BENCH)
-	python -m benchmarks.quotas --write $(BENCH)
-	python -m benchmarks.scaling --write $(BENCH)
-	python -m benchmarks.moves $(BENCH)
-	python -m benchmarks.mirror --write $(BENCH)
-	python -m benchmarks.frames $(BENCH)
-	python -m benchmarks.overhead $(BENCH)
+	python -m benchmarks.queues.celery_brokers --write $(BENCH)
+	python -m benchmarks.queues.celery_faults --runs 1 --write $(BENCH)
+	python -m benchmarks.nodes.quotas --write $(BENCH)
+	python -m benchmarks.shards.scaling --write $(BENCH)
+	python -m benchmarks.shards.moves $(BENCH)
+	python -m benchmarks.kafka.mirror --write $(BENCH)
+	python -m benchmarks.client.frames $(BENCH)
+	python -m benchmarks.nodes.overhead $(BENCH)
 	python -m benchmarks.storage $(BENCH)
-	python -m benchmarks.storage_history $(BENCH)
-	python -m benchmarks.journal_disk $(BENCH)
-	python -m benchmarks.compaction $(BENCH)
-	python -m benchmarks.pauses $(BENCH)
-	python -m benchmarks.tiered $(BENCH)
-	python -m benchmarks.scrape $(BENCH)
-	python -m benchmarks.console $(BENCH)
-	python -m benchmarks.schemas $(BENCH)
-	python -m benchmarks.where_time_goes $(BENCH)
-	python -m benchmarks.request_growth
+	python -m benchmarks.storage.history $(BENCH)
+	python -m benchmarks.storage.journal_disk $(BENCH)
+	python -m benchmarks.storage.compaction $(BENCH)
+	python -m benchmarks.nodes.pauses $(BENCH)
+	python -m benchmarks.storage.tiered $(BENCH)
+	python -m benchmarks.nodes.scrape $(BENCH)
+	python -m benchmarks.nodes.console $(BENCH)
+	python -m benchmarks.nodes.schemas $(BENCH)
+	python -m benchmarks.profiles.where_time_goes $(BENCH)
+	python -m benchmarks.profiles.request_growth
 
 release: $(VENV)/installed-dev ## build wheel, source archive and image context in dist/, and try the wheel in an empty environment
 	@exec python deploy/release.py

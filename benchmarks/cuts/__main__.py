@@ -25,12 +25,12 @@ from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 
-from benchmarks.cluster import until
 from benchmarks.cuts.network import NODES_PER_SHARD, Node, enter_own_network
 from benchmarks.cuts.pauses import Pauses
-from benchmarks.figures import markdown
-from benchmarks.processes import machine
-from benchmarks.usual_clients import TOOLS
+from benchmarks.harness.cluster import until
+from benchmarks.harness.figures import markdown
+from benchmarks.harness.processes import machine
+from benchmarks.usual.clients import TOOLS
 from distlog import Client
 
 TOPIC = "steady"

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from benchmarks.cluster import DISTLOG, spawn
+from benchmarks.harness.cluster import DISTLOG, spawn
 
 BRIDGE = "bridge0"
 SUBNET = "10.0.0"

@@ -13,7 +13,7 @@ from threading import Lock, Thread
 from typing import NamedTuple
 
 from benchmarks.cuts.network import Node
-from benchmarks.usual_clients import TOOLS
+from benchmarks.usual.clients import TOOLS
 
 POLL_INTERVAL_S = 0.1
 PYTHON = (sys.executable, "-m", "benchmarks.cuts.clients")

@@ -27,14 +27,14 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks.figures import Figure, markdown, number, table, with_range
+from benchmarks.harness.figures import Figure, markdown, number, table, with_range
+from benchmarks.harness.pages import ROOT, write_table
+from benchmarks.harness.processes import busy_percent
+from benchmarks.harness.program import method_of, parser_of
 from benchmarks.links.systems import Delays, Systems
-from benchmarks.pages import ROOT, write_table
-from benchmarks.processes import busy_percent
-from benchmarks.program import method_of, parser_of
-from benchmarks.usual_clients import JavaProducer
-from benchmarks.usual_loads import LOADS, Trial
-from benchmarks.usual_systems import DistlogSystem
+from benchmarks.usual.clients import JavaProducer
+from benchmarks.usual.loads import LOADS, Trial
+from benchmarks.usual.systems import DistlogSystem
 from tests.support.released import RELEASES
 
 DISTLOG = "distlog"

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from random import Random
 
-from benchmarks.peer_loads import EtcdRecords
+from benchmarks.harness.peer_loads import EtcdRecords
 from distlog import Client
 
 SMALL = b"x" * 100

@@ -13,7 +13,7 @@ import time
 from collections import deque
 from contextlib import ExitStack, suppress
 
-from benchmarks.cluster import HOST
+from benchmarks.harness.cluster import HOST
 
 READ_SIZE = 256 << 10
 # A direction holds at most this many reads.  Then its sender waits.

@@ -11,12 +11,12 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks.cluster import NAMES, BenchCluster
+from benchmarks.harness.cluster import NAMES, BenchCluster
+from benchmarks.harness.pages import ROOT
+from benchmarks.harness.peer_clusters import etcd_cluster
 from benchmarks.links.disks import Disks
 from benchmarks.links.loads import PARTITION_COUNT
 from benchmarks.links.proxies import Links
-from benchmarks.pages import ROOT
-from benchmarks.peer_clusters import etcd_cluster
 from tests.support.released import variables
 
 

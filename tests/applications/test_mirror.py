@@ -20,8 +20,8 @@ from contextlib import contextmanager
 import pytest
 from confluent_kafka.admin import NewPartitions
 
-from benchmarks.cluster import HOST
-from benchmarks.peer_clusters import JARS, JAVA, kafka_cluster
+from benchmarks.harness.cluster import HOST
+from benchmarks.harness.peer_clusters import JARS, JAVA, kafka_cluster
 from distlog import SyncClient
 from distlog.errors import InvalidRequest, TopicNotFound
 from distlog.state.configs import MIRROR_SYNCED

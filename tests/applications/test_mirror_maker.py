@@ -10,8 +10,8 @@ import re
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from benchmarks.cluster import HOST
-from benchmarks.peer_clusters import JARS
+from benchmarks.harness.cluster import HOST
+from benchmarks.harness.peer_clusters import JARS
 from tests.applications.installing import java
 from tests.applications.topics import TIMEOUT_S, Topics
 from tests.compat.kafka_parity.record import running

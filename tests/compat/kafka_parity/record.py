@@ -15,8 +15,8 @@ from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
 
-from benchmarks.cluster import HOST, free_ports
-from benchmarks.peer_clusters import (
+from benchmarks.harness.cluster import HOST, free_ports
+from benchmarks.harness.peer_clusters import (
     JARS,
     START_DEADLINE_S,
     kafka_command,

@@ -10,5 +10,5 @@ The requests come from many connections at once.
 
 A request is valid if the protocol can express it and it is within the limits of the port.
 The node may refuse it, but must answer.
-`benchmarks/request_growth.py` uses the same generators.
+`benchmarks/profiles/request_growth.py` uses the same generators.
 """

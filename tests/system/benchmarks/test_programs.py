@@ -12,36 +12,20 @@ from typing import BinaryIO
 
 import pytest
 
-from benchmarks import (
-    celery_brokers,
-    celery_faults,
-    clients,
-    cluster,
-    console,
-    frames,
-    many_clients,
-    mirror,
-    moves,
-    one_address,
-    operations,
-    overhead,
-    pauses,
-    queues,
-    quotas,
-    rebalance,
-    request_growth,
-    schemas,
-    scrape,
-    speed,
-    storage,
-    storage_history,
-    tiered,
-    transactions,
-    usual,
-    where_time_goes,
-)
-from benchmarks.program import Bench, Section
-from benchmarks.usual_loads import LOADS, Load
+from benchmarks.client import clients, frames, many_clients, one_address, speed
+from benchmarks.harness import cluster
+from benchmarks.harness.program import Bench, Section
+from benchmarks.kafka import mirror, rebalance, transactions
+from benchmarks.nodes import console, operations, overhead, pauses, quotas, schemas, scrape
+from benchmarks.profiles import request_growth, where_time_goes
+from benchmarks.queues import __main__ as queues
+from benchmarks.queues import celery_brokers, celery_faults
+from benchmarks.shards import moves
+from benchmarks.storage import __main__ as storage
+from benchmarks.storage import history as storage_history
+from benchmarks.storage import tiered
+from benchmarks.usual import __main__ as usual
+from benchmarks.usual.loads import LOADS, Load
 from tests.support import prepared
 from tests.support.process_cluster import DISTLOG
 

@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from benchmarks import record_path
-from benchmarks.record_path import PACKAGE, Profile, RequestTimes
+from benchmarks.profiles import record_path
+from benchmarks.profiles.record_path import PACKAGE, Profile, RequestTimes
 
 MS = 1_000_000
 # File, name, first line, and the position at which a call starts.

@@ -14,14 +14,16 @@ from typing import cast
 
 import pytest
 
-from benchmarks import scaling, speed, usual_report
-from benchmarks.figures import Figure, number, table
-from benchmarks.instrumented import REST, part_of
-from benchmarks.pages import PAGE, PLOT, ROOT, write_plot, write_table
-from benchmarks.program import Bench, run
-from benchmarks.rest import held_files
+from benchmarks.client import speed
+from benchmarks.harness.figures import Figure, number, table
+from benchmarks.harness.pages import PAGE, PLOT, ROOT, write_plot, write_table
+from benchmarks.harness.program import Bench, run
+from benchmarks.harness.rest import held_files
+from benchmarks.profiles.instrumented import REST, part_of
+from benchmarks.shards import scaling
+from benchmarks.usual import report as usual_report
 
-MARKED = "before\n<!-- benchmarks.speed writes from here -->\n{}\n<!-- to here -->\nafter\n"
+MARKED = "before\n<!-- benchmarks.client.speed writes from here -->\n{}\n<!-- to here -->\nafter\n"
 
 
 @pytest.mark.parametrize(
@@ -72,7 +74,9 @@ def test_manual_leaves_out_the_release(tmp_path: Path, monkeypatch: pytest.Monke
     readme = tmp_path / "README.md"
     label = "write 100 B, 1 partition"
     page.parent.mkdir(parents=True)
-    page.write_text(MARKED.replace("speed", "usual") + MARKED.replace("speed", "usual.costs"))
+    page.write_text(
+        MARKED.replace("client.speed", "usual") + MARKED.replace("client.speed", "usual.costs")
+    )
     readme.write_text(f"| {label} | 0 |")
     monkeypatch.setattr(usual_report, "write_table", partial(write_table, root=tmp_path))
     plots: list[object] = []
@@ -95,7 +99,7 @@ def test_write_replaces_table_and_headline(tmp_path: Path) -> None:
     page.parent.mkdir(parents=True)
     page.write_text(MARKED.format("old"))
     readme.write_text("| read | 1 MB/s |\n| other | 2 |\n| read | 1 | 2 |\n")
-    write_table("speed", "Method.", ["", "a", "b"], [["read", "3 MB/s", "4 MB/s"]], tmp_path)
+    write_table("client.speed", "Method.", ["", "a", "b"], [["read", "3 MB/s", "4 MB/s"]], tmp_path)
     written = "\n|  | a | b |\n|---|---|---|\n| read | 3 MB/s | 4 MB/s |\n\nMethod.\n"
     assert page.read_text() == MARKED.format(written)
     assert readme.read_text() == "| read | 3 MB/s |\n| other | 2 |\n| read | 3 MB/s | 4 MB/s |\n"
@@ -110,7 +114,7 @@ def test_readme_repeats_figures_of_the_manual() -> None:
     assert rows
     medians = re.sub(r" \([\d.,]+ to [\d.,]+\)", "", page)
     assert [row for row in rows if row not in medians] == []
-    for name in ("usual", "usual.costs", "speed", "operations"):
+    for name in ("usual", "usual.costs", "client.speed", "nodes.operations"):
         assert f"<!-- benchmarks.{name} writes from here -->" in page
 
 

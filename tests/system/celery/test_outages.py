@@ -6,8 +6,8 @@ import subprocess
 
 import pytest
 
-from benchmarks.cluster import HOST
-from benchmarks.relays import Relays
+from benchmarks.harness.cluster import HOST
+from benchmarks.harness.relays import Relays
 from distlog import SyncClient
 from distlog.testing import node
 from tests.support.process_cluster import free_ports

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 from kombu.exceptions import OperationalError
 
-from benchmarks.cluster import HOST
-from benchmarks.relays import Relays
+from benchmarks.harness.cluster import HOST
+from benchmarks.harness.relays import Relays
 from distlog import SyncClient
 from distlog.testing import node
 from tests.support.commands import distlog

@@ -24,7 +24,7 @@ import pytest
 from aiokafka.record.memory_records import MemoryRecords
 from confluent_kafka import Producer
 
-from benchmarks.cluster import free_ports
+from benchmarks.harness.cluster import free_ports
 from distlog import SyncClient
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.cli.main import main

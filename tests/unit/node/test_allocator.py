@@ -5,7 +5,7 @@ import sys
 
 STORY = """
 import asyncio
-from benchmarks.processes import resident_mb
+from benchmarks.harness.processes import resident_mb
 from distlog.node import allocator
 from distlog.base.runtime import ThreadWorker
 import os

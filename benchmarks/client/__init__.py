@@ -1,0 +1,11 @@
+"""Programs that measure the Python client.
+
+speed         latency and throughput, beside etcd and an earlier release; writes a table of
+              docs/operate/performance.md
+clients       the other ways in which one client writes and reads; `embedded` is one of its sections
+channels      the client's processor time on grpcio and on h2
+many_clients  hundreds of producers or readers, and the commits of a consumer group
+one_address   relayed calls beside direct ones, and the streams of generated clients; writes a table
+              of docs/change/measurements-scale.md
+frames        a scan into Polars beside confluent-kafka with json.loads, and an export's memory
+"""

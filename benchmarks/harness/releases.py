@@ -1,0 +1,57 @@
+"""Clusters of this tree or of an earlier commit, for comparisons in turns."""
+
+from __future__ import annotations
+
+import contextlib
+import subprocess
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from benchmarks.harness.cluster import NAMES, BenchCluster, running_cluster
+from benchmarks.harness.pages import ROOT
+from tests.support.released import RELEASES, variables
+
+
+class Version:
+    """The source of distlog that the nodes and the loads of `distlog bench` run."""
+
+    def __init__(self, directory: Path, commit: str | None = None) -> None:
+        """Use the source of `commit`, or of this tree if `commit` is None.
+
+        directory: where the source and the nodes' data go.
+        """
+        self._directory = directory
+        self._source = ROOT if commit is None else _unpack(commit, directory / "release")
+
+    @contextlib.contextmanager
+    def cluster(self, settings: Sequence[str] = ()) -> Iterator[BenchCluster]:
+        """Run three new nodes.  Afterwards their processes and files are gone."""
+        # Without cached bytecode, each start would compile the source again.
+        environment = variables(self._source) | {"PYTHONDONTWRITEBYTECODE": ""}
+        has_console = (self._source / "distlog/server/http/console.py").exists()
+        protocols = ("peer", "kafka", "http", *(("console",) if has_console else ()))
+        with running_cluster(
+            self._directory,
+            settings=settings,
+            variables=environment,
+            load_variables=environment,
+            protocols=protocols,
+        ) as cluster:
+            try:
+                yield cluster
+            finally:
+                # An orderly stop would first write a checkpoint.
+                for name in NAMES:
+                    cluster.kill(name)
+
+
+def _unpack(commit: str, directory: Path) -> Path:
+    """Return the source of a released version, or write that of a commit into a new directory."""
+    if commit in RELEASES:
+        return RELEASES[commit].source
+    done = subprocess.run(["git", "-C", ROOT, "archive", commit, "distlog"], capture_output=True)
+    if done.returncode:
+        raise SystemExit(f"--release {commit}: {done.stderr.decode().strip()}")
+    directory.mkdir()
+    subprocess.run(["tar", "-x", "-C", directory], input=done.stdout, check=True)
+    return directory

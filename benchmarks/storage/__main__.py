@@ -1,0 +1,57 @@
+"""One log on one core, without a node.
+
+speed    Appends and reads, beside copies in memory.
+verify   `distlog verify` of files in the page cache, beside their checksum alone.
+history  A long log: opening it after kill -9, its memory and its descriptors.
+topics   10,000 topics in a process that may open 4,096 files.
+stalls   How long a reader of cold segments, or a busy disk, blocks the event loop.
+
+Speeds are computed from processor time, so other load on the machine matters little.
+Opening and stalls are elapsed time.
+"""
+
+from __future__ import annotations
+
+from benchmarks.harness.figures import Figure
+from benchmarks.harness.program import Bench, run
+from benchmarks.storage.history import history_figures
+from benchmarks.storage.speed import MIB, append_figures, read_figures, verify_figures
+from benchmarks.storage.stalls import load_figures, stall_figures
+from benchmarks.storage.topics import topic_figures
+
+OPEN_FILES = 4096
+
+
+def speed(bench: Bench) -> list[Figure]:
+    return [
+        *append_figures(bench.directory, bench.runs, bench.size(1, 256) * MIB),
+        *read_figures(bench.directory, bench.runs, bench.size(4, 64) * MIB),
+    ]
+
+
+def verify(bench: Bench) -> list[Figure]:
+    return verify_figures(bench.directory, bench.runs, bench.size(1, 1024) * MIB)
+
+
+def history(bench: Bench) -> list[Figure]:
+    size = bench.size(4 * MIB, 1 << 30, 10 << 30)
+    # The index takes 16 bytes for each record of 108, and the runs append more.
+    bench.require_space(2 * size)
+    return history_figures(bench.directory, bench.runs, size, bench.size(1, 16) * MIB)
+
+
+def topics(bench: Bench) -> list[Figure]:
+    return topic_figures(bench.directory, bench.size(5, 10_000), OPEN_FILES)
+
+
+def stalls(bench: Bench) -> list[Figure]:
+    return [
+        *stall_figures(bench.directory, bench.runs, bench.size(4, 512) * MIB),
+        *load_figures(bench.directory, bench.runs, bench.size(0.05, 3.0)),
+    ]
+
+
+SECTIONS = {each.__name__: each for each in (speed, verify, history, topics, stalls)}
+
+if __name__ == "__main__":
+    run(__doc__, SECTIONS)
