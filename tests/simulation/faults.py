@@ -16,6 +16,8 @@ from tests.support.simulated_machine import DISKS, PowerCut
 FAULTS_PER_SECOND = 2.5
 PAUSE_MAX_S = 2.5
 HANG_MAX_S = 5.0
+# The chance that a machine of a release restarts with this version.
+UPGRADE_CHANCE = 0.25
 CLOCK_JUMP_MAX_MS = 3_600_000
 # The clock of one machine jumps this many times as far: up to ten years.
 WILD_JUMP_FACTOR = 10 * 365 * 24
@@ -69,7 +71,14 @@ class Faults:
                     and random.random() < 0.5
                 ):
                     each.disk.hook = None
+                    self._maybe_upgrade(each)
                     await each.start()
+
+    def _maybe_upgrade(self, machine: Machine) -> None:
+        """Let a stopped machine of a release go on with this version, on whatever it has left."""
+        if machine.release is not None and self._random.random() < UPGRADE_CHANCE:
+            self._count("upgrades")
+            machine.release = None
 
     def _victim(self) -> Machine:
         # Faults of the leader matter more.

@@ -101,9 +101,8 @@ def simulate(seed: int, rules: Any = complete_rules, archives: bool = False, **o
     """
     run = Run(seed)
     shape = replace(Shape.of(seed), archives=archives)
-    if options:
-        # Old releases cannot compact, and the writer of the table relies on durable
-        # acknowledgements.
+    if "durabilities" in options:
+        # The writer of the table relies on durable acknowledgements.
         shape = replace(shape, compacts=False)
     # The nodes' logs are useful only when examining a single seed.
     before = logging.root.manager.disable

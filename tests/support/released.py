@@ -227,3 +227,4 @@ RELEASES = {
     "0.6.0": Release("0.6.0", 7, {}),
     "0.7.0": Release("0.7.0", 8, {}),
 }
+LAST_RELEASE = list(RELEASES)[-1]
