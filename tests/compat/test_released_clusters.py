@@ -6,15 +6,25 @@ import tarfile
 import pytest
 
 from distlog import SyncClient
-from distlog.base.levels import MOVES_LEVEL, SHARDS_LEVEL
+from distlog.base.levels import SHARDS_LEVEL
 from distlog.cli.main import main
-from tests.compat.write_cluster import VALUES, archive_of, cluster_in, project_of
+from distlog.errors import InvalidRequest
+from tests.compat.write_cluster import (
+    MIRROR_LEVEL,
+    MIRROR_START,
+    MOVES_LEVEL,
+    VALUES,
+    archive_of,
+    cluster_in,
+    project_of,
+)
 from tests.support.paths import ROOT
 from tests.support.released import RELEASES, variables
 from tests.system.celery.project import TIMEOUT_S
 
 VERSIONS = [version for version, release in RELEASES.items() if release.level >= SHARDS_LEVEL]
 WITH_MOVES = [version for version in VERSIONS if RELEASES[version].level >= MOVES_LEVEL]
+WITH_MIRROR = [version for version in VERSIONS if RELEASES[version].level >= MIRROR_LEVEL]
 
 
 @pytest.fixture(params=VERSIONS)
@@ -80,6 +90,27 @@ def test_worker_runs_the_tasks_of_each_priority(cluster, tmp_path):
     with project_of(cluster, tmp_path) as project:
         project.worker("--queues=ranked", "--concurrency=1", "--prefetch-multiplier=1")
         assert project.await_notes(3) == [9, 3, 0]
+
+
+@pytest.mark.parametrize("cluster", WITH_MIRROR, indirect=True)
+def test_mirror_keeps_its_offsets_and_fails_over(cluster):
+    with SyncClient(cluster["n1"].address) as log:
+        with pytest.raises(InvalidRequest, match="mirror"):
+            log.produce("copied", b"too early")
+        assert main(["mirror", "--failover", "--server", cluster["n1"].address]) == 0
+        assert log.produce("copied", b"new") == len(VALUES[0])
+        records = [(each.offset, each.value) for each in log.consume("copied", end="latest")]
+        assert records == list(enumerate([*VALUES[0], b"new"]))[MIRROR_START:]
+
+
+@pytest.mark.parametrize("version", WITH_MIRROR)
+def test_stored_journals_were_filled_ahead(version):
+    """So the other tests open journals that end in zeros."""
+    with tarfile.open(archive_of(version)) as archive:
+        for node_id in ("n1", "s1n1"):
+            names = [name for name in archive.getnames() if name.startswith(f"{node_id}/")]
+            last = max(name for name in names if name.endswith(".journal"))
+            assert archive.extractfile(last).read().endswith(bytes(512))
 
 
 @pytest.mark.parametrize("cluster", ["0.5.0"], indirect=True)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import subprocess
 import sys
 import tarfile
 import tempfile
@@ -16,14 +17,20 @@ from pathlib import Path
 from kombu import Exchange, Queue
 
 import distlog
-from distlog.base.levels import MOVES_LEVEL
 from tests.support import released
 from tests.support.paths import DATA, ROOT
-from tests.support.process_cluster import ProcessCluster
+from tests.support.process_cluster import DISTLOG, ProcessCluster
 from tests.system.celery.project import TIMEOUT_S, Project, wait
 
 # The values of the topic `spread`, by partition.
 VALUES = [[b"%d of %d" % (number, partition) for number in range(20)] for partition in range(2)]
+# This script runs with a release's package, which may have no names for the levels.
+# Moves and Celery's priorities came with the release of this level.
+MOVES_LEVEL = 7
+# Mirror topics, and journals that are filled ahead, came with the release of this level.
+MIRROR_LEVEL = 8
+# The source of the mirror topic `copied` has trimmed the records before this offset.
+MIRROR_START = 4
 
 
 def archive_of(version: str) -> Path:
@@ -81,10 +88,34 @@ def write_moved(log: distlog.SyncClient, topic: str) -> None:
         log.produce(topic, value)
 
 
-def write(cluster: ProcessCluster, directory: Path, level: int) -> None:
+def write_mirrored(cluster: ProcessCluster, source: ProcessCluster, part: slice) -> None:
+    """Write some values to the source's topic, and let `distlog mirror` copy them."""
+    with distlog.SyncClient(source.addresses) as log:
+        log.create_topic("copied", exist_ok=True)
+        for value in VALUES[0][part]:
+            end = log.produce("copied", value) + 1
+        log.trim_topic("copied", start_offset=MIRROR_START)
+    arguments = [source["n1"].kafka_address, "--topics", "copied", "--server", cluster.addresses]
+    with (
+        distlog.SyncClient(cluster.addresses) as log,
+        subprocess.Popen([*DISTLOG, "mirror", *arguments]) as command,
+    ):
+
+        def has_copy() -> bool:
+            ends = {each.name: each.high_watermark for each in log.list_topics()}
+            return ends.get("copied") == end
+
+        try:
+            wait(has_copy, "the copy")
+        finally:
+            command.terminate()
+
+
+def write(cluster: ProcessCluster, source: ProcessCluster, directory: Path, level: int) -> None:
     """Write one half of the records before a checkpoint, and the other half before a kill."""
-    cluster.start()
-    asyncio.run(cluster.all_ready())
+    for each in (cluster, source):
+        each.start()
+        asyncio.run(each.all_ready())
     with distlog.SyncClient(cluster.addresses) as log, project_of(cluster, directory) as project:
         log.create_topic("spread", partition_count=2, shards=[0, 1])
         write_records(log, slice(10))
@@ -92,12 +123,16 @@ def write(cluster: ProcessCluster, directory: Path, level: int) -> None:
         if level >= MOVES_LEVEL:
             write_priorities(project)
             write_moved(log, "moved-early")
+        if level >= MIRROR_LEVEL:
+            write_mirrored(cluster, source, slice(10))
         asyncio.run(cluster.terminate())
         cluster.start()
         asyncio.run(cluster.all_ready())
         write_records(log, slice(10, None))
         if level >= MOVES_LEVEL:
             write_moved(log, "moved-late")
+        if level >= MIRROR_LEVEL:
+            write_mirrored(cluster, source, slice(10, None))
 
 
 def main(version: str) -> None:
@@ -109,12 +144,15 @@ def main(version: str) -> None:
         os.execve(sys.executable, [sys.executable, __file__, version], os.environ | variables)
     with tempfile.TemporaryDirectory() as directory:
         cluster = cluster_in(Path(directory))
-        for node in cluster:
+        mirrored = ProcessCluster(Path(directory, "mirrored"), ["n1"])
+        mirrored.serve_kafka()
+        for node in (*cluster, *mirrored):
             node.variables = variables
         try:
-            write(cluster, Path(directory), released.RELEASES[version].level)
+            write(cluster, mirrored, Path(directory), released.RELEASES[version].level)
         finally:
             cluster.close()
+            mirrored.close()
         with tarfile.open(archive_of(version), "x:xz") as archive:
             for node in cluster:
                 assert f"version={version}" in node.says()
