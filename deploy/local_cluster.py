@@ -9,7 +9,10 @@ The runner is honcho or foreman.  honcho passes no SIGHUP on, and foreman signal
 children.  So this program passes signals on to its node, and watches its parent.
 
 A process counts as a node by its working directory and its arguments.  The files data/ID.pid are
-only for the user: after a crash, their ids may belong to other processes.
+only for the user: after a crash, their ids may belong to other processes.  A lock on such a file
+would not help, because a container that shares the clone has other process ids.  The search needs
+Linux's /proc, and also finds a node whose data/ was deleted.  After `kill -9` of honcho's main
+process, its workers and their nodes live on until `down`.
 """
 
 from __future__ import annotations

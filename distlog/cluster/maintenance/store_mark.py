@@ -5,7 +5,13 @@ seen the mark notes that in its data directory.  From then on, a store without t
 the wrong store, unless it has archived segments of the cluster, or an operator vouches for it.
 
 Once in each term, a listing must show the mark.  With an endpoint that names the bucket, only
-listings fail, and the objects would seem lost after the endpoint is corrected.
+listings fail, and the objects would seem lost after the endpoint is corrected.  Such an endpoint
+cannot be refused or rewritten, because a proxy's path or a host may rightly have the bucket's name.
+The sweep's listing does not count, because it covers only the folder of segments.
+
+The leader lists before it writes the mark, so a new shard whose listings fail archives nothing.  A
+shard that has its mark goes on: stopping it would fill its disks, and protect nothing.  It deletes
+no objects then, and notices no lost ones.
 """
 
 from __future__ import annotations

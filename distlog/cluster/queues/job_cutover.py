@@ -1,9 +1,14 @@
 """The part of queues in a move between shards.
 
 A lock cannot move, so the source pauses the moving partitions until their jobs have ended.  The
-pause begins while the move is still COPYING, because QUIESCING also holds back transactions.  Like
-the locks, that early pause is only in the leader's memory.  Losing it costs only time, because
-QUIESCING counts the jobs again.
+pause begins while the move is still COPYING, because QUIESCING also holds back transactions, whose
+timeouts can be shorter than a worker needs for its reserved jobs.  The move waits for reserved jobs
+too, because Celery gives them back only together with its connection.
+
+Like the locks, that early pause is only in the leader's memory.  A new leader can hand out jobs
+before the controller has asked it.  That costs only time, because QUIESCING counts the jobs again.
+A replicated pause would need a higher cluster level for every move, and would stop the queue during
+an outage of the controller.
 """
 
 from __future__ import annotations
