@@ -19,22 +19,18 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import counted, overdue, running, sample
+from tests.support import counted, folder_times, overdue, running, sample, selection
 from tests.support.crash_tally import CrashTally
 from tests.support.stores import new_store_url
 
 UNIT_TESTS = Path(__file__).parent / "unit"
 MARKERS = (
-    "quick: runs in `make test`, and not in `make test-rest`",
-    "slow: a unit test or replication test that is not `quick`",
     "torture: kills real processes under load; `make soak` repeats it",
     "seeded: takes `seed` or `first_seed`, so `make soak` can vary it; set automatically",
     "object_store: takes `store_url`, so `make test-stores` runs it; set automatically",
     "seeds(count, sample=, quick=): the number of seeds in full (default: 20), in CI (default: a "
     "quarter), and how many of these are `quick`",
 )
-# These tests have the marker `quick`, unless they are marked `slow`.
-QUICK_BY_DEFAULT = ("tests/unit/", "tests/replication/")
 # The long tests.  Tests with real processes wait for half of their time.  The others only compute.
 WAITING = ("tests/replication/", "tests/system/", "tests/page/", "tests/unit/cluster/discovery/")
 COMPUTING = ("tests/simulation/", "tests/crash/", "tests/fuzz/")
@@ -133,8 +129,8 @@ def pytest_configure(config: pytest.Config) -> None:
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     sample.configure_hypothesis(config)
-    config.pluginmanager.register(counted)
-    config.pluginmanager.register(overdue)
+    for plugin in (counted, folder_times, overdue, selection):
+        config.pluginmanager.register(plugin)
     for marker in MARKERS:
         config.addinivalue_line("markers", marker)
 
@@ -229,8 +225,6 @@ def pytest_itemcollected(item: pytest.Item) -> None:
         item.add_marker("object_store")
     if "first_seed" in getattr(item, "fixturenames", ()):
         item.add_marker("seeded")
-    if item.nodeid.startswith(QUICK_BY_DEFAULT) and item.get_closest_marker("slow") is None:
-        item.add_marker("quick")
 
 
 @pytest.fixture

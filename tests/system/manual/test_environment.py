@@ -1,11 +1,16 @@
-"""make repairs its virtual environment, and a bare `pytest` runs the quick tests."""
+"""make repairs its virtual environment, and pytest selects the quick tests."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
 
+import pytest
+
 from tests.support.paths import ROOT
+
+NOTHING = "def test_nothing(): pass"
 
 
 def prepare(clone, **variables):
@@ -42,20 +47,48 @@ def test_make_repairs_each_mishap(tmp_path):
     assert (moved / "data").read_text() == "records"
 
 
-def test_only_a_bare_pytest_selects_the_quick_tests(tmp_path):
+@pytest.fixture
+def run_pytest(tmp_path):
+    """Run pytest in a project with our set-up, after writing the given files of tests."""
     (tmp_path / "tests" / "unit").mkdir(parents=True)
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
     shutil.copy(ROOT / "tests" / "conftest.py", tmp_path / "tests")
     (tmp_path / "tests" / "support").symlink_to(ROOT / "tests" / "support")
-    for name in ("unit/test_quick.py", "test_long.py"):
-        (tmp_path / "tests" / name).write_text("def test_nothing(): pass")
     variables = {name: value for name, value in os.environ.items() if "PYTEST" not in name}
 
-    def run(*arguments):
+    def run(files, *arguments):
+        for name, text in files.items():
+            (tmp_path / "tests" / name).write_text(text)
         command = [sys.executable, "-m", "pytest", *arguments]
-        return subprocess.check_output(command, cwd=tmp_path, env=variables, text=True)
+        return subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True)
 
-    printed = run()
-    assert " 1 passed" in printed
-    assert "make test-rest" in printed
-    assert " 2 passed" in run("tests")
+    return run
+
+
+def test_only_a_bare_pytest_selects_the_quick_tests(run_pytest):
+    files = dict.fromkeys(["unit/test_quick.py", "test_long.py"], NOTHING)
+    bare = run_pytest(files)
+    assert bare.returncode == 0
+    assert " 1 passed" in bare.stdout
+    assert "make test-rest" in bare.stdout
+    assert " 2 passed" in run_pytest({}, "tests").stdout
+
+
+def test_quick_run_imports_only_files_with_quick_tests(run_pytest):
+    files = {
+        "test_marked.py": f"import pytest\n@pytest.mark.quick\n{NOTHING}",
+        "test_long.py": "raise SystemError",
+        "unit/test_slow.py": "import pytest\npytestmark = pytest.mark.slow\nraise SystemError",
+        "unit/test_full.py": f"import pytest\n@pytest.mark.full\n{NOTHING}",
+    }
+    done = run_pytest(files, "-m", "quick", "--durations=1")
+    assert done.returncode == 0
+    assert " 1 passed, 1 deselected" in done.stdout
+    assert re.search(r"^ +\d+\.\ds tests$", done.stdout, re.MULTILINE)
+
+
+def test_quick_test_that_make_test_would_miss_fails_the_rest(run_pytest):
+    files = {"test_hidden.py": f"from pytest import mark as m\n@m.quick\n{NOTHING}"}
+    done = run_pytest(files, "-m", "not quick")
+    assert done.returncode == pytest.ExitCode.USAGE_ERROR
+    assert "`make test` would miss tests/test_hidden.py::test_nothing" in done.stderr
