@@ -40,8 +40,10 @@ INPUTS ?= 100000
 WORKERS_MAX ?= 6
 IN_WORKERS := --numprocesses $$((2 * $$(nproc) + 1)) --maxprocesses $(WORKERS_MAX) --dist loadfile --no-loadscope-reorder
 # These tests check the text of the repository, so `make check` runs them and the targets that run everything else leave them out.
-CHECKS := tests/repo/tidy/test_tidy.py tests/repo/test_public_api.py
-SUITE := $(IN_WORKERS) $(addprefix --deselect ,$(CHECKS))
+CHECKS := tests/repo
+SUITE := $(IN_WORKERS) --ignore $(CHECKS) $(if $(CI),--durations=30)
+# The parts of distlog that run inside users' programs.
+CLIENT_TESTS := tests/unit/client tests/unit/testing
 
 export PATH := $(CURDIR)/$(BIN):$(PATH)
 # Show node output immediately, even through honcho's pipes.
@@ -49,7 +51,7 @@ export PYTHONUNBUFFERED := 1
 # Always cache bytecode.  Without it, test collection takes three times as long, and every process starts more slowly.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: FORCE help up down up-serf up-tls up-shards s1n1 s1n2 s1n3 n1 n2 n3 n1-tls n2-tls n3-tls test test-replication test-fast test-rest test-all soak test-full test-clients test-applications test-stores test-s3 azurite test-deploy test-newest check check-page fix lock upgrade metrics reference examples api docs proto chart kafka-tools java-avro kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
+.PHONY: FORCE help up down up-serf up-tls up-shards s1n1 s1n2 s1n3 n1 n2 n3 n1-tls n2-tls n3-tls test test-replication test-fast test-rest test-python test-all soak test-full test-clients test-applications test-stores test-s3 azurite test-deploy test-newest check check-page fix lock upgrade metrics reference examples api docs proto chart kafka-tools java-avro kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
 
 help:
 	@awk -F ':.*## ' '/^##@/ { print gap substr($$0, 5); gap = "\n" } /^[a-z].*:.*## / { printf "  %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -96,11 +98,14 @@ test-replication: $(VENV)/installed-dev ## run the specification of replication,
 test-fast: $(VENV)/installed-dev ## run only the quick unit tests
 	@exec python -m pytest $(IN_WORKERS) tests/unit -m quick
 
-test-rest: $(VENV)/installed-dev ## run exactly the tests that `make test` leaves out; TESTS=tests/page selects
-	@exec python -m pytest $(or $(TESTS),$(SUITE)) -m 'not quick'
+test-rest: $(VENV)/installed-dev ## run the other tests of CI; TESTS=tests/page selects
+	@exec python -m pytest $(or $(TESTS),$(SUITE)) -m 'not quick and not full'
+
+test-python: ## run the quick tests of the client and the fixtures on PYTHON=python3.14, in a separate environment
+	@exec $(MAKE) --no-print-directory test VENV=$(VENV)/other-python TESTS="$(IN_WORKERS) $(CLIENT_TESTS) -m quick"
 
 test-all: $(VENV)/installed-dev ## run the tests of both `make test` and `make test-rest`
-	@exec python -m pytest $(or $(TESTS),$(SUITE))
+	@exec python -m pytest $(or $(TESTS),$(SUITE)) -m 'not full'
 
 ##@ Search for rare faults
 
@@ -132,7 +137,7 @@ crash-matrix: $(VENV)/installed-dev ## run the whole crash matrix: damage every 
 small-disk: $(VENV)/installed-dev ## test catch-up on a small disk after a lag of MISSED_MIB=1536; needs root and twice that much memory
 	python -m pytest tests/system/failover/test_catch_up.py -k no_space --full-counts --missed-mib $(MISSED_MIB) --timeout 0
 
-test-full: $(VENV)/installed-dev ## run the tests of `make test-all` with all their seeds
+test-full: $(VENV)/installed-dev ## run the tests of `make test-all` with all their seeds, and those that CI leaves out
 	@exec python -m pytest $(or $(TESTS),$(SUITE)) --full-counts --timeout 1200
 
 ##@ Test with other programs

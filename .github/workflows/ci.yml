@@ -12,7 +12,7 @@ jobs:
   ci:
     runs-on: ubuntu-latest
     timeout-minutes: 60
-    # .ci/run installs Debian 12's packages as root.  The tests mount file systems and create
+    # .ci/install installs Debian 12's packages as root.  The tests mount file systems and create
     # namespaces, and an init process must reap the children of the processes that they kill.
     container:
       image: python:3.11-bookworm
@@ -21,4 +21,5 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run

@@ -108,10 +108,11 @@ def test_search_term_is_in_a_heading(term: str, page: str) -> None:
 def test_ci_runs_the_commands_of_the_readme() -> None:
     readme = (ROOT / "README.md").read_text("utf-8")
     script = (ROOT / ".ci" / "run").read_text("utf-8")
-    *run, of_stores = [line for line in script.splitlines() if line.startswith("make ")]
-    assert run == ["make check", "make check-page", "make test", "make test-rest"]
-    assert all(f"`{command}`" in readme for command in run)
-    assert of_stores == "make test-stores TESTS=--short"
+    contributing = (ROOT / "docs" / "change" / "contributing.md").read_text("utf-8")
+    targets = re.findall(r"^step make ([a-z-]+)", script, re.MULTILINE)
+    assert targets == ["check", "check-page", "test", "test-rest", "test-python", "test-stores"]
+    assert "\nmake test " in readme
+    assert all(re.search(rf"^make {each} .* CI", contributing, re.MULTILINE) for each in targets)
 
 
 def test_release_finds_the_first_steps_of_the_readme() -> None:

@@ -22,7 +22,9 @@ TEXT = (
     ".yaml",
     "Makefile",
     "Procfile",
+    ".ci/install",
     ".ci/run",
+    ".ci/weekly",
     ".gitignore",
 )
 

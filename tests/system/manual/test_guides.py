@@ -16,7 +16,7 @@ NAMES = [
     for guide in sorted(GUIDES.glob("*.md"))
     if steps_of(guide.read_text("utf-8")) and guide.stem != "http"
 ]
-# Programs that pip does not install.  `.ci/run` installs them, and fails if it cannot.
+# Programs that pip does not install.  `.ci/install` installs them, and fails if it cannot.
 TOOLS = {"grpc": ("grpcurl", "jq")}
 
 

@@ -15,7 +15,7 @@ ROUND_COUNT = 60
 @pytest.mark.timeout(BUILD_TIMEOUT_S + 120)
 @pytest.mark.parametrize("language", TOOLS)
 def test_example_writes_through_failovers(language, tmp_path):
-    # `.ci/run` installs these programs, and fails if it cannot.
+    # `.ci/install` installs these programs, and fails if it cannot.
     if missing := [tool for tool in TOOLS[language] if shutil.which(tool) is None]:
         pytest.skip(f"there is no {missing[0]} on the PATH")
     command, directory = build(language, tmp_path)
