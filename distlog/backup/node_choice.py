@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from distlog.backup.node_stream import NodeDamaged, NodeFailed
 from distlog.client.transport.attempts import RETRIED
+from distlog.client.transport.member_name import MemberName
 from distlog.errors import LoginExpired, ObjectStoreFailed
 
 # An attempt that uploads something renews the time limit for further attempts, at most this often.
@@ -20,13 +21,13 @@ class NodeChoice:
     The backup then repairs those segments.
     """
 
-    def __init__(self, addresses: Sequence[str], timeout_s: float) -> None:
+    def __init__(self, names: Sequence[MemberName], timeout_s: float) -> None:
         self._timeout_s = timeout_s
         # The nodes to try, in order.  A node whose error may pass is appended again.
-        self._waiting = list(addresses)
+        self._waiting = list(names)
         # Each node gets one attempt, even after the deadline.
-        self._untried = set(addresses)
-        self._damaged: list[str] = []
+        self._untried = set(names)
+        self._damaged: list[MemberName] = []
         # The deadline counts from a failure, because an attempt may take hours.
         self._deadline: float | None = None
         # How often progress has restarted the deadline.
@@ -37,7 +38,7 @@ class NodeChoice:
         self.repairs = False
 
     @property
-    def address(self) -> str:
+    def name(self) -> MemberName:
         return self._waiting[0]
 
     def restart_deadline(self) -> None:
@@ -45,13 +46,13 @@ class NodeChoice:
 
     def move_on(self, failure: NodeFailed, uploaded_size: int) -> bool:
         """Choose the next node after a failure.  Return False if none is left, or no time."""
-        address = self._waiting.pop(0)
-        self._untried.discard(address)
+        name = self._waiting.pop(0)
+        self._untried.discard(name)
         error = failure.error
         if isinstance(failure, NodeDamaged):
-            self._damaged.append(address)
+            self._damaged.append(name)
         if isinstance(error, RETRIED) and not isinstance(error, ObjectStoreFailed):
-            self._waiting.append(address)
+            self._waiting.append(name)
 
         # A long backup outlives many tokens.
         may_renew = self._renewal_count < RENEWAL_COUNT_MAX or isinstance(error, LoginExpired)

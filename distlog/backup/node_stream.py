@@ -19,6 +19,7 @@ from distlog.backup.manifest import STATE_SIZE_MAX
 from distlog.base.object_store.interface import UNAVAILABLE, Patience
 from distlog.base.shard_roles import CONTROLLER
 from distlog.client.transport.attempts import read_error
+from distlog.client.transport.member_name import MemberName
 from distlog.client.transport.routing import Routing
 from distlog.client.transport.streams import write_request
 from distlog.errors import (
@@ -59,10 +60,12 @@ class SegmentDamaged(Exception):
 class NodeCall:
     """One Backup call."""
 
-    def __init__(self, routing: Routing, address: str, shard: int | None = None) -> None:
+    def __init__(self, routing: Routing, name: MemberName, shard: int | None = None) -> None:
         """Prepare the call.  A cluster with shards refuses it if `shard` is None."""
         self._routing = routing
-        self.address = address
+        self._name = name
+        # The node, in errors.
+        self.title = str(name)
         self.shard = shard
         self._call: Any = None
 
@@ -71,7 +74,7 @@ class NodeCall:
         if self.shard is not None:
             request.shard = self.shard
         if self._call is None:
-            self._call = (await self._routing.verified_node(self.address)).backup()
+            self._call = (await self._routing.verified_node(self._name)).backup()
         try:
             async with asyncio.timeout(timeout_s):
                 await self._call.wait_for_connection()
@@ -79,14 +82,14 @@ class NodeCall:
                 await write_request(self._call, request.SerializeToString())
                 response = await self._call.read()
         except TimeoutError:
-            raise Unreachable(self.address, f"no answer within {timeout_s:g} s") from None
+            raise Unreachable(self.title, f"no answer within {timeout_s:g} s") from None
         except grpc.aio.AioRpcError as failure:
             if failure.code() is grpc.StatusCode.UNIMPLEMENTED:
                 problem = "this node runs a version without backups: upgrade it to 0.3.0 or later"
-                raise InvalidRequest(self.address, problem) from None
-            raise read_error(failure, self.address) from None
+                raise InvalidRequest(self.title, problem) from None
+            raise read_error(failure, self.title) from None
         if response is grpc.aio.EOF:
-            raise Unreachable(self.address, "it ended the stream")
+            raise Unreachable(self.title, "it ended the stream")
         assert isinstance(response, log_pb2.BackupResponse)
         return response
 
@@ -102,7 +105,7 @@ class NodeStream:
     def __init__(self, runner: asyncio.Runner, call: NodeCall) -> None:
         self._runner = runner
         self._call = call
-        self.address = call.address
+        self.title = call.title
         self.shard = call.shard or CONTROLLER
         self._asked_at = 0.0
         # Why the call has ended; None while it works.
@@ -150,7 +153,7 @@ class NodeStream:
         size = self.ask(log_pb2.BACKUP_STEP_DESCRIBE).checkpoint_size
         if size > STATE_SIZE_MAX:
             problem = f"its state has more than {STATE_SIZE_MAX} bytes"
-            raise NodeFailed(AnswerInvalid(self.address, problem), self.shard)
+            raise NodeFailed(AnswerInvalid(self.title, problem), self.shard)
         return b"".join(self.chunks(log_pb2.BACKUP_STEP_CHECKPOINT, size, patience))
 
     def chunks(self, step: Any, size: int, patience: Patience, segment: int = 0) -> Iterator[bytes]:
@@ -164,7 +167,7 @@ class NodeStream:
             position += len(data)
             if not data or position > size:
                 problem = f"it sent {position} bytes instead of {size}"
-                raise NodeFailed(AnswerInvalid(self.address, problem), self.shard)
+                raise NodeFailed(AnswerInvalid(self.title, problem), self.shard)
             yield data
 
     def remains(self, segment: int, patience: Patience, position: int, size: int) -> bytes:
@@ -184,7 +187,7 @@ class NodeStream:
         """Repeat a request while the nodes' object store fails."""
         pauses_s = patience.pauses_s(time.monotonic)
         while (response := self.ask(step, segment, position, as_is=as_is)).store_problem:
-            error = ObjectStoreFailed(f"of {self.address}", UNAVAILABLE, response.store_problem)
+            error = ObjectStoreFailed(f"of {self.title}", UNAVAILABLE, response.store_problem)
             pause_s = next(pauses_s, 0.0)
             if not pause_s:
                 raise NodeFailed(error, self.shard)

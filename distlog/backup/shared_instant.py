@@ -21,6 +21,7 @@ from typing import Any, TypeVar
 
 from distlog.api.log.v1 import log_pb2
 from distlog.backup.node_stream import RESPONSE_TIMEOUT_S, NodeCall, NodeFailed
+from distlog.client.transport.member_name import MemberName
 from distlog.client.transport.routing import ATTEMPT_TIMEOUT_S, Routing
 from distlog.errors import DistlogError, InvalidRequest, NoLeader
 
@@ -41,14 +42,13 @@ class SharedInstant:
         # The last instant has paused the writes for at most this long.
         self.pause_s = 0.0
 
-    async def open(self, addresses: Mapping[int, str]) -> list[NodeCall]:
+    async def open(self, names: Mapping[int, MemberName]) -> list[NodeCall]:
         """Freeze the same instant at one node of each of these shards.  Raises NodeFailed.
 
         Returns the calls in the order of the shards.  The caller must cancel them.
         """
         sources = {
-            shard: NodeCall(self._routings[shard], addresses[shard], shard)
-            for shard in sorted(addresses)
+            shard: NodeCall(self._routings[shard], names[shard], shard) for shard in sorted(names)
         }
         with contextlib.ExitStack() as on_failure:
             on_failure.callback(_cancel, sources)
@@ -122,4 +122,4 @@ def _check_members(sources: Calls, frozen: Responses) -> None:
     for shard, head in frozen.items():
         if accepted and head.cluster_id != accepted.get(shard):
             problem = f"the cluster does not accept it as shard {shard}: see `distlog shard list`"
-            raise NodeFailed(InvalidRequest(sources[shard].address, problem), shard)
+            raise NodeFailed(InvalidRequest(sources[shard].title, problem), shard)

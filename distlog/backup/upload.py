@@ -57,6 +57,7 @@ from distlog.base.object_store.interface import (
     read_chunks,
 )
 from distlog.base.shard_roles import CONTROLLER
+from distlog.client.transport.member_name import MemberName
 from distlog.errors import (
     AnswerInvalid,
     DistlogError,
@@ -100,10 +101,10 @@ class _Pulled:
             problem = (
                 f"its cluster id is invalid, or its state has more than {STATE_SIZE_MAX} bytes"
             )
-            raise NodeFailed(AnswerInvalid(stream.address, problem), stream.shard)
+            raise NodeFailed(AnswerInvalid(stream.title, problem), stream.shard)
         checkpoint = stream.checkpoint(patience)
         listed = b"".join(stream.chunks(log_pb2.BACKUP_STEP_LIST, list_size, patience))
-        image = decode_checkpoint(checkpoint, stream.address)
+        image = decode_checkpoint(checkpoint, stream.title)
         return cls(stream, head, checkpoint, image, decode_segments(listed))
 
 
@@ -141,8 +142,8 @@ class Upload:
 
     def from_any(
         self,
-        addresses: Mapping[int, Sequence[str]],
-        connect: Callable[[Mapping[int, str]], Sequence[NodeStream]],
+        names: Mapping[int, Sequence[MemberName]],
+        connect: Callable[[Mapping[int, MemberName]], Sequence[NodeStream]],
         timeout_s: float,
         failed: Callable[[DistlogError], None],
     ) -> Manifest:
@@ -153,17 +154,17 @@ class Upload:
         Raises the last error of a node if no shard is left, or any error of the store.
 
         Args:
-            addresses: The nodes of each shard, by its number.
+            names: The nodes of each shard, by its number.
             connect: Opens the streams of one instant, at the chosen node of each shard.
             failed: Called with each error before another attempt.
         """
-        choices = {shard: NodeChoice(each, timeout_s) for shard, each in addresses.items()}
+        choices = {shard: NodeChoice(each, timeout_s) for shard, each in names.items()}
         # How often retention has deleted a segment before the backup copied it.
         overtaken_count = 0
         while True:
             try:
                 with contextlib.ExitStack() as stack:
-                    streams = connect({shard: each.address for shard, each in choices.items()})
+                    streams = connect({shard: each.name for shard, each in choices.items()})
                     for stream in streams:
                         stack.callback(stream.close)
                     repaired = {shard for shard, each in choices.items() if each.repairs}
@@ -356,7 +357,7 @@ class Upload:
             raise SegmentDeleted
         if damages and repair is None:
             problem = f"has no intact copy of a segment ({damages[0]})"
-            raise NodeDamaged(InvalidRequest(stream.address, problem), stream.shard)
+            raise NodeDamaged(InvalidRequest(stream.title, problem), stream.shard)
         self.damages += damages
         remains = repair.remains if repair else {}
         return list(final.values()), remains

@@ -25,7 +25,7 @@ async def status_of_node(node: RemoteNode) -> NodeStatus:
     try:
         response = await node.cluster.Status(log_pb2.StatusRequest(), timeout=ASK_TIMEOUT_S)
     except grpc.aio.AioRpcError as error:
-        raise read_error(error, node.name) from None
+        raise read_error(error, str(node.name)) from None
     return node_status_of(response)
 
 
@@ -34,7 +34,7 @@ async def membership_of_node(node: RemoteNode) -> Membership:
     try:
         response = await node.cluster.Members(log_pb2.MembersRequest(), timeout=ASK_TIMEOUT_S)
     except grpc.aio.AioRpcError as error:
-        raise read_error(error, node.name) from None
+        raise read_error(error, str(node.name)) from None
     return membership_of(response)
 
 
@@ -58,7 +58,7 @@ async def leave_cluster(routing: Routing, node: RemoteNode, timeout_s: float) ->
     try:
         await node.cluster.Leave(log_pb2.LeaveRequest(node_id=node_id), timeout=timeout_s)
     except grpc.aio.AioRpcError as failure:
-        error = write_error(failure, node.name)
+        error = write_error(failure, str(node.name))
         # An entry drops its connection to a removed member, and with it the answer.
         may_be_cut = node.route is not None and isinstance(error, OutcomeUnknown)
         if not (may_be_cut and await _has_left(shard, node_id)):

@@ -143,8 +143,7 @@ async def replace_shard(
     plan = await _call_replace(routing, log_pb2.ReplaceShardRequest(number=number), deadline)
     if plan.is_done:
         return plan
-    known = map(routing.book.address_of, routing.addresses)
-    addresses = dict.fromkeys((*plan.announced_addresses, *known))
+    addresses = dict.fromkeys((*plan.announced_addresses, *routing.addresses))
     answers = await asyncio.gather(*(_group_at(routing, each) for each in addresses))
     for address, group in zip(addresses, answers, strict=True):
         if group.cluster_id in plan.old_cluster_ids:

@@ -26,7 +26,8 @@ import grpc.aio
 from distlog.api.log.v1 import log_pb2
 from distlog.api.shards import KNOWS_SHARDS
 from distlog.api.status import DETAILS_KEY
-from distlog.client.transport.routing import Routing
+from distlog.client.transport.member_name import MemberName
+from distlog.client.transport.routing import NameOrAddress, Routing
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.security.authorizer import Authorizer
 from distlog.server.common.gate import Gate, NoAudit
@@ -350,7 +351,8 @@ class SimulatedNode:
     def __init__(self, host: SimulatedHost, address: str) -> None:
         name, _, port = address.rpartition(":")
         self.host = host
-        self.address = self.title = self.name = address
+        self.address = self.title = address
+        self.name = MemberName(address)
         # The client neither probes nor routes.
         self.is_in_process = True
         self.route = None
@@ -375,7 +377,8 @@ class SimulatedRouting(Routing):
         self._host = network.host(client)
         self.attempt_s = RESPONSE_TIMEOUT_S
 
-    def _connection(self, address: str, *, at_address: bool = False) -> Any:
+    def _node(self, target: NameOrAddress) -> Any:
+        address = target.address if isinstance(target, MemberName) else target
         known: dict[str, Any] = self.pool.nodes
         if address not in known:
             known[address] = SimulatedNode(self._host, address)

@@ -90,7 +90,7 @@ async def examine_unless_down(routing: Routing, given: list[str]) -> list[Findin
     from distlog.server.common.findings import unanswering_shard
 
     own = [routing.pool.at(each) for each in given if routing.shard_at(each) == routing.shard]
-    nodes = [*own, *map(routing.node, routing.shards.addresses(routing.shard))]
+    nodes = [*own, *map(routing.node, routing.shards.names(routing.shard))]
     if not nodes:
         return [unanswering_shard(routing.shard, "no other node knows their addresses")]
     try:
@@ -239,7 +239,7 @@ async def ask_all(nodes: Iterable[RemoteNode]) -> dict[RemoteNode, NodeAnswer | 
         try:
             status = await node.cluster.Status(request, timeout=TIMEOUT_S)
         except AioRpcError as raised:
-            error = read_error(raised, node.name)
+            error = read_error(raised, str(node.name))
             if isinstance(error, NotAuthenticated | NotAuthorized):
                 raise error from None
             return node, error

@@ -47,6 +47,7 @@ from distlog.state.checkpoint import CheckpointImage, decode_checkpoint
 
 if TYPE_CHECKING:
     from distlog.backup.upload import Upload
+    from distlog.client.transport.member_name import MemberName
     from distlog.client.transport.routing import Routing
 
 EXAMPLES = (
@@ -331,13 +332,13 @@ def _upload(
 
     instant = SharedInstant(routings)
 
-    def connect(chosen: Mapping[int, str]) -> list[NodeStream]:
+    def connect(chosen: Mapping[int, MemberName]) -> list[NodeStream]:
         if len(routings) == 1:
             return [NodeStream(runner, NodeCall(routings[CONTROLLER], chosen[CONTROLLER]))]
         return [NodeStream(runner, call) for call in runner.run(instant.open(chosen))]
 
-    addresses = {shard: routing.read_order("") for shard, routing in routings.items()}
-    manifest = upload.from_any(addresses, connect, timeout_s, upload.repository.patience.retrying)
+    names = {shard: routing.read_order("") for shard, routing in routings.items()}
+    manifest = upload.from_any(names, connect, timeout_s, upload.repository.patience.retrying)
     return manifest, instant.pause_s
 
 
@@ -447,11 +448,11 @@ def put_history_back(namespace: argparse.Namespace) -> int:
     history = open_for_command(url, OwnersDisk())
 
     def current_state(runner: asyncio.Runner, routing: Routing, shard: int) -> CheckpointImage:
-        for address in routing.read_order(""):
-            call = NodeCall(routing, address, shard)
+        for name in routing.read_order(""):
+            call = NodeCall(routing, name, shard)
             try:
                 with contextlib.closing(NodeStream(runner, call)) as stream:
-                    return decode_checkpoint(stream.checkpoint(repository.patience), address)
+                    return decode_checkpoint(stream.checkpoint(repository.patience), call.title)
             except NodeFailed as failure:
                 error = failure.error
         raise error

@@ -1077,7 +1077,7 @@ class GroupSession:
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         if task.cancelled() and not self.is_closed and task in (*self._heartbeats, *self._tasks):
             problem = "somebody cancelled the tasks of this consumer: make another one"
-            self._fail(Unreachable(", ".join(self._routing.addresses), problem))
+            self._fail(Unreachable(self._routing.names_text, problem))
 
     def _fail(self, error: Exception) -> None:
         """Store an error, which the program's next request raises."""

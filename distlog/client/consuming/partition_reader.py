@@ -223,13 +223,13 @@ class PartitionReader:
         return None
 
     async def _open(self) -> BatchStream:
-        addresses = self._routing.read_order(self._settings.prefer)
+        names = self._routing.read_order(self._settings.prefer)
         self._moves = self._moves or self._routing.first_read_index(self._settings.prefer)
-        address = addresses[self._moves % len(addresses)]
+        name = names[self._moves % len(names)]
         self._request.offset = self.next_offset
         self._opened_at = asyncio.get_running_loop().time()
         return BatchStream(
-            await self._routing.verified_node(address, prefer=self._settings.prefer),
+            await self._routing.verified_node(name, prefer=self._settings.prefer),
             self._request,
             end=self._end,
             prefetch_size=self._prefetch_size,

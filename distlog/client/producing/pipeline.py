@@ -384,7 +384,7 @@ class Pipeline:
             await self._reopen(0)
         except OutcomeUnknown as error:
             # No record is in doubt.
-            self._fail(Unreachable(", ".join(self._routing.addresses), error.cause))
+            self._fail(Unreachable(self._routing.names_text, error.cause))
         except DistlogError as error:
             self._fail(error)
         else:

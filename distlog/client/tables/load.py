@@ -93,7 +93,7 @@ class TopicLoad:
                 if self.waits_for_quota:
                     continue
                 problem = f"no record of {topic.name} arrived for {self._settings.timeout_s:g} s"
-                raise Unreachable(", ".join(self._routing.addresses), problem) from None
+                raise Unreachable(self._routing.names_text, problem) from None
         if self.failure is not None:
             raise self.failure
         self.contents.settle(ends)

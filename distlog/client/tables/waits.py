@@ -73,7 +73,7 @@ class Waits:
             async with LineTimeout(deadline.remaining_s(), lines.explains_delay):
                 yield wait
         except TimeoutError:
-            addresses = ", ".join(follower.routing.addresses)
+            addresses = follower.routing.names_text
             settings = follower.settings
             found = wait.obstacle
             if found is not None:

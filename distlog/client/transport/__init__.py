@@ -7,6 +7,9 @@
             Connections  chooses a connection to one address; a Line tells a slow from a dead one
               Channel    grpcio, h2, or a node in this process
 
+An *address* is HOST:PORT, and stands for whichever node answers there.  A `MemberName` stands for a
+member, wherever the client reaches it.
+
 A *given* address comes from the program, and an *advertised* address from a node.  Behind a tunnel
 or a balancer, an advertised address may lead nowhere, or to another cluster.  So the client
 *probes* it with `GetServers`, and the address is *proven* if the expected member answers.

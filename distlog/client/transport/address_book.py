@@ -1,8 +1,4 @@
-"""The members that advertise each address, and the rules for trusting an address.  No I/O.
-
-A routing knows a member by its *name*.  That is the member's advertised address, with its id in
-front if several members advertise the same address.
-"""
+"""The members that advertise each address, and the rules for trusting an address.  No I/O."""
 
 from __future__ import annotations
 
@@ -14,6 +10,7 @@ from typing import NamedTuple
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER
 from distlog.client.responses import servers_of
+from distlog.client.transport.member_name import MemberName
 from distlog.client.transport.shards import view_of
 
 # The shortest wait for a probe, while no advertised address is known to be reachable.
@@ -33,7 +30,7 @@ class Responder(NamedTuple):
 
     # The id of the node's own shard; "" while the node is forming.
     cluster_id: str
-    # "" for a node before 0.7.0, which relays no calls.
+    # "" if the node `is_older`.
     node_id: str
     response: log_pb2.GetServersResponse
 
@@ -41,11 +38,16 @@ class Responder(NamedTuple):
     def of(cls, response: log_pb2.GetServersResponse) -> Responder:
         return cls(view_of(response, response.shard).cluster_id, response.node_id, response)
 
+    @property
+    def is_older(self) -> bool:
+        """Whether the node is older than 0.7.0.  It neither tells its id nor relays calls."""
+        return not self.node_id
+
     def is_member(self, cluster_id: str, node_id: str) -> bool:
         """Return whether this is certainly that member.  An older node must be the only member."""
         if not cluster_id or self.cluster_id != cluster_id:
             return False
-        if self.node_id:
+        if not self.is_older:
             return self.node_id == node_id
         members = view_of(self.response, self.response.shard).servers
         return [each.id for each in members] == [node_id]
@@ -68,13 +70,14 @@ class AddressBook:
         self._listed: dict[int, list[Advertiser]] = {}
         # The addresses that several of these members advertise.
         self.shared: set[str] = set()
-        # By name.  Former members stay, so that an outdated name still needs a proof.
-        self.named: dict[str, Advertiser] = {}
+        # The member of each name.  Former members stay, so an outdated name still needs a proof.
+        self.named: dict[MemberName, Advertiser] = {}
         # The advertised addresses whose latest probe has succeeded.
         self.proven: set[str] = set()
         # Whether an advertised address that was not given has ever been proven.
         self.reaches_advertised = False
-        # Until then, a call waits this long for a probe.  0 after one wait in vain.
+        # While `reaches_advertised` is false, a call waits this long for a probe before it tries an
+        # entry.  After one such wait has timed out, this is 0, and no call waits.
         self.probe_wait_s = PROBE_WAIT_MIN_S
 
     def copy(self) -> AddressBook:
@@ -111,32 +114,36 @@ class AddressBook:
         """The members of all shards whose addresses are known."""
         return [each for members in self._listed.values() for each in members if each.address]
 
-    def name(self, shard: int, node_id: str, address: str) -> str:
-        """Return the name of a member, and remember its meaning; "" if it has no address."""
-        if not address:
-            return ""
+    def name(self, shard: int, node_id: str, address: str) -> MemberName:
+        """Return the name of a member whose address is known, and remember its meaning."""
+        assert address, "a member without an address has no name"
         member = Advertiser(shard, node_id, address)
-        name = address
+        name = MemberName(address)
         if address in self.shared:
-            name = f"{node_id}@{address}" if shard == CONTROLLER else f"{shard}/{node_id}@{address}"
             if address not in self.given:
-                self.named.setdefault(address, member)
+                self.named.setdefault(name, member)
+            name = MemberName(address, node_id if shard == CONTROLLER else f"{shard}/{node_id}")
         self.named[name] = member
         return name
 
-    def address_of(self, name: str) -> str:
-        """Return the address in a name."""
-        return self.named[name].address if name in self.named else name
+    def name_meant_by(self, text: str) -> MemberName:
+        """Return the name that a program means by an address, or by a name from an error."""
+        return next((name for name in self.named if str(name) == text), MemberName(text))
+
+    def advertiser_at(self, address: str) -> Advertiser | None:
+        """Return the member, perhaps a former one, whose name is this address alone."""
+        return self.named.get(MemberName(address))
 
     def is_in_cluster(self, responder: Responder) -> bool:
         """Return whether a node belongs to one of the cluster's shards."""
         return responder.cluster_id == self.cluster_ids.get(responder.response.shard)
 
     def identifies_cluster(self, response: log_pb2.GetServersResponse) -> bool:
-        """Return whether a response has the id of shard 0 that the given nodes withhold.
+        """Return whether to take the id of shard 0 from a node at an advertised address.
 
-        A fenced data shard withholds it.  The responder must be connected to a known data shard,
-        because a cluster that was restored from a backup may list the same ids.
+        Usually the given nodes tell that id, but the nodes of a fenced data shard do not.  The
+        responder must then be connected to a known data shard, because a cluster that was restored
+        from a backup may list the same ids.
         """
         if CONTROLLER in self.cluster_ids or not response.cluster_id:
             return False
@@ -151,17 +158,18 @@ class AddressBook:
         """Return whether the answer from a member's advertised address proves that address."""
         if not cluster_id or responder.cluster_id != cluster_id:
             return False
-        if not responder.node_id:
+        if responder.is_older:
+            # Such a node cannot say who it is, so the id of its cluster has to be enough.
             return True
         return responder.node_id == member.node_id and member.address not in self.shared
 
     def is_entry(self, address: str, responder: Responder) -> bool:
         """Return whether the node at an address may relay calls."""
-        if not (responder.node_id and self.is_in_cluster(responder)):
+        if responder.is_older or not self.is_in_cluster(responder):
             return False
         return address in self.given or self.is_own_address(address, responder)
 
     def is_own_address(self, address: str, responder: Responder) -> bool:
         """Return whether only this node advertises the address at which it has answered."""
         member = Advertiser(responder.response.shard, responder.node_id, address)
-        return self.named.get(address) == member and address not in self.shared
+        return self.advertiser_at(address) == member and address not in self.shared

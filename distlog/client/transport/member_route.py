@@ -376,10 +376,10 @@ class MemberRoute:
                 if self._way_through(address, path) is not None:
                     return
                 is_in_cluster = self._book.is_in_cluster(responder)
-                if is_in_cluster and responder.node_id:
+                if is_in_cluster and not responder.is_older:
                     return
                 problem = UPGRADE_ADVICE if is_in_cluster else responder.as_stranger()
-                if address not in self._book.named:
+                if self._book.advertiser_at(address) is None:
                     # A balancer may choose a better node for the next connection.
                     connections.give_up(connection)
             # An address that should be reachable needs no relay, but a running node.

@@ -21,6 +21,7 @@ from distlog.client.transport.connections import Connections
 from distlog.client.transport.grpcio_channel import grpcio_channel
 from distlog.client.transport.lines import Lines
 from distlog.client.transport.login import NO_LOGIN, Login
+from distlog.client.transport.member_name import MemberName
 from distlog.client.transport.member_route import MemberRoute
 from distlog.errors import (
     InvalidRequest,
@@ -93,8 +94,8 @@ class RemoteNode:
         """
         self.address = address
         self.title = title or address
-        # The name by which a routing has last asked for the node (see `address_book`).
-        self.name = address
+        # The name by which a routing has last asked for the node.
+        self.name = MemberName(address)
         self.route = route
         self.is_in_process = in_process is not None
 

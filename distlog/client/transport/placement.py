@@ -69,7 +69,7 @@ async def placement_of(
             await lookup.acquire()
     except TimeoutError:
         problem = f"no node has said where the partitions of {topic} are"
-        raise Unreachable(", ".join(routing.addresses), problem) from None
+        raise Unreachable(routing.names_text, problem) from None
     try:
         found = known.placements.get(topic)
         if found is None or found.asked_at <= oldest:

@@ -181,13 +181,13 @@ async def read(
             chosen = routing.of_shard(shards.pop(0))
         index = indexes.get(chosen.shard) or chosen.first_read_index(prefer)
         indexes[chosen.shard] = index + 1
-        addresses = chosen.read_order(prefer)
-        address = addresses[index % len(addresses)]
+        names = chosen.read_order(prefer)
+        name = names[index % len(names)]
         try:
-            node = await chosen.verified_node(address, prefer=prefer)
+            node = await chosen.verified_node(name, prefer=prefer)
             return await call(node, min(routing.attempt_s, deadline.remaining_s()))
         except grpc.aio.AioRpcError as failure:
-            error = read_error(failure, routing.node(address).title)
+            error = read_error(failure, routing.node(name).title)
         except DistlogError as failure:
             error = failure
         if check_owner is not None:

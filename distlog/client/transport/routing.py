@@ -8,8 +8,11 @@ The majority decides, because a partitioned node may still name itself.
 A client talks to one cluster: the cluster of most nodes at its given addresses.
 So it ignores a node that lost its disk and formed a new cluster.
 
-The addresses in this file are the names of `address_book`: an advertised address stands for its
-member, wherever the client reaches that member.  Only `pool.at` means the address itself.
+Before a node gets a call, the client checks three things:
+
+    the cluster is *identified*   once, by the nodes at the given addresses
+    a node is *verified*          if it was known to be in that cluster within POLL_AGE_MAX_S
+    a connection is *confirmed*   if a node of that cluster has answered on it (`NodePool`)
 
 Each shard has a routing of its own (`of_shard`).  The client's first routing is that of shard 0,
 whichever nodes it was given.  All routings share one NodePool.  `retries` repeats calls.
@@ -39,6 +42,7 @@ from distlog.client.transport.attempts import (
     read_error,
 )
 from distlog.client.transport.channel import NoRoute
+from distlog.client.transport.member_name import MemberName
 from distlog.client.transport.nodes import NodePool, RemoteNode, check_address
 from distlog.client.transport.shards import (
     KnownShard,
@@ -86,6 +90,9 @@ POLL_PAUSE_FACTOR = 20.0
 # The longest such pause of a client in use.
 POLL_PAUSE_MAX_S = 3.0
 
+# A member, or whichever node answers at an address.
+NameOrAddress = MemberName | str
+
 
 class Routing:
     """The known nodes and the presumed leader; shared by all calls of one client."""
@@ -111,25 +118,28 @@ class Routing:
         for address in addresses:
             check_address(address)
         self._given = tuple(dict.fromkeys(addresses))
-        # By address: the id of the node there, and the address of the node that announced it.
-        self._announced_by: dict[str, tuple[str, str]] = {}
-        # The addresses that the nodes announce; empty until one has answered.
-        self._announced: tuple[str, ...] = ()
-        self._leader_address = ""
+        self._given_names = tuple(map(MemberName, self._given))
+        # For the titles in errors: a member's id, and the node that has announced its address.
+        self._announced_by: dict[MemberName, tuple[str, MemberName]] = {}
+        # The members that the nodes announce; empty until one has answered.
+        self._announced: tuple[MemberName, ...] = ()
+        # The presumed leader; None if unknown.
+        self._leader_name: MemberName | None = None
         # The latest result of `leader`; None after a failure.
         self._leader: RemoteNode | None = None
-        # The cluster that this client talks to; "" until a node has answered.
+        # The group of nodes that this routing talks to; "" until a node has answered.  The id stays
+        # if another group replaces the shard, whereas `book` and `shards` follow the latest answer.
         self.cluster_id = ""
-        # Addresses where a node of another cluster answered last, with the id of that cluster.
-        self._foreign: dict[str, str] = {}
-        # Whether the cluster is identified: by one node's clear answer, or by asking all nodes.
+        # The names for which a node of another cluster answered last, with the id of that cluster.
+        self._foreign: dict[MemberName, str] = {}
+        # Whether the cluster is identified: by one node's conclusive answer, or by asking all.
         self._is_identified = False
-        # By address: when that node was last known to be in the cluster, on the loop's clock.
-        # Either it answered, or another member reported a connection to it.  This proves no
-        # address: the pool does that for each connection.
-        self._verified: dict[str, float] = {}
-        # By address: when that node last let `GetServers` time out, on the loop's clock.
-        self._silent_at: dict[str, float] = {}
+        # When each node was last known to be in the cluster, on the loop's clock.  Either it
+        # answered, or another member reported a connection to it.  This proves no address: the
+        # pool does that for each connection.
+        self._verified: dict[MemberName, float] = {}
+        # When each node last let `GetServers` time out, on the loop's clock.
+        self._silent_at: dict[MemberName, float] = {}
         self.pool = pool or NodePool()
         self.book = self.pool.book
         self.book.given = self._given
@@ -196,7 +206,7 @@ class Routing:
         self.shards = controller.shards
         self.cluster_id = known.cluster_id
         self.has_answered = controller.has_answered
-        self._announced = known.addresses
+        self._announced = known.names
         self._is_identified = True
         self._controller = controller
 
@@ -206,19 +216,29 @@ class Routing:
         return sorted(self.shards.by_number) or [CONTROLLER]
 
     @property
-    def addresses(self) -> tuple[str, ...]:
-        """Every known address, the given ones first.  A data shard has only its own."""
+    def names(self) -> tuple[MemberName, ...]:
+        """Every known node, the given ones first.  A data shard has only its own."""
         if self.shard != CONTROLLER:
-            return tuple(dict.fromkeys((*self._announced, *self.shards.addresses(self.shard))))
-        return tuple(dict.fromkeys((*self._given, *self._announced)))
+            return tuple(dict.fromkeys((*self._announced, *self.shards.names(self.shard))))
+        return tuple(dict.fromkeys((*self._given_names, *self._announced)))
 
-    def name_of(self, node_id: str, address: str) -> str:
-        """Return the name of a member of this shard; "" if its address is unknown."""
+    @property
+    def names_text(self) -> str:
+        """The `names`, for an error."""
+        return ", ".join(map(str, self.names))
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        """The addresses in the `names`, each once."""
+        return tuple(dict.fromkeys(name.address for name in self.names))
+
+    def name_of(self, node_id: str, address: str) -> MemberName:
+        """Return the name of a member of this shard, whose address must be known."""
         return self.book.name(self.shard, node_id, address)
 
-    def node(self, address: str) -> RemoteNode:
-        """Return the member with this name, or else the node at this address."""
-        node = self._connection(address)
+    def node(self, name: MemberName) -> RemoteNode:
+        """Return the node with this name."""
+        node = self._node(name)
         self._note_use()
         return node
 
@@ -239,17 +259,17 @@ class Routing:
                 await self.ask_all()
         members = [each for each in self.book.members if each.address == address]
         if len(members) > 1:
-            node_id = (await self._get_servers(address, at_address=True)).node_id
+            node_id = (await self._get_servers(address)).node_id
             members = [each for each in members if node_id in ("", each.node_id)]
             if not members:
                 raise Unreachable(address, f"another node answers there, {node_id}")
         if members:
             return self.node(self.book.name(*members[0]))
-        return await self._successor_at(address) if address in self.book.named else node
+        return await self._successor_at(address) if self.book.advertiser_at(address) else node
 
     async def _successor_at(self, address: str) -> RemoteNode:
         """Return the node at the address of a former member.  Raises Unreachable for a stranger."""
-        response = await self.of_shard(CONTROLLER)._get_servers(address, at_address=True)
+        response = await self.of_shard(CONTROLLER)._get_servers(address)
         responder = Responder.of(response)
         if responder.cluster_id and not self.book.is_in_cluster(responder):
             raise Unreachable(address, responder.as_stranger())
@@ -261,36 +281,37 @@ class Routing:
         if self._polling is None or self._polling.done():
             self._polling = asyncio.create_task(self._poll_for_ever())
 
-    def _connection(self, address: str, *, at_address: bool = False) -> RemoteNode:
+    def _node(self, target: NameOrAddress) -> RemoteNode:
         controller = self._controller or self
-        member = self.book.named.get(address)
-        chooses_cluster = not self.cluster_id and address in self._given
-        if member is None or at_address or chooses_cluster:
-            node = self.pool.at(address)
+        name = _as_name(target)
+        member = self.book.named.get(name) if isinstance(target, MemberName) else None
+        chooses_cluster = not self.cluster_id and name in self._given_names
+        if member is None or chooses_cluster:
+            node = self.pool.at(name.address)
         else:
             # A routing stays with its group of nodes, even if another one replaces the shard.
             own_id = self.cluster_id if member.shard == self.shard else ""
             node = self.pool.member(own_id or self.book.cluster_ids.get(member.shard, ""), member)
-            node.name = address
+            node.name = name
             if not node.is_in_process:
-                node.title = controller._title_of(address)
-        if self.shard != CONTROLLER and self.shards.at.get(address) == self.shard:
-            node.title = f"{address} of shard {self.shard}"
+                node.title = controller._title_of(name)
+        if self.shard != CONTROLLER and self.shards.at.get(name) == self.shard:
+            node.title = f"{name} of shard {self.shard}"
         has_shards = self.shards.by_number or controller._data_shards
         connections = self.pool.connections_at(node.address)
         connections.assumes_no_shards = controller.has_answered and not has_shards
         return node
 
-    def _title_of(self, address: str) -> str:
-        if address in self._given or address not in self._announced_by:
-            return address
-        node_id, announcer = self._announced_by[address]
-        return f"{address}, the --advertise address of {node_id} according to {announcer}"
+    def _title_of(self, name: MemberName) -> str:
+        if name in self._given_names or name not in self._announced_by:
+            return str(name)
+        node_id, announcer = self._announced_by[name]
+        return f"{name}, the --advertise address of {node_id} according to {announcer}"
 
     async def verified_node(
-        self, address: str, *, is_idle: bool = False, prefer: str = ""
+        self, name: MemberName, *, is_idle: bool = False, prefer: str = ""
     ) -> RemoteNode:
-        """Return the node at `address` after checking that it belongs to the cluster and shard.
+        """Return a node after checking that it belongs to the cluster and shard.
 
         Open a stream to it before the next await.  Raises the errors of `servers`.
 
@@ -299,24 +320,23 @@ class Routing:
             prefer: The program's choice.  A given address then means the node that answers there.
         """
         await self._identify_cluster()
-        if self.shard == CONTROLLER and not self.cluster_id and address not in self._given:
+        is_given = name in self._given_names
+        if self.shard == CONTROLLER and not self.cluster_id and not is_given:
             await self.ask_all()
-        at_address = (
-            address == prefer
-            and address in self._given
-            and self.shard_at(address) in (None, self.shard)
-        )
-        node = self._connection(address, at_address=at_address)
+        target: NameOrAddress = name
+        if is_given and name.address == prefer and self.shard_at(prefer) in (None, self.shard):
+            target = prefer
+        node = self._node(target)
         now = asyncio.get_running_loop().time()
-        is_stale = now - self._verified.get(address, float("-inf")) > POLL_AGE_MAX_S
+        is_stale = name not in self._verified or now - self._verified[name] > POLL_AGE_MAX_S
         if is_stale or not self.pool.is_confirmed(node):
-            await self.servers(address, at_address=at_address)
-            node = self._connection(address, at_address=at_address)
-        if self.shards.by_number and not self._may_be_own(address):
+            await self.servers(target)
+            node = self._node(target)
+        if self.shards.by_number and not self._may_be_own(name):
             problem = f"it is not a node of shard {self.shard}"
             if self._node_problem:
                 problem += f"; a node says: {self._node_problem}"
-            raise Unreachable(address, problem)
+            raise Unreachable(str(name), problem)
         # A stream opens without waiting, so its token and its connection must be ready.
         await self.pool.login.renew()
         if node.route is not None:
@@ -331,11 +351,11 @@ class Routing:
     def shard_at(self, address: str) -> int | None:
         """Return the shard of the node that answers at a given address; None if unknown."""
         responder = self.pool.connections_at(address).last_responder
-        return responder.response.shard if responder else self.shards.at.get(address)
+        return responder.response.shard if responder else self.shards.at.get(MemberName(address))
 
-    def _may_be_own(self, address: str) -> bool:
-        """Return False if the node at an address is known to be in another shard."""
-        return self.shards.at.get(address, self.shard) == self.shard
+    def _may_be_own(self, name: MemberName) -> bool:
+        """Return False if a node is known to be in another shard."""
+        return self.shards.at.get(name, self.shard) == self.shard
 
     def naming_shard(self, error: DistlogError) -> DistlogError:
         """Return ShardUnavailable for an outage in a cluster with shards; otherwise `error`."""
@@ -375,37 +395,26 @@ class Routing:
     # --- The nodes ---
 
     async def _poll_for_ever(self) -> None:
-        """Keep refreshing the announced addresses.
+        """Keep refreshing the announced members.
 
         The client then survives the replacement of all nodes that it was given.
-        An idle client refreshes less and less often, so that many idle clients are no load.
         """
+        pauses = PollPauses(self._use)
         doubts_leader = False
-        # How long the next refresh waits for a use of the client.
-        idle_s = 0.0
-        # The duration of the last refresh.
-        took_s = 0.0
-        # The members that no entry has reached, until a node reports them as connected.  Each
-        # further question would give up the entry's connection, and so move its readers.
-        missing: set[str] = set()
+        # The polls skip a member that no entry could reach, until a node reports it as connected.
+        # Each failed poll gives up the entry's connection, and so moves the readers on it.
+        unreached: set[MemberName] = set()
         now = asyncio.get_running_loop().time
         for turn in itertools.count():
-            busy_s = min(POLL_PAUSE_FACTOR * took_s, POLL_INTERVAL_MAX_S)
-            await asyncio.sleep(max(POLL_INTERVAL_S, min(busy_s, POLL_PAUSE_MAX_S)))
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(max(idle_s, busy_s)):
-                    await self._use.wait()
-            longer_s = min(2 * idle_s + POLL_INTERVAL_S, POLL_INTERVAL_MAX_S - POLL_INTERVAL_S)
-            idle_s = 0.0 if self._use.is_set() else longer_s
-            self._use.clear()
-            present = [each for each in self._announced if each not in missing]
-            addresses = present or self._announced or self._given
+            await pauses.wait()
+            present = [each for each in self._announced if each not in unreached]
+            names = present or self._announced or self._given_names
             # Ask the leader, which has the newest configuration, unless it was silent or cut off
             # last time: it may have lost its leadership.
-            address = "" if doubts_leader else self._leader_address
+            leader = None if doubts_leader else self._leader_name
             began_at = now()
             members: list[Server] = []
-            asked = address or addresses[turn % len(addresses)]
+            asked = leader or names[turn % len(names)]
             try:
                 response = await self._get_servers(asked, POLL_TIMEOUT_S)
                 members = self._record_response(asked, response)
@@ -413,22 +422,26 @@ class Routing:
                 doubts_leader = not _reaches_leader(members)
             except InvalidRequest:
                 # The next call asks all nodes, and raises the error.
-                self._leader_address = ""
+                self._leader_name = None
                 self._verified.clear()
             except DistlogError:
-                doubts_leader = bool(address)
-                if address in self._foreign:
-                    self._leader_address = ""
+                doubts_leader = leader is not None
+                if leader in self._foreign:
+                    self._leader_name = None
             # Behind a balancer, the next connection may lead to a healthy node, so ask again soon.
             has_lost_entry = not members and self.pool.members and not self.book.proven
-            took_s = 0.0 if has_lost_entry else now() - began_at
+            pauses.poll_s = 0.0 if has_lost_entry else now() - began_at
             if has_lost_entry:
-                missing.add(asked)
-            missing -= self._connected_names(members)
+                unreached.add(asked)
+            unreached -= self._connected_names(members)
             await self._leave_lost_nodes(members)
 
-    def _connected_names(self, members: Sequence[Server]) -> set[str]:
-        return {self.name_of(each.node_id, each.address) for each in members if each.is_connected}
+    def _connected_names(self, members: Sequence[Server]) -> set[MemberName]:
+        return {
+            self.name_of(each.node_id, each.address)
+            for each in members
+            if each.is_connected and each.address
+        }
 
     async def _leave_lost_nodes(self, members: Sequence[Server]) -> None:
         """Move readers away from a node that is frozen, or cut off from its working cluster.
@@ -452,13 +465,13 @@ class Routing:
 
     async def _is_lost(self, node: RemoteNode) -> bool:
         try:
-            response = await self._get_servers(node.name, at_address=node.route is None)
+            response = await self._get_servers(node.address if node.route is None else node.name)
         except DistlogError as error:
             return isinstance(error, Unreachable)
         return not _reaches_leader(servers_of(response))
 
     def _announce(self, answers: Sequence[Sequence[Server]]) -> None:
-        announced: dict[str, None] = {}
+        announced: dict[MemberName, None] = {}
         now = asyncio.get_running_loop().time()
         for server in (server for servers in answers for server in servers if server.address):
             name = self.name_of(server.node_id, server.address)
@@ -478,22 +491,21 @@ class Routing:
         """
         try:
             await self._identify_cluster()
-            if not self._leader_address:
-                await self._find_leader()
-            self._leader = await self.verified_node(self._leader_address, is_idle=is_idle)
+            name = self._leader_name or await self._find_leader()
+            self._leader = await self.verified_node(name, is_idle=is_idle)
         except DistlogError as error:
             raise self.naming_shard(error) from None
         return self._leader
 
-    def leader_in(self, answers: Sequence[Sequence[Server]]) -> str:
-        """Return the name of the leader according to most answers; "" if none names a leader."""
+    def leader_in(self, answers: Sequence[Sequence[Server]]) -> MemberName | None:
+        """Return the leader according to most answers; None if none names a leader."""
         leader = leader_of(answers)
-        return self.name_of(leader.node_id, leader.address) if leader else ""
+        return self.name_of(leader.node_id, leader.address) if leader else None
 
     def known_leader(self) -> RemoteNode | None:
         """Return the leader if it was verified recently, otherwise None."""
         polling = self._polling
-        verified_at = self._verified.get(self._leader_address)
+        verified_at = self._verified.get(self._leader_name) if self._leader_name else None
         if polling is None or polling.done() or verified_at is None or self.pool.login.is_due:
             return None
         self.pool.check_use()
@@ -501,7 +513,7 @@ class Routing:
             return None
         self._use.set()
         node = self._leader
-        if node is None or node.name != self._leader_address or not self.pool.is_confirmed(node):
+        if node is None or node.name != self._leader_name or not self.pool.is_confirmed(node):
             return None
         return node
 
@@ -510,25 +522,26 @@ class Routing:
         if node.name in self._verified:
             self._verified[node.name] = asyncio.get_running_loop().time()
 
-    async def _find_leader(self) -> None:
+    async def _find_leader(self) -> MemberName:
         answers = await self.ask_all()
-        self._leader_address = self.leader_in(answers)
-        if not self._leader_address:
+        self._leader_name = self.leader_in(answers)
+        if not self._leader_name:
             nodes = "1 node" if len(answers) == 1 else f"{len(answers)} nodes"
             problem = f"{nodes} answered and none knows a leader"
             if self._node_problem:
                 problem += f"; one of them says: {self._node_problem}"
             raise NoLeader(problem=problem, retry_delay_s=self._retry_pause_s)
+        return self._leader_name
 
     async def switch_leader(self) -> bool:
         """Ask all nodes for the leader, and switch to that node if it confirms that it leads.
 
         Otherwise keeps the presumed leader, and returns False.  Raises the errors of `ask_all`.
         """
-        address = self.leader_in(await self.ask_all())
-        if not address or self.leader_in([await self.servers(address)]) != address:
+        name = self.leader_in(await self.ask_all())
+        if not name or self.leader_in([await self.servers(name)]) != name:
             return False
-        self._leader_address = address
+        self._leader_name = name
         return True
 
     def correct_size_limit(self, error: DistlogError) -> None:
@@ -539,13 +552,13 @@ class Routing:
     def note_failure(self, error: DistlogError) -> None:
         """Forget the leader after a failed write, or take the new leader from the refusal."""
         self._leader = None
-        self._leader_address = ""
+        self._leader_name = None
         if isinstance(error, NotLeader):
             address = normalized_address(error.leader_address)
-            if address in self.book.shared or self._may_be_own(address):
-                self._leader_address = self.name_of(error.leader_id, address)
-        if self._leader_address:
-            self._verified[self._leader_address] = asyncio.get_running_loop().time()
+            if address and (address in self.book.shared or self._may_be_own(MemberName(address))):
+                self._leader_name = self.name_of(error.leader_id, address)
+        if self._leader_name:
+            self._verified[self._leader_name] = asyncio.get_running_loop().time()
 
     def record_size_max(self, otherwise: int) -> int:
         """Return the nodes' limit for records; `otherwise` if it is lower or no limit is known."""
@@ -554,7 +567,7 @@ class Routing:
     async def _identify_cluster(self) -> None:
         """Identify the cluster and its leader, at the first use.
 
-        Asks one node, and then all nodes if that response is not clear.
+        Asks one node, and then all nodes if that response is not conclusive.
         Raises the errors of `ask_all`.
         """
         if self._is_identified or len(self._given) == 1:
@@ -564,12 +577,12 @@ class Routing:
         if self._is_identified:
             # A concurrent call has identified the cluster meanwhile.
             return
-        if not self._is_clear(response):
+        if not self._is_conclusive(response):
             await self.ask_all()
             return
-        servers = self._record_response(address, response)
+        servers = self._record_response(MemberName(address), response)
         self._announce([servers])
-        self._leader_address = self.leader_in([servers])
+        self._leader_name = self.leader_in([servers])
         self._is_identified = True
 
     async def _get_servers_patiently(self, address: str) -> log_pb2.GetServersResponse:
@@ -577,7 +590,7 @@ class Routing:
 
         Returns an empty response if the node is unreachable.
         """
-        asked = asyncio.ensure_future(self._get_servers(address, POLL_TIMEOUT_S, at_address=True))
+        asked = asyncio.ensure_future(self._get_servers(address, POLL_TIMEOUT_S))
         try:
             await asyncio.wait([asked], timeout=ASK_TIMEOUT_S)
             if asked.done() or self.pool.connections_at(address).is_ready:
@@ -588,7 +601,7 @@ class Routing:
             asked.cancel()
         return log_pb2.GetServersResponse()
 
-    def _is_clear(self, response: log_pb2.GetServersResponse) -> bool:
+    def _is_conclusive(self, response: log_pb2.GetServersResponse) -> bool:
         """Return whether one node's response is enough to identify the cluster and its leader.
 
         The node must be connected to the leader, to a majority of the members, and to a majority of
@@ -612,26 +625,26 @@ class Routing:
         """
         answers, problems = await self._ask(self._announced)
         if not answers:
-            answers, problems = await self._ask(self._last_resort(), at_address=True)
+            answers, problems = await self._ask(self._last_resort())
         if not answers:
             self._check_shard()
-            raise Unreachable(addresses=", ".join(self.addresses), problem="; ".join(problems))
+            raise Unreachable(addresses=self.names_text, problem="; ".join(problems))
         self._is_identified = True
         self._announce(answers)
         return answers
 
     def _last_resort(self) -> Sequence[str]:
         """Return the addresses to ask if no announced node answers.  Any shard knows the others."""
-        others = (self.shards.addresses(number) for number in self.shards.by_number)
+        others = (self.shards.names(number) for number in self.shards.by_number)
         # Only the given addresses choose the cluster.
         names = itertools.chain(*others) if self.of_shard(CONTROLLER).cluster_id else ()
-        return tuple(dict.fromkeys((*self._given, *map(self.book.address_of, names))))
+        return tuple(dict.fromkeys((*self._given, *(name.address for name in names))))
 
     async def get_first_answer(self) -> None:
         """Get a first answer from any node.  Raises the errors of `ask_all`."""
         await self._identify_cluster()
         if not self.has_answered:
-            self._leader_address = self.leader_in(await self.ask_all())
+            self._leader_name = self.leader_in(await self.ask_all())
 
     async def learn_addresses(self) -> None:
         """Learn the other nodes once, so that the client can continue without the given nodes."""
@@ -639,57 +652,55 @@ class Routing:
             with contextlib.suppress(DistlogError):
                 await self.ask_all()
 
-    async def _ask(
-        self, addresses: Sequence[str], *, at_address: bool = False
-    ) -> tuple[list[list[Server]], list[str]]:
+    async def _ask(self, targets: Sequence[NameOrAddress]) -> tuple[list[list[Server]], list[str]]:
         self.pool.check_use()
-        answers: dict[str, log_pb2.GetServersResponse] = {}
+        answers: dict[MemberName, log_pb2.GetServersResponse] = {}
         problems: list[str] = []
         votes: Counter[str] = Counter()
 
-        async def ask(address: str) -> tuple[str, log_pb2.GetServersResponse]:
-            return address, await self._get_servers(address, at_address=at_address)
+        async def ask(target: NameOrAddress) -> tuple[MemberName, log_pb2.GetServersResponse]:
+            return _as_name(target), await self._get_servers(target)
 
-        asked = [asyncio.ensure_future(ask(address)) for address in addresses]
+        asked = [asyncio.ensure_future(ask(target)) for target in targets]
         try:
             for answered in asyncio.as_completed(asked):
                 try:
-                    address, response = await answered
+                    name, response = await answered
                 except DistlogError as error:
                     problems.append(str(getattr(error, "problem", error)))
                     continue
-                answers[address] = response
+                answers[name] = response
                 votes.update(
                     server.id for server in response.servers if server.is_leader and server.rpc_addr
                 )
                 # If the nodes belong to several clusters, wait for all answers.
                 clusters = {each.cluster_id for each in answers.values() if each.cluster_id}
-                is_clear = bool(self.cluster_id) or len(clusters) <= 1
-                has_majority = any(2 * count > len(addresses) for count in votes.values())
-                if is_clear and has_majority:
+                is_one_cluster = bool(self.cluster_id) or len(clusters) <= 1
+                has_majority = any(2 * count > len(targets) for count in votes.values())
+                if is_one_cluster and has_majority:
                     break
         finally:
             for task in asked:
                 task.cancel()
             await asyncio.gather(*asked, return_exceptions=True)
-        self._choose_cluster(answers, is_complete=len(answers) == len(addresses))
+        self._choose_cluster(answers, is_complete=len(answers) == len(targets))
         servers = []
-        for address, response in answers.items():
+        for name, response in answers.items():
             try:
-                servers.append(self._record_response(address, response))
+                servers.append(self._record_response(name, response))
             except Unreachable as error:
                 problems.append(error.problem)
         return servers, list(dict.fromkeys(problems))
 
     def _choose_cluster(
-        self, answers: Mapping[str, log_pb2.GetServersResponse], *, is_complete: bool
+        self, answers: Mapping[MemberName, log_pb2.GetServersResponse], *, is_complete: bool
     ) -> None:
         """Choose the cluster with the most answering nodes, unless a cluster is already chosen.
 
         On a tie, raises InvalidRequest if all nodes have answered, and otherwise Unreachable, since
         the missing answers may decide.
         """
-        nodes = {response.cluster_id: address for address, response in answers.items()}
+        nodes = {response.cluster_id: name for name, response in answers.items()}
         counts = Counter(
             response.cluster_id for response in answers.values() if response.cluster_id
         )
@@ -704,33 +715,31 @@ class Routing:
             )
             if is_complete:
                 raise InvalidRequest("addresses", problem)
-            raise Unreachable(addresses=", ".join(self.addresses), problem=problem)
+            raise Unreachable(addresses=self.names_text, problem=problem)
         self.cluster_id = chosen
 
-    async def servers(self, address: str, *, at_address: bool = False) -> list[Server]:
-        """Return the members as the node at `address` sees them.
+    async def servers(self, target: NameOrAddress) -> list[Server]:
+        """Return the members as a node sees them.
 
         Raises the node's refusal, or Unreachable if the node is silent or in another cluster.
         Raises InvalidRequest if all known nodes belong to other clusters.
         """
         try:
-            response = await self._get_servers(address, at_address=at_address)
+            response = await self._get_servers(target)
         except Unreachable:
             self._check_shard()
             raise
-        if not (self.cluster_id or address in self._given or address in self.book.named):
-            raise Unreachable(address, "no node at the given addresses knows its cluster yet")
-        return self._record_response(address, response)
+        name = _as_name(target)
+        if not (self.cluster_id or name in self._given_names or name in self.book.named):
+            raise Unreachable(str(name), "no node at the given addresses knows its cluster yet")
+        return self._record_response(name, response)
 
     async def _get_servers(
-        self, address: str, timeout_s: float = ASK_TIMEOUT_S, *, at_address: bool = False
+        self, target: NameOrAddress, timeout_s: float = ASK_TIMEOUT_S
     ) -> log_pb2.GetServersResponse:
-        """Ask a node.  For a lost member, a node of another cluster at its address may answer.
-
-        Args:
-            at_address: Ask whichever node answers at the address, instead of its member.
-        """
-        node = self._connection(address, at_address=at_address)
+        """Ask a node.  For a lost member, a node of another cluster at its address may answer."""
+        name = _as_name(target)
+        node = self._node(target)
         now = asyncio.get_running_loop().time
         began_at = now()
         try:
@@ -738,11 +747,9 @@ class Routing:
         except grpc.aio.AioRpcError as error:
             # The timeout for connecting has the same code as a refusal, which costs no time.
             if now() - began_at > ASK_TIMEOUT_S / 2:
-                self._silent_at[address] = now()
-            response = error.other if isinstance(error, NoRoute) else None
-            if response is None or not (
-                self._is_foreign(response) or self.book.identifies_cluster(response)
-            ):
+                self._silent_at[name] = now()
+            response = self._answer_instead(error)
+            if response is None:
                 raise read_error(error, node.title) from None
         if not self.has_answered:
             self.book.probe_wait_s = max(self.book.probe_wait_s, 2 * (now() - began_at))
@@ -753,7 +760,17 @@ class Routing:
             # Only shard 0 knows whether the earlier group was removed or replaced.
             with contextlib.suppress(DistlogError):
                 await self.of_shard(CONTROLLER).ask_all()
-        return self._own_view(address, response)
+        return self._own_view(name, response)
+
+    def _answer_instead(self, error: grpc.aio.AioRpcError) -> log_pb2.GetServersResponse | None:
+        """Return the answer of another node at an unreached member's address, if it matters.
+
+        It matters if it shows that another cluster has the address, or if it identifies this one.
+        """
+        other = error.other if isinstance(error, NoRoute) else None
+        if other is not None and (self._is_foreign(other) or self.book.identifies_cluster(other)):
+            return other
+        return None
 
     def _is_foreign(self, response: log_pb2.GetServersResponse) -> bool:
         """Return whether a node knows another group of nodes as this shard."""
@@ -761,7 +778,7 @@ class Routing:
         return is_chosen and view_of(response, self.shard).cluster_id not in ("", self.cluster_id)
 
     def _own_view(
-        self, address: str, response: log_pb2.GetServersResponse
+        self, name: MemberName, response: log_pb2.GetServersResponse
     ) -> log_pb2.GetServersResponse:
         """Return the part of a response that is about this data shard.
 
@@ -771,12 +788,14 @@ class Routing:
         controller = self.of_shard(CONTROLLER)
         controller.cluster_id = controller.cluster_id or response.cluster_id
         if response.cluster_id in ("", controller.cluster_id):
-            self._learn_shards(address, response)
+            self._learn_shards(name, response)
         elif not self.cluster_id or view.cluster_id != self.cluster_id:
-            raise Unreachable(address, f"it belongs to cluster {response.cluster_id}")
+            raise Unreachable(str(name), f"it belongs to cluster {response.cluster_id}")
         return view
 
-    def _record_response(self, address: str, response: log_pb2.GetServersResponse) -> list[Server]:
+    def _record_response(
+        self, name: MemberName, response: log_pb2.GetServersResponse
+    ) -> list[Server]:
         """Store a node's answer and return the members in it.  Raises the errors of `servers`."""
         # A node without a cluster id is accepted: it has not joined yet, or its version does not
         # send one.
@@ -784,28 +803,30 @@ class Routing:
         if response.cluster_id not in ("", self.cluster_id):
             if self.shard != CONTROLLER and is_authoritative(response):
                 raise self._replaced()
-            self._reject_foreign(address, response.cluster_id)
+            self._reject_foreign(name, response.cluster_id)
         if self.shard == CONTROLLER and (response.shards or self.shards.by_number):
-            self._learn_shards(address, response)
+            self._learn_shards(name, response)
         elif self.shard == CONTROLLER:
             self.book.learn(response)
-        self._foreign.pop(address, None)
-        self._verified[address] = asyncio.get_running_loop().time()
+        self._foreign.pop(name, None)
+        self._verified[name] = asyncio.get_running_loop().time()
         self.has_answered = True
         self._node_problem = response.problem
         self._record_size_max = response.record_size_max or self._record_size_max
         servers = servers_of(response)
         for server in servers:
-            if self._announced_by.get(server.address, ("", ""))[0] != server.node_id:
-                self._announced_by[server.address] = server.node_id, address
+            announced = MemberName(server.address)
+            known_id, _ = self._announced_by.get(announced, ("", None))
+            if known_id != server.node_id:
+                self._announced_by[announced] = server.node_id, name
         if response.shard != self.shard:
             self._announce([servers])
         return servers
 
-    def _learn_shards(self, address: str, response: log_pb2.GetServersResponse) -> None:
+    def _learn_shards(self, name: MemberName, response: log_pb2.GetServersResponse) -> None:
         if is_unaccepted(response) and self.of_shard(CONTROLLER).cluster_id:
             # That group lists itself, and would displace the real shard with its number.
-            self.shards.at[address] = response.shard
+            self.shards.at[name] = response.shard
             return
         for routing in self.of_shard(CONTROLLER)._data_shards.values():
             if routing.cluster_id in response.removed_cluster_ids:
@@ -813,7 +834,7 @@ class Routing:
                 self.shards.placements.clear()
         earlier = set(self.shards.by_number)
         self.book.learn(response)
-        self.shards.learn(address, response, self.book.name)
+        self.shards.learn(name, response, self.book.name)
         for removed in earlier - self.shards.by_number.keys():
             self.of_shard(removed)._forget_nodes()
 
@@ -822,7 +843,7 @@ class Routing:
         self.book.forget(self.shard)
         self.cluster_id = ""
         self._announced = ()
-        self._leader_address = ""
+        self._leader_name = None
 
     async def is_replaced(self) -> bool:
         """Tell whether another cluster answers at all given addresses, and this one nowhere."""
@@ -830,13 +851,15 @@ class Routing:
             try:
                 await self.ask_all()
             except DistlogError:
-                return all(each in self._foreign for each in self._given)
+                return all(each in self._foreign for each in self._given_names)
         return False
 
     def _seems_foreign(self, address: str) -> bool:
         """Tell whether another cluster has answered at an address, perhaps only to a route."""
-        if address in self._foreign or address not in self.pool.nodes or self.pool.is_closed:
-            return address in self._foreign
+        if MemberName(address) in self._foreign:
+            return True
+        if address not in self.pool.nodes or self.pool.is_closed:
+            return False
         responder = self.pool.connections_at(address).last_responder
         return responder is not None and self._is_foreign(responder.response)
 
@@ -853,15 +876,14 @@ class Routing:
         )
         return InvalidRequest("client", problem, cause=causes.SHARD_REPLACED)
 
-    def _reject_foreign(self, address: str, cluster_id: str) -> NoReturn:
-        is_new = self._foreign.get(address) != cluster_id
-        self._foreign[address] = cluster_id
-        self._verified.pop(address, None)
+    def _reject_foreign(self, name: MemberName, cluster_id: str) -> NoReturn:
+        is_new = self._foreign.get(name) != cluster_id
+        self._foreign[name] = cluster_id
+        self._verified.pop(name, None)
         problem = (
-            f"{address} belongs to cluster {cluster_id}, and this client speaks with "
-            f"{self.cluster_id}"
+            f"{name} belongs to cluster {cluster_id}, and this client speaks with {self.cluster_id}"
         )
-        if all(each in self._foreign for each in self.addresses):
+        if all(each in self._foreign for each in self.names):
             if self.shard != CONTROLLER:
                 raise self._replaced()
             raise InvalidRequest("addresses", f"{problem}: name nodes of one cluster")
@@ -869,33 +891,62 @@ class Routing:
             logger.warning(
                 "ignoring a node of another cluster: if it lost its disk, stop it, empty its "
                 "directory and start it with --join address=%s cluster=%s others=%s",
-                address,
+                str(name),
                 cluster_id,
                 self.cluster_id,
             )
-        raise Unreachable(addresses=address, problem=problem)
+        raise Unreachable(addresses=str(name), problem=problem)
 
     # --- Reads, from any node ---
 
-    def read_order(self, prefer: str) -> tuple[str, ...]:
-        """Return the addresses to read from: the preferred one, the given, then the announced."""
-        addresses = dict.fromkeys((prefer, *self.addresses) if prefer else self.addresses)
+    def read_order(self, prefer: str) -> tuple[MemberName, ...]:
+        """Return the nodes to read from: the preferred one, the given, then the announced."""
+        preferred = (self.book.name_meant_by(prefer),) if prefer else ()
+        names = dict.fromkeys((*preferred, *self.names))
         if self.shards.by_number:
-            addresses = dict.fromkeys(filter(self._may_be_own, addresses))
-        usable = tuple(each for each in addresses if each not in self._foreign)
+            names = dict.fromkeys(filter(self._may_be_own, names))
+        usable = tuple(each for each in names if each not in self._foreign)
         # Nodes of other shards serve no read, but may know this shard's addresses by now.
-        return usable or self.addresses or self.of_shard(CONTROLLER).addresses
+        return usable or self.names or self.of_shard(CONTROLLER).names
 
     def first_read_index(self, prefer: str) -> int:
         """Return where in `read_order` to begin, so that a frozen node does not delay each read."""
         if not self._silent_at:
             return 0
         forgotten_at = asyncio.get_running_loop().time() - AVOID_S
-        for index, address in enumerate(self.read_order(prefer)):
-            trusted_at = max(forgotten_at, self._verified.get(address, forgotten_at))
-            if self._silent_at.get(address, trusted_at) <= trusted_at:
+        for index, name in enumerate(self.read_order(prefer)):
+            trusted_at = max(forgotten_at, self._verified.get(name, forgotten_at))
+            if self._silent_at.get(name, trusted_at) <= trusted_at:
                 return index
         return 0
+
+
+class PollPauses:
+    """The pauses between the refreshes.  They grow for an idle client, and at a busy node."""
+
+    def __init__(self, use: asyncio.Event) -> None:
+        # Set by each use of the client.
+        self._use = use
+        # How long the next refresh waits for such a use.
+        self._idle_s = 0.0
+        # The duration of the last refresh.
+        self.poll_s = 0.0
+
+    async def wait(self) -> None:
+        """Wait for the shortest pause, and then for a use of the client or the longest pause."""
+        busy_s = min(POLL_PAUSE_FACTOR * self.poll_s, POLL_INTERVAL_MAX_S)
+        await asyncio.sleep(max(POLL_INTERVAL_S, min(busy_s, POLL_PAUSE_MAX_S)))
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(max(self._idle_s, busy_s)):
+                await self._use.wait()
+        longer_s = min(2 * self._idle_s + POLL_INTERVAL_S, POLL_INTERVAL_MAX_S - POLL_INTERVAL_S)
+        self._idle_s = 0.0 if self._use.is_set() else longer_s
+        self._use.clear()
+
+
+def _as_name(target: NameOrAddress) -> MemberName:
+    """Return the name under which a routing remembers a node's answers."""
+    return target if isinstance(target, MemberName) else MemberName(target)
 
 
 def _reaches_leader(members: Sequence[Server]) -> bool:

@@ -13,6 +13,7 @@ from weakref import WeakValueDictionary
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER
 from distlog.client.responses import servers_of
+from distlog.client.transport.member_name import MemberName
 
 
 class Placement(NamedTuple):
@@ -36,8 +37,8 @@ class KnownShard(NamedTuple):
 
     # The id of the shard's own group of nodes; "" if the node does not know it.
     cluster_id: str = ""
-    # The names of its members (see `address_book`).
-    addresses: tuple[str, ...] = ()
+    # The members whose addresses are known.
+    names: tuple[MemberName, ...] = ()
     has_leader: bool = False
     # Whether that node was a ready one of shard 0.
     is_authoritative: bool = False
@@ -49,8 +50,8 @@ class KnownShards:
     def __init__(self) -> None:
         # By number, including shard 0.  Empty in a cluster that has no data shard.
         self.by_number: dict[int, KnownShard] = {}
-        # The shard of the node at each address.
-        self.at: dict[str, int] = {}
+        # The shard of each node.
+        self.at: dict[MemberName, int] = {}
         # By topic.
         self.placements: dict[str, Placement] = {}
         # By topic: held while a call asks for its placement, so that concurrent calls ask once.
@@ -58,24 +59,28 @@ class KnownShards:
 
     def learn(
         self,
-        address: str,
+        responder: MemberName,
         response: log_pb2.GetServersResponse,
-        name_of: Callable[[int, str, str], str],
+        name_of: Callable[[int, str, str], MemberName],
     ) -> None:
-        """Store the response of the node at `address`.  `name_of` is `AddressBook.name`."""
-        self.at[address] = response.shard
+        """Store a node's response.  `name_of` is `AddressBook.name`."""
+        self.at[responder] = response.shard
         listed = {CONTROLLER, *(each.shard for each in response.shards)}
         for number in sorted(listed):
             view = view_of(response, number)
             known = self.by_number.get(number, KnownShard())
-            addresses = [name_of(number, each.node_id, each.address) for each in servers_of(view)]
+            names = tuple(
+                name_of(number, each.node_id, each.address)
+                for each in servers_of(view)
+                if each.address
+            )
             self.by_number[number] = KnownShard(
                 view.cluster_id or known.cluster_id,
-                tuple(filter(None, addresses)) or known.addresses,
+                names or known.names,
                 has_leader=any(each.is_leader for each in view.servers),
                 is_authoritative=is_authoritative(response),
             )
-            self.at.update(dict.fromkeys(filter(None, addresses), number))
+            self.at.update(dict.fromkeys(names, number))
         if is_authoritative(response):
             for removed in self.by_number.keys() - listed:
                 del self.by_number[removed]
@@ -86,9 +91,9 @@ class KnownShards:
         for number in (CONTROLLER, *shards):
             self.by_number.setdefault(number, KnownShard(has_leader=True))
 
-    def addresses(self, shard: int) -> tuple[str, ...]:
-        """Return the addresses of a shard's nodes."""
-        return self.by_number[shard].addresses if shard in self.by_number else ()
+    def names(self, shard: int) -> tuple[MemberName, ...]:
+        """Return the names of a shard's members."""
+        return self.by_number[shard].names if shard in self.by_number else ()
 
     def is_removed(self, shard: int) -> bool:
         """Return whether the cluster no longer lists a shard that the client has used."""

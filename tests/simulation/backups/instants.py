@@ -70,7 +70,7 @@ class Instant:
 
 class Replay(NodeStream):
     def __init__(self, instant, hook=ignore):
-        self.address = "replay:1"
+        self.title = "replay:1"
         self.shard = instant.shard
         self._instant = instant
         self._hook = hook

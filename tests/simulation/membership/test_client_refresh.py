@@ -3,6 +3,7 @@
 import asyncio
 from itertools import pairwise
 
+from distlog.client.transport.member_name import MemberName
 from distlog.client.transport.routing import POLL_INTERVAL_MAX_S, Routing
 from tests.simulation.member_changes import GROWING, join
 from tests.support.running import run_by
@@ -40,6 +41,6 @@ async def test_active_client_learns_new_node_in_a_second(cluster):
         await client.produce(b"a")
         new = await join(cluster, "n2")
         async with asyncio.timeout(1):
-            while new.address not in client._routing._announced:
+            while MemberName(new.address) not in client._routing._announced:
                 await client.produce(b"in use")
                 await asyncio.sleep(0.1)

@@ -12,6 +12,7 @@ from distlog.backup.restore import replace_command
 from distlog.client.admin import routing_of
 from distlog.client.shard_admin import replace_shard
 from distlog.client.transport.attempts import Deadline
+from distlog.client.transport.member_name import MemberName
 from distlog.cluster.maintenance.write_pause import PAUSE_MAX_S, WritePause
 from distlog.cluster.shards import publisher
 from distlog.errors import InvalidRequest, OutcomeUnknown, ShardUnavailable
@@ -128,7 +129,7 @@ async def test_shard_that_is_down_pauses_no_other(shards, *, monkeypatch):
 async def test_caller_must_name_the_shard(shards):
     async with any_client(shards) as client:
         for shard, reason in ((None, "would read only one"), (1, "state of shard 1")):
-            call = NodeCall(routing_of(client), shards[0].leader().address, shard)
+            call = NodeCall(routing_of(client), MemberName(shards[0].leader().address), shard)
             with pytest.raises(InvalidRequest, match=reason):
                 await call.ask(log_pb2.BackupRequest(), 5)
 

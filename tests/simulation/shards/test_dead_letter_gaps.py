@@ -8,6 +8,7 @@ import pytest
 from distlog.api.log.v1 import log_pb2
 from distlog.cli.admin import topic
 from distlog.client.admin import routing_of
+from distlog.client.transport.member_name import MemberName
 from distlog.errors import DistlogError, InvalidRequest
 from distlog.server.common import findings
 from distlog.server.kafka.wire.error_codes import Code
@@ -42,7 +43,7 @@ async def follow_remedy(client, text):
 
 
 async def doctor_says(client, shards):
-    node = routing_of(client).node(shards[0].leader().address)
+    node = routing_of(client).node(MemberName(shards[0].leader().address))
     listed = await node.queues.ListQueues(log_pb2.ListQueuesRequest(), timeout=10)
     return " ".join(f"{each.problem} {each.remedy}" for each in findings._queues(listed.queues))
 

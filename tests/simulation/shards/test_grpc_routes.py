@@ -8,6 +8,7 @@ import pytest
 from distlog.api.log.v1 import log_pb2
 from distlog.client.admin import routing_of
 from distlog.client.transport.attempts import read_error
+from distlog.client.transport.member_name import MemberName
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
 from distlog.cluster.writes import Writes
 from distlog.errors import InvalidRequest, NoLeader, NotLeader
@@ -29,7 +30,7 @@ UPGRADE = "upgrade it to distlog 0.5.0"
 async def test_other_calls_name_the_first_leader(shards):
     assert SCOPES.keys() < OPERATIONS.keys()
     async with any_client(shards) as client:
-        node = routing_of(client).node(shards[1].leader().address)
+        node = routing_of(client).node(MemberName(shards[1].leader().address))
         for name in OPERATIONS.keys() - SCOPES.keys():
             method = log_pb2.DESCRIPTOR.pool.FindMethodByName(name)
             stub = getattr(node, method.containing_service.name.lower())
@@ -47,7 +48,10 @@ async def test_by_key_needs_a_topic_on_the_controller(shards):
     async with any_client(shards) as client:
         await client.create_topic("spread", partition_count=2)
         request = log_pb2.ProduceRequest(key=b"k", partition=BY_KEY)
-        stubs = [routing_of(client).node(shards[each].leader().address).log for each in (0, 1)]
+        stubs = [
+            routing_of(client).node(MemberName(shards[each].leader().address)).log
+            for each in (0, 1)
+        ]
         assert (await stubs[0].Produce(request)).partition == 0
         request.topic = "spread"
         for stub in stubs:

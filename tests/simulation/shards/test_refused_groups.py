@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from distlog.client.admin import routing_of
+from distlog.client.transport.member_name import MemberName
 from distlog.errors import ShardUnavailable
 from tests.simulation.shards.python_clients import client_at, values_in
 from tests.support.running import run_by
@@ -31,9 +32,9 @@ async def test_refused_group_changes_no_route(shards, *, number):
     refused = await refused_machine(shards, number)
     async with client_at(first) as client:
         routing = routing_of(client)
-        await routing.servers(first.address)
+        await routing.servers(MemberName(first.address))
         known = dict(routing.shards.by_number)
-        await routing.servers(refused.address)
+        await routing.servers(MemberName(refused.address))
         assert routing.shards.by_number == known
         await client.produce("t", b"x")
         assert await values_in(client) == [b"x"]

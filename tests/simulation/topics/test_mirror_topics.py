@@ -7,6 +7,7 @@ from functools import partial
 import pytest
 
 from distlog.client.admin import routing_of
+from distlog.client.transport.member_name import MemberName
 from distlog.cluster.moves.values import MoveRequest
 from distlog.errors import InvalidRequest, OffsetMismatch, StorageFull, UpgradeNeeded
 from distlog.offline.stopped_node import survey_directory
@@ -58,7 +59,7 @@ async def append(shards, client, records):
     (partition,) = (await client.describe_topic("copy")).partitions
     end = partition.high_watermark
     batches = batches_of(records, end, batch_size=200)
-    node = routing_of(client).node(shards[partition.shard].leader().address)
+    node = routing_of(client).node(MemberName(shards[partition.shard].leader().address))
     await node.cluster.AppendMirrored(request_of(batches, expected_offset=end, start_offset=START))
 
 

@@ -37,7 +37,7 @@ async def test_change_reaches_nodes_and_client_in_a_second(
             async def by_all() -> bool:
                 await client.produce(b"in use")
                 is_listed = all([await listed(asked) for asked in up])
-                return is_listed and wanted == set(client._routing._announced)
+                return is_listed and wanted == set(map(str, client._routing._announced))
 
             loop = asyncio.get_running_loop()
             await until(by_any, f"{change} is known", describe=cluster.describe)

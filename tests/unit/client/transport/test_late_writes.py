@@ -19,6 +19,7 @@ import pytest
 from distlog.api.log.v1 import log_pb2, log_pb2_grpc
 from distlog.api.status import status_of
 from distlog.backup.node_stream import NodeCall, NodeFailed, NodeStream
+from distlog.client.transport.member_name import MemberName
 from distlog.client.transport.nodes import RemoteNode
 from distlog.client.transport.streams import ProduceStream
 from distlog.errors import LoginExpired, NotAuthenticated
@@ -102,7 +103,7 @@ def test_backup_gets_the_refusal(error: type[NotAuthenticated]) -> None:
         try:
             for _ in range(ROUND_COUNT):
                 with contextlib.closing(
-                    NodeStream(runner, NodeCall(routing, node.address))
+                    NodeStream(runner, NodeCall(routing, MemberName(node.address)))
                 ) as stream:
                     stream.ask(log_pb2.BACKUP_STEP_DESCRIBE)
                     end_stream()

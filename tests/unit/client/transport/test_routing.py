@@ -15,6 +15,7 @@ from distlog.client import Client, Server
 from distlog.client.responses import merged, normalized_address
 from distlog.client.transport import routing
 from distlog.client.transport.attempts import PAUSE_FACTOR_MAX, RetryPauses, read_error, write_error
+from distlog.client.transport.member_name import MemberName
 from distlog.errors import (
     AnswerInvalid,
     InvalidRequest,
@@ -90,7 +91,9 @@ async def test_two_clusters_are_never_mixed() -> None:
         async with Client(addresses, retry_pause_s=0.001, timeout_s=20) as client:
             with pytest.raises(InvalidRequest, match=f"belongs to cluster {'[ab]' * 16}"):
                 await client.produce(b"a")
-            foreign = next(each for each in addresses if each not in client._routing._verified)
+            foreign = next(
+                each for each in addresses if MemberName(each) not in client._routing._verified
+            )
             with pytest.raises(InvalidRequest, match="name nodes of one cluster"):
                 await client.read(0, prefer=foreign)
         assert "block" not in one.nodes[0].calls + other.nodes[0].calls
