@@ -76,7 +76,7 @@ WITH_RECORDS = {
 }
 HEARTBEAT = "/log.v1.Groups/AttendGroup"
 # Nodes of all versions answer this call at once, and without a login.
-PROBE = "/grpc.health.v1.Health/Check"
+HEALTH_CHECK = "/grpc.health.v1.Health/Check"
 
 
 class Rpc(NamedTuple):
@@ -180,11 +180,11 @@ class ClientConnection:
             self.search_count = 0 if found else self.search_count + 1
         return found
 
-    async def probe(self, timeout_s: float) -> None:
+    async def check_health(self, timeout_s: float) -> None:
         self.check_responder()
         with contextlib.suppress(grpc.aio.AioRpcError, TimeoutError):
             async with asyncio.timeout(timeout_s):
-                await self.channel.unary_unary(PROBE, None, None)(b"")
+                await self.channel.unary_unary(HEALTH_CHECK, None, None)(b"")
 
     def shut_down(self) -> None:
         if self.socket is not None and self.traffic() is not None:
@@ -508,6 +508,8 @@ class Connections:
             return ClientConnection(self._open_channel(channel_timeouts()))
         assumes_unseen = not is_side and asyncio.get_running_loop().time() < self._unseen_until
         options = partial(channel_timeouts, allowance_s=self._lines.allowance_s)
+        # A channel does not show its socket.  So it gets a timeout that no other socket of this
+        # process has, by which `MarkedSocket` finds it.
         socket = MarkedSocket(round(1000 * PING_TIMEOUT_S)) if has_counters() else None
         if socket is None:
             chosen = options(ping_timeout_s=UNSEEN_MAX_S if assumes_unseen else PING_TIMEOUT_S)

@@ -3,10 +3,10 @@
 A *line* is the path of one connection.  When a response is late, there are three cases:
 
     no bytes move                        the node or the connection is dead: give up
-    bytes move, and a probe is quick     the node is stuck with this one call: give up
-    bytes move, and a probe is late      the line is *slow*: keep waiting
+    bytes move, and a check is quick     the node is stuck with this one call: give up
+    bytes move, and a check is late      the line is *slow*: keep waiting
 
-A *probe* is a tiny call, which waits behind all data on its connection.
+A *check* is a tiny call of gRPC's health service, which waits behind all data on its connection.
 
 Bytes can also move unseen: a tunnel takes a whole request at once, and some kernels have no
 counters.  The first attempt then times out, and the next connection *assumes* that they move.
@@ -30,10 +30,10 @@ SAMPLE_INTERVAL_S = 1.0
 # Unseen bytes are assumed to move at this rate: a quarter of 256 kbit/s, in bytes per second.  They
 # share the line with those of the failed attempt.
 UNSEEN_RATE = 8_000
-# Fewer bytes between two samples are only polls, pings and probes.
+# Fewer bytes between two samples are only polls, pings and checks.
 MOVED_SIZE_MIN = 1000
-# A probe is late after this time plus two of the line's shortest round trips.
-PROBE_LATE_S = 0.2
+# A check is late after this time plus two of the line's shortest round trips.
+CHECK_LATE_S = 0.2
 # How long a slow line may stand still, for example after a lost packet.
 STALL_MAX_S = 5.0
 # The longest time for which bytes are assumed to move: 4 MiB at 256 kbit/s.
@@ -65,7 +65,7 @@ class Wire(Protocol):
     def traffic(self) -> Traffic | None:
         """Return the kernel's counters; None if there are none."""
 
-    async def probe(self, timeout_s: float) -> None:
+    async def check_health(self, timeout_s: float) -> None:
         """Make a tiny call, and return when it has ended in any way."""
 
     def shut_down(self) -> None:
@@ -84,7 +84,7 @@ class Lines:
 
     def explains_delay(self, timeout_s: float, late_s: float) -> bool:
         """Like `Line.explains_delay`, for a wait that may depend on any line."""
-        # Ask every line, so that all probes run at the same time.
+        # Ask every line, so that all checks run at the same time.
         answers = [each.explains_delay(timeout_s, late_s) for each in self.open]
         return any(answers)
 
@@ -104,7 +104,7 @@ class Line:
 
         Args:
             on_slow: Called with each sample that finds the line slow.
-            assumes_unseen: Whether bytes are assumed to move while a probe is late.
+            assumes_unseen: Whether bytes are assumed to move while a check is late.
         """
         self._wire = wire
         self._lines = lines
@@ -117,15 +117,15 @@ class Line:
         self._has_counters = False
         # When bytes last moved, or were assumed to move.
         self._moved_at = -math.inf
-        # When bytes last moved while a probe was late.
+        # When bytes last moved while a check was late.
         self._slow_at = -math.inf
         # Until this time, bytes could move unseen.
         self._unseen_until = -math.inf
-        # When the unanswered probe was sent; infinite if there is none.
-        self._probed_at = math.inf
-        # When the last probe ended, and whether it was quick.
-        self._probe_ended_at = -math.inf
-        self._was_probe_quick = False
+        # When the unanswered check was sent; infinite if there is none.
+        self._checked_at = math.inf
+        # When the last check ended, and whether it was quick.
+        self._check_ended_at = -math.inf
+        self._was_check_quick = False
         # When the connection last had no call, and therefore no pings.
         self._unused_at = self._opened_at
         self._tasks: set[asyncio.Task[None]] = set()
@@ -142,7 +142,7 @@ class Line:
     def explains_delay(self, timeout_s: float, late_s: float) -> bool:
         """Return whether a wait should go on, `late_s` after the end of its `timeout_s`.
 
-        Ask again soon: the result is also True while a probe decides.
+        Ask again soon: the result is also True while a check decides.
         """
         if self not in self._lines.open or late_s > LATE_MAX_S:
             return False
@@ -150,8 +150,8 @@ class Line:
         if self._is_slow:
             return True
         if self._loop.time() - self._moved_at < min(timeout_s, STALL_MAX_S):
-            self._probe()
-            if not self._was_probe_quick:
+            self._send_check()
+            if not self._was_check_quick:
                 return True
         return late_s < self._lines.allowance_s
 
@@ -176,11 +176,11 @@ class Line:
             self._check_silence()
         elif self.traffic.sent_age_s > PING_AFTER_S:
             # A node pings a client that sends nothing, and that ping would be late too.
-            self._keep(self._loop.create_task(self._wire.probe(PING_TIMEOUT_S)))
+            self._keep(self._loop.create_task(self._wire.check_health(PING_TIMEOUT_S)))
         elif self._is_slow or (
             self._has_counters and (self._assumes_unseen or self._wire.is_urgent)
         ):
-            self._probe()
+            self._send_check()
 
     def _sample(self) -> None:
         now = self._loop.time()
@@ -195,7 +195,7 @@ class Line:
             self._count(traffic, now)
         if self._assumes_unseen and self.may_move_unseen:
             self._moved_at = now
-        if self._moved_at > self._probed_at + self._probe_late_s:
+        if self._moved_at > self._checked_at + self._check_late_s:
             self._note_slow()
         self._lines.update_allowance()
 
@@ -224,39 +224,39 @@ class Line:
         silent_s = min(self.traffic.received_age_s, now - self._moved_at, now - self._unused_at)
         if silent_s > PING_AFTER_S + PING_TIMEOUT_S / 4:
             # The ping may be missing because this process was suspended.
-            self._probe()
+            self._send_check()
             is_due = silent_s + SAMPLE_INTERVAL_S > PING_AFTER_S + PING_TIMEOUT_S
-            if is_due and now - self._probed_at > PING_TIMEOUT_S / 2:
+            if is_due and now - self._checked_at > PING_TIMEOUT_S / 2:
                 self._wire.shut_down()
 
-    # --- Probes ---
+    # --- Health checks ---
 
     @property
-    def _probe_late_s(self) -> float:
-        return PROBE_LATE_S + 2 * self.traffic.round_trip_min_s
+    def _check_late_s(self) -> float:
+        return CHECK_LATE_S + 2 * self.traffic.round_trip_min_s
 
-    def _probe(self) -> None:
-        """Send a probe, unless one is under way or has just ended."""
+    def _send_check(self) -> None:
+        """Send a check, unless one is under way or has just ended."""
         now = self._loop.time()
-        if self._probed_at == math.inf and now - self._probe_ended_at > SAMPLE_INTERVAL_S:
-            self._probed_at = now
-            self._was_probe_quick = False
-            task = self._loop.create_task(self._wire.probe(LATE_MAX_S))
-            task.add_done_callback(self._probe_ended)
+        if self._checked_at == math.inf and now - self._check_ended_at > SAMPLE_INTERVAL_S:
+            self._checked_at = now
+            self._was_check_quick = False
+            task = self._loop.create_task(self._wire.check_health(LATE_MAX_S))
+            task.add_done_callback(self._check_ended)
             self._keep(task)
 
-    def _probe_ended(self, task: asyncio.Task[None]) -> None:
+    def _check_ended(self, task: asyncio.Task[None]) -> None:
         now = self._loop.time()
-        self._was_probe_quick = now - self._probed_at <= self._probe_late_s
-        if not self._was_probe_quick and self in self._lines.open:
+        self._was_check_quick = now - self._checked_at <= self._check_late_s
+        if not self._was_check_quick and self in self._lines.open:
             self._sample()
         elif self._has_counters:
             if self._unseen_until > now + STALL_MAX_S:
                 # Many bytes have just arrived at once, so no tunnel holds them back.
                 self._assumes_unseen = False
             self._unseen_until = now
-        self._probed_at = math.inf
-        self._probe_ended_at = now
+        self._checked_at = math.inf
+        self._check_ended_at = now
 
     def _keep(self, task: asyncio.Task[None]) -> None:
         self._tasks.add(task)

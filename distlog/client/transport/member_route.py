@@ -3,13 +3,22 @@
 A call that finds no usable connection waits for a *search*, which probes the advertised address,
 and then looks for an entry.  Concurrent calls share one search, and it outlives their timeouts.
 A relayed call that fails makes the next call search again.
+
+Calls go to the advertised address whenever it has a proven connection.  Otherwise they follow the
+route's `Relay`:
+
+    no relay --- a search finds an entry --> CHOSEN
+    CHOSEN --- the member answers --> CONFIRMED
+    CHOSEN, CONFIRMED --- the member answers, after an entry has failed --> OUTDATED
+    any state --- the entry fails, the address is proven, or a search chooses anew --> no relay
 """
 
 from __future__ import annotations
 
 import asyncio
-import math
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -47,6 +56,8 @@ PROBE_INTERVAL_S = 30.0
 REFUSAL_AGE_MAX_S = 1.0
 # The searches of one call.  Concurrent calls may fill the connection that a search has found.
 SEARCH_COUNT_MAX = 100
+# In place of a unary call's path: the way is for a stream.
+FOR_STREAM = ""
 UPGRADE_ADVICE = "the node there is too old to relay calls: upgrade the cluster to 0.7.0"
 
 
@@ -57,6 +68,33 @@ class Way(NamedTuple):
     connection: ClientConnection
     # The address of the entry; "" for the member's proven address.
     entry: str = ""
+
+
+class RelayState(Enum):
+    """How far a route can rely on its entry."""
+
+    # The member has not answered through the entry yet.  Only unary calls should use it.
+    CHOSEN = auto()
+    # The member has answered through the entry, so streams may open there too.
+    CONFIRMED = auto()
+    # The member is back after a failure, so its own address may work again.  The next call
+    # searches anew.
+    OUTDATED = auto()
+
+
+@dataclass(slots=True)
+class Relay:
+    """The use of one entry for the calls to a member."""
+
+    # The address of the entry.
+    entry: str
+    state: RelayState = RelayState.CHOSEN
+    # If the member probably restarts: when calls stop using the entry, on the loop's clock.
+    expires_at: float | None = None
+
+    def is_usable(self, now: float) -> bool:
+        has_expired = self.expires_at is not None and now > self.expires_at
+        return self.state is not RelayState.OUTDATED and not has_expired
 
 
 class SearchResult(NamedTuple):
@@ -87,21 +125,18 @@ class MemberRoute:
         self._now = asyncio.get_running_loop().time
         self._header = ((ROUTE, member_route(cluster_id, member.node_id)),)
         self._direct = connections_at(member.address)
-        # Whether this address has been given or proven, and so should be reachable.
-        self._is_near = member.address in book.given
-        # The latest probe, and when it ended.
+        # Whether the member's address has been given or proven.
+        self._should_be_reachable = member.address in book.given
+        # The latest probe, and when one has last ended.
         self._probing: asyncio.Task[None] | None = None
-        self._probed_at = -math.inf
+        self._probed_at: float | None = None
         # Why that probe has failed, and which node has answered it instead of the member.
         self._probe_problem = ""
-        self._other: Responder | None = None
-        # The latest search.  Its result says why it found no entry; None: it found a way.
+        self._other_responder: Responder | None = None
+        # The latest search.
         self._searching: asyncio.Task[SearchResult] | None = None
-        # The address of the entry; "" for none.  Calls use it until `_relays_until`.
-        self._entry = ""
-        self._relays_until = math.inf
-        # Whether the member has answered through that entry.
-        self._has_relayed = False
+        # None if the route has no entry.
+        self._relay: Relay | None = None
         # The entries that have failed since the member's last answer.
         self._failed_entries: set[str] = set()
         # The way of each stream, also after its end.
@@ -110,13 +145,16 @@ class MemberRoute:
     @property
     def is_confirmed(self) -> bool:
         """Whether a stream can open now, on a way by which the member has answered."""
-        way = self._way()
-        return way is not None and (self._has_relayed or not way.entry)
+        way = self._way(FOR_STREAM)
+        if way is None:
+            return False
+        is_direct = not way.entry
+        return is_direct or (self._relay is not None and self._relay.state is RelayState.CONFIRMED)
 
     async def prepare_stream(self) -> None:
         """Find a way for a stream, which must open before the next await.  Raises NoRoute."""
         try:
-            await self._find_way("")
+            await self._find_way(FOR_STREAM)
         except NoRoute as failure:
             raise self._no_route(failure.details()) from None
 
@@ -140,7 +178,7 @@ class MemberRoute:
                 return await self._direct.call(way.connection, rpc, request, settings)
             try:
                 if path == GET_SERVERS and way is None:
-                    return await self._greet(rpc, request, settings)
+                    return await self._search_and_ask(rpc, request, settings)
                 return await self._call(way or await self._find_way(path), rpc, request, settings)
             except NoRoute as failure:
                 return await self._call_unrelayed(rpc, request, settings, failure.details())
@@ -155,7 +193,7 @@ class MemberRoute:
 
     def _stream(self, rpc: Rpc) -> Callable[..., Any]:
         def call(*arguments: Any, **settings: Any) -> Any:
-            way = self._way()
+            way = self._way(FOR_STREAM)
             if way is None:
                 raise Unreachable(self._member.address, "its connection has just ended")
             stream = way.connections.open(way.connection, rpc, arguments, settings, self._header)
@@ -164,7 +202,7 @@ class MemberRoute:
 
         return call
 
-    async def _greet(self, rpc: Rpc, request: Any, settings: dict[str, Any]) -> Any:
+    async def _search_and_ask(self, rpc: Rpc, request: Any, settings: dict[str, Any]) -> Any:
         """Call `GetServers` after a search, which counts against the timeout of this call."""
         try:
             async with asyncio.timeout(settings["timeout"] + self._lines.allowance_s):
@@ -210,7 +248,7 @@ class MemberRoute:
 
     def _no_route(self, relay_problem: str) -> NoRoute:
         problem = "; ".join(filter(None, (self._probe_problem, relay_problem)))
-        return NoRoute(problem, self._other.response if self._other else None)
+        return NoRoute(problem, self._other_responder.response if self._other_responder else None)
 
     def _is_forming(self, responder: Responder | None) -> bool:
         if responder is None or responder.cluster_id:
@@ -219,19 +257,20 @@ class MemberRoute:
 
     # --- Finding a way ---
 
-    def _way(self, path: str = "") -> Way | None:
-        """Return the way for a unary call or, without a path, for a stream; None if it has none."""
+    def _way(self, path: str) -> Way | None:
+        """Return the way for the unary call with this path, or FOR_STREAM; None if it has none."""
         connection = self._direct.identified(path)
         if connection and connection.responder and self._is_proof(connection.responder):
-            if self._entry or self._member.address not in self._book.proven:
-                # A question about the address has brought this proof.
+            if self._relay or self._member.address not in self._book.proven:
+                # The proof is news to this route: `GetServers` came from another caller, and not
+                # from a probe.
                 self._judge(connection, connection.responder)
             return Way(self._direct, connection)
-        if not self._entry or self._now() > self._relays_until:
+        if self._relay is None or not self._relay.is_usable(self._now()):
             return None
-        if self._now() > self._probed_at + PROBE_INTERVAL_S:
+        if self._probed_at is None or self._now() > self._probed_at + PROBE_INTERVAL_S:
             self._start_probe(path)
-        return self._way_through(self._entry, path)
+        return self._way_through(self._relay.entry, path)
 
     def _way_through(self, address: str, path: str) -> Way | None:
         connections = self._connections_at(address)
@@ -265,13 +304,28 @@ class MemberRoute:
 
     @property
     def _awaits_probes(self) -> bool:
+        """Whether a probe is so likely to succeed that a search waits for its end."""
         is_shared = self._member.address in self._book.shared
-        return not is_shared and (self._is_near or self._book.reaches_advertised)
+        return not is_shared and (self._should_be_reachable or self._book.reaches_advertised)
 
     async def _search(self, path: str) -> SearchResult:
         """Prove the advertised address, or else choose an entry."""
         began_at = self._now()
         probe = self._start_probe(path)
+        await self._wait_before_relaying(probe)
+        if probe.done() and not self._probe_problem:
+            return SearchResult(is_found=True)
+        may_restart = self._awaits_probes and self._now() - began_at < PROBE_WAIT_MIN_S
+        result = await self._choose_entry(path)
+        if may_restart and self._relay is not None:
+            self._relay.expires_at = self._now() + REFUSAL_AGE_MAX_S
+        if not result.is_found:
+            # Only the advertised address is left.
+            await self._await_first_probe()
+        return result if self._probe_problem else SearchResult(is_found=True)
+
+    async def _wait_before_relaying(self, probe: asyncio.Task[None]) -> None:
+        """Wait for the end of a probe that should succeed, and only briefly for any other."""
         if not self._awaits_probes and self._book.probe_wait_s:
             await asyncio.wait([probe], timeout=self._book.probe_wait_s)
             if not probe.done():
@@ -279,14 +333,6 @@ class MemberRoute:
         # The probe of another member may have succeeded meanwhile.
         if self._awaits_probes:
             await asyncio.wait([probe])
-        if probe.done() and not self._probe_problem:
-            return SearchResult(is_found=True)
-        may_restart = self._awaits_probes and self._now() - began_at < PROBE_WAIT_MIN_S
-        result = await self._choose_entry(path)
-        self._relays_until = self._now() + REFUSAL_AGE_MAX_S if may_restart else math.inf
-        if not result.is_found:
-            await self._await_first_probe()
-        return result if self._probe_problem else SearchResult(is_found=True)
 
     # --- The advertised address ---
 
@@ -307,7 +353,7 @@ class MemberRoute:
         except grpc.aio.AioRpcError as failure:
             self._book.proven.discard(self._member.address)
             self._probe_problem = problem_of(failure)
-            self._other = None
+            self._other_responder = None
         self._probed_at = self._now()
 
     def _judge(self, connection: ClientConnection, responder: Responder) -> bool:
@@ -316,14 +362,14 @@ class MemberRoute:
         if self._is_proof(responder):
             self._book.proven.add(address)
             self._book.reaches_advertised |= address not in self._book.given
-            self._is_near = True
+            self._should_be_reachable = True
             self._probe_problem = ""
-            self._other = None
-            self._entry = ""
+            self._other_responder = None
+            self._relay = None
             self._failed_entries.clear()
             return True
         self._book.proven.discard(address)
-        self._other = responder
+        self._other_responder = responder
         if not self._cluster_id:
             self._probe_problem = "no node at the given addresses knows the id of its cluster"
         elif self._is_member(responder):
@@ -337,8 +383,8 @@ class MemberRoute:
     # --- Entries ---
 
     async def _choose_entry(self, path: str) -> SearchResult:
-        """Set `_entry`, if any address can be the entry."""
-        self._entry = ""
+        """Set `_relay`, if any address can be the entry."""
+        self._relay = None
         if not self._cluster_id:
             return SearchResult(is_found=False)
         addresses = list(dict.fromkeys((*self._book.given, *sorted(self._book.proven))))
@@ -351,8 +397,7 @@ class MemberRoute:
                 if group is failed:
                     # All entries have had their turn, so a new round begins.
                     self._failed_entries = {entry}
-                self._entry = entry
-                self._has_relayed = False
+                self._relay = Relay(entry)
                 return SearchResult(is_found=True)
         return SearchResult(is_found=False, entry_problem=problems[0] if problems else "")
 
@@ -383,7 +428,7 @@ class MemberRoute:
                     # A balancer may choose a better node for the next connection.
                     connections.give_up(connection)
             # An address that should be reachable needs no relay, but a running node.
-            if not self._is_near:
+            if not self._should_be_reachable:
                 problems.append(f"through {address}: {problem}")
 
         # An awaited probe has just asked the member's own address.
@@ -413,10 +458,14 @@ class MemberRoute:
             self._leave(way)
             way.connections.give_up(way.connection)
             raise self._not_relayed(way, UPGRADE_ADVICE)
-        self._has_relayed = True
-        if self._failed_entries and self._awaits_probes and self._other is None:
-            # The member is back, perhaps since the probe.  Probe again before a stream opens.
-            self._relays_until = -math.inf
+        self._note_relayed_answer()
+
+    def _note_relayed_answer(self) -> None:
+        relay = self._relay
+        if relay is not None and relay.state is not RelayState.OUTDATED:
+            # The member may have come back since the probe.  Probe again before a stream opens.
+            is_back = self._failed_entries and self._awaits_probes and self._other_responder is None
+            relay.state = RelayState.OUTDATED if is_back else RelayState.CONFIRMED
         self._failed_entries.clear()
 
     def _note_failure(self, way: Way, failure: grpc.aio.AioRpcError) -> None:
@@ -430,9 +479,9 @@ class MemberRoute:
 
     def _leave(self, way: Way) -> None:
         """Make the next call search again, if the entry of this way is still in use."""
-        if way.entry and way.entry == self._entry:
+        if self._relay is not None and way.entry == self._relay.entry:
             self._failed_entries.add(way.entry)
-            self._entry = ""
+            self._relay = None
 
     def _not_relayed(self, way: Way, problem: str) -> NoRoute:
         return NoRoute(f"through {way.entry or self._member.address}: {problem}")
