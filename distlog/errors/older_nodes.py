@@ -1,7 +1,9 @@
 """Recognizes the errors of nodes before 0.7.0, which send no cause, by their fields and texts.
 
-No other code matches the text of an error.  The texts here are those of released versions, so they
-never change, and a new error needs no entry.
+The texts here are those of released versions, so they never change, and a new error needs no entry.
+
+Only this file derives a cause from a node's text.  Other code reads the text of an error where a
+library such as gRPC, kombu or obstore offers nothing else, or to reword or throttle a message.
 """
 
 from __future__ import annotations

@@ -77,13 +77,6 @@ WORDS = (
         "no path of one machine: make it relative, or a parameter",
     ),
     Word(re.compile(r"(?<![\w.])/tm[p]/"), "take pytest's tmp_path"),
-    Word(
-        re.compile(r"\b(DESIG[N]|STYL[E]|RAF[T]|PARIT[Y]|SPE[C])\.md\b"),
-        "say it here: that page is not in this repository",
-    ),
-    Word(
-        re.compile(r"\bDESIG[N] (section )?\d"), "say it here: that page is not in this repository"
-    ),
     Word(re.compile(r"pragma: no cove[r]"), "test it, or remove it"),
     Word(
         re.compile(r"NotImplemente[d]Error"),

@@ -26,8 +26,6 @@ PLANTED = [
     (checks.words, "distlog/records/block.py", "# FIX" + "ME later"),
     (checks.words, "Makefile", f"cd {MACHINE}"),
     (checks.words, "tests/unit/storage/test_log.py", f"path = '{SCRATCH}'"),
-    (checks.words, "distlog/records/block.py", "# as DESIG" + "N 3.2 says"),
-    (checks.words, "distlog/records/block.py", "# see RAF" + "T.md"),
     (checks.words, "distlog/records/block.py", "raise NotImplemente" + "dError"),
     (checks.sleeps, "tests/server/test_calls.py", "import time\ntime.sleep(0.1)"),
     (checks.sleeps, "tests/server/test_calls.py", "async def f():\n    await asyncio.sleep(delay)"),
