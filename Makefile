@@ -51,7 +51,7 @@ export PYTHONUNBUFFERED := 1
 # Always cache bytecode.  Without it, test collection takes three times as long, and every process starts more slowly.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: FORCE help up down up-serf up-tls up-shards s1n1 s1n2 s1n3 n1 n2 n3 n1-tls n2-tls n3-tls test test-replication test-fast test-rest test-python test-all soak test-full test-clients test-applications test-stores test-s3 azurite test-deploy test-newest check check-page fix lock upgrade metrics reference examples api docs proto chart kafka-tools java-avro kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
+.PHONY: FORCE help up down up-serf up-tls up-shards s1n1 s1n2 s1n3 n1 n2 n3 n1-tls n2-tls n3-tls test test-replication test-fast test-rest test-python test-all soak test-full test-clients test-applications test-stores test-s3 azurite test-deploy test-newest check check-page fix lock upgrade metrics reference examples api docs proto chart console-picture kafka-tools java-avro kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
 
 help:
 	@awk -F ':.*## ' '/^##@/ { print gap substr($$0, 5); gap = "\n" } /^[a-z].*:.*## / { printf "  %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -220,6 +220,9 @@ metrics: $(VENV)/installed-dev ## write docs/operate/metrics.md from the table o
 
 chart: $(VENV)/installed-dev ## render the Helm chart for its tests; needs Helm 3
 	@exec python -m tests.system.deploy.charts
+
+console-picture: $(VENV)/installed-dev ## retake the console's picture in the README; needs Chromium
+	@exec python -m tests.page.picture
 
 docs: $(VENV)/installed-dev ## build the manual as a site with search and reference, in build/docs/html
 	@exec python -m docs.site.build
