@@ -9,6 +9,7 @@ import os
 import re
 import shutil
 import subprocess
+from collections.abc import Mapping
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -61,6 +62,17 @@ def follow_the_tutorial() -> None:
             assert nodes.stdout is not None
             last = shown.splitlines()[-1]
             assert any(is_shown(last, line, STATES) for line in nodes.stdout), command
+        follow_the_first_screen(directory, variables)
+
+
+def follow_the_first_screen(directory: Path, variables: Mapping[str, str]) -> None:
+    """Run the commands that the README shows for the nodes of `make up`."""
+    readme = (ROOT / "README.md").read_text("utf-8")
+    produce, consume = re.findall(r"^\.venv/bin/(distlog [^#]+)", readme, re.M)
+    shutil.copy(ROOT / "LICENSE", directory)
+    in_terminal(produce, directory, variables)
+    printed = INVISIBLE.sub("", in_terminal(consume, directory, variables))
+    assert printed.split() == (ROOT / "LICENSE").read_text("utf-8").split()
 
 
 @needs_own_network
