@@ -6,6 +6,7 @@
     services            all services, without an address; an embedded node calls them directly
       calls             runs every call: finds its handler, turns errors into statuses, logs
                         internal errors, and ends streams when the node stops
+        context         the `Call` that each handler gets
         login           identifies the caller for the gate
         rpc_operations  names the operation of each call
         shard_routes    the calls that a data shard serves, and clients that know no shards

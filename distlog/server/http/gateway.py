@@ -63,7 +63,7 @@ LISTING_CALLS = ("log.v1.Cluster.GetPolicy", "log.v1.Cluster.ListUsers")
 class Caller:
     """The caller of a request.
 
-    This class also implements the part of gRPC's call context that the services use.
+    This class is also the `Context` of the caller's gRPC calls.
     """
 
     subject: str

@@ -19,7 +19,7 @@ from distlog.api.login import login_metadata
 from distlog.cluster.coordinators.group_offsets import NewOffset
 from distlog.cluster.reads.status import SegmentLimits
 from distlog.errors import GroupNotFound, TopicExists
-from distlog.node.embedded.channel import CallContext, Route
+from distlog.node.embedded.channel import InProcessContext, Route
 from distlog.node.logs import LogMemory
 from distlog.node.monitoring.monitor import Monitor
 from distlog.node.self_report import ProcessFacts
@@ -321,7 +321,7 @@ class Client:
         return context.responses
 
 
-class StreamContext(CallContext):
+class StreamContext(InProcessContext):
     """The context of a call whose requests have all arrived."""
 
     def __init__(self, user: str, requests: Sequence[bytes], serialize: Any) -> None:
