@@ -18,7 +18,7 @@ from collections.abc import Coroutine, Sequence
 from random import Random
 from struct import Struct
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, NoReturn
 
 import grpc
 import grpc.aio
@@ -34,6 +34,7 @@ from distlog.server.common.gate import Gate, NoAudit
 from distlog.server.common.limits import ServerLimits
 from distlog.server.common.write_budget import WriteBudget
 from distlog.server.grpc.calls import Calls, OpenStreams
+from distlog.server.grpc.context import Origin, StandIn, StreamContext
 from distlog.server.grpc.log_service import LogService
 from tests.support.simulated_network import Address, SimulatedHost, SimulatedNetwork
 
@@ -79,7 +80,7 @@ def lost(code: grpc.StatusCode, text: str) -> grpc.aio.AioRpcError:
 # --- The server ----------------------------------------------------------------------------------
 
 
-class _Context:
+class _Context(StandIn, StreamContext):
     """The call context that the product's handlers see."""
 
     def __init__(
@@ -88,6 +89,9 @@ class _Context:
         self._reader = reader
         self._writer = writer
         self._serialize = serialize
+
+    def origin(self) -> Origin:
+        return Origin()
 
     def auth_context(self) -> dict[str, list[bytes]]:
         return {}
@@ -122,7 +126,7 @@ class _Context:
     async def send_initial_metadata(self, _metadata: Any) -> None:
         return
 
-    async def abort(self, code: grpc.StatusCode, text: str, trailers: Any) -> None:
+    async def abort(self, code: grpc.StatusCode, text: str, trailers: Any) -> NoReturn:
         details = dict(trailers)[DETAILS_KEY]
         self._writer.write(frame(STATUS, status_payload(code, text, details)))
         raise grpc.aio.AbortError

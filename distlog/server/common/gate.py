@@ -93,9 +93,8 @@ class Connection(Protocol):
         """Return the client's address."""
 
 
-def entry_field(connection: Connection) -> dict[str, str]:
+def entry_field(entry: str) -> dict[str, str]:
     """Return the audit log's field for the node that has relayed a call; none for a direct call."""
-    entry = getattr(connection, "entry", "")
     return {"entry": entry} if entry else {}
 
 
@@ -192,23 +191,27 @@ class Gate:
         operation: Operation,
         connection: Connection,
         *,
-        is_stream: bool,
+        needs_subject: bool,
         user: User | None = None,
+        entry: str = "",
     ) -> Access | None:
         """Return the `Access` that checks a call, or None if the call needs no check.
 
         Args:
+            needs_subject: Return an `Access` even while everybody may do everything: for a quota,
+                or for a call that a later rule must end.
             user: The user who has logged in; None if the certificate names the caller.
+            entry: The node that has relayed the call, for the audit log.
         """
         if not operation.needs_permission:
             return None
-        if self.is_open and not (is_stream or operation.is_administrative):
+        if self.is_open and not (needs_subject or operation.is_administrative):
             return None
         shown = connection.auth_context()
         subject = subject_of(shown) if user is None else user.name
-        access = Access(self, method, operation, subject, connection.peer(), is_stream=is_stream)
+        access = Access(self, method, operation, subject, connection.peer())
         access.user = user
-        access.entry_field = entry_field(connection)
+        access.entry_field = entry_field(entry)
         access.groups = groups_of(user)
         if operation is Operation.CHANGE_MEMBERS:
             access.certificate = certificate_of(shown)
@@ -349,7 +352,6 @@ class Access:
         "entry_field",
         "groups",
         "is_nameless",
-        "is_stream",
         "method",
         "operation",
         "peer",
@@ -361,19 +363,11 @@ class Access:
     )
 
     def __init__(
-        self,
-        gate: Gate,
-        method: str,
-        operation: Operation,
-        subject: str,
-        peer: str,
-        *,
-        is_stream: bool,
+        self, gate: Gate, method: str, operation: Operation, subject: str, peer: str
     ) -> None:
         self._gate = gate
         self._changes_seen = gate.change_count
         self.operation = operation
-        self.is_stream = is_stream
         # The resources that were allowed, each with its action.
         self._resources: dict[str, Action] = {}
         self.method = method
@@ -398,7 +392,7 @@ class Access:
 
     def for_operation(self, operation: Operation) -> Access:
         """Return an `Access` that checks a second operation of the same call."""
-        other = Access(self._gate, self.method, operation, self.subject, self.peer, is_stream=False)
+        other = Access(self._gate, self.method, operation, self.subject, self.peer)
         other.is_nameless = self.is_nameless
         other.unconfirmed = self.unconfirmed
         other.entry_field = self.entry_field

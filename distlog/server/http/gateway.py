@@ -48,6 +48,7 @@ from distlog.server.common.deadlines import (
 )
 from distlog.server.common.gate import LOGGED_OUT, Access, Gate, logged_out
 from distlog.server.common.quotas import Meter
+from distlog.server.grpc.context import Origin, StandIn
 from distlog.server.grpc.rpc_operations import OPERATIONS
 from distlog.server.grpc.services import Services
 
@@ -60,7 +61,7 @@ LISTING_CALLS = ("log.v1.Cluster.GetPolicy", "log.v1.Cluster.ListUsers")
 
 
 @dataclass(frozen=True, slots=True)
-class Caller:
+class Caller(StandIn):
     """The caller of a request.
 
     This class is also the `Context` of the caller's gRPC calls.
@@ -91,6 +92,9 @@ class Caller:
         if self.token_user:
             raise logged_out(self.token_user)
         raise NotAuthenticated(f"the session has ended, or {LOGGED_OUT}")
+
+    def origin(self) -> Origin:
+        return Origin(is_http=True, quota_wait_s=self.quota_wait_s, user=self.user)
 
     def auth_context(self) -> Mapping[str, Sequence[bytes]]:
         transport = [b"ssl"] if self.is_encrypted else []
@@ -157,8 +161,8 @@ class Gateway:
         caller.check_current()
         self._check_mode(caller, method, operation)
         self.gate.authorizer.check_fresh()
-        access = self.gate.enter(method, operation, caller, is_stream=True, user=caller.user)
-        assert access is not None, "streams are always checked"
+        access = self.gate.enter(method, operation, caller, needs_subject=True, user=caller.user)
+        assert access is not None, "the operation needs a permission"
         return access
 
     def meter(self, caller: Caller) -> Meter | None:

@@ -78,6 +78,7 @@ class _Context:
         self._take = take
         self.invocation_metadata = lambda: ((ROUTE, route),)
         self.time_remaining = lambda: timeout_s
+        self.add_done_callback = lambda _callback: None
         self.auth_context = dict
         self.peer = lambda: "simulated:client"
 

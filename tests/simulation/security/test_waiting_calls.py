@@ -92,7 +92,7 @@ async def test_take_without_rules_ends_with_its_user_and_settles_for_anybody(
 @run_by(simulated, ("n1",))
 async def test_wait_does_not_begin_for_a_user_who_has_just_gone(cluster: SimulatedCluster) -> None:
     log, console = await one_console(cluster)
-    access = Access(console.gate, "take", Operation.WORK, "alice", "", is_stream=True)
+    access = Access(console.gate, "take", Operation.WORK, "alice", "")
     access.user = log.users.find("alice")
     await log.users.remove("alice")
     await asyncio.sleep(1)

@@ -16,6 +16,7 @@ from distlog.api.route import ROUTE
 from distlog.cluster.pipes import PIECE_SIZE_MAX, Kind, Multiplexer, Pipe, PipeBroken
 from distlog.errors import DistlogError, InvalidRequest, NotRelayed, ShuttingDown
 from distlog.server.grpc.calls import free_frames
+from distlog.server.grpc.context import GrpcContext
 from distlog.server.grpc.relaying.messages import (
     CODES,
     TIMEOUT_MAX_S,
@@ -34,7 +35,7 @@ RELAYED_PATHS = "/log.v1."
 
 Write = Callable[[bytes], Awaitable[None]]
 # run(request, context, write).  The request is None if the client sends a stream.
-Run = Callable[[bytes | None, Any, Write], Awaitable[None]]
+Run = Callable[[bytes | None, GrpcContext, Write], Awaitable[None]]
 
 
 class RelayEntry(grpc.GenericRpcHandler):  # type: ignore[misc]
@@ -76,12 +77,17 @@ class RelayEntry(grpc.GenericRpcHandler):  # type: ignore[misc]
         return grpc.unary_unary_rpc_method_handler(partial(_handle, _unary_unary, run))
 
     async def _refuse(
-        self, error: DistlogError, _request: bytes | None, context: Any, _write: Write
+        self, error: DistlogError, _request: bytes | None, context: GrpcContext, _write: Write
     ) -> None:
         await self._calls.refuse(context, error)
 
     async def _relay(
-        self, connection: Multiplexer, path: str, request: bytes | None, context: Any, write: Write
+        self,
+        connection: Multiplexer,
+        path: str,
+        request: bytes | None,
+        context: GrpcContext,
+        write: Write,
     ) -> None:
         try:
             opening = self._opening(connection, path, context)
@@ -111,7 +117,7 @@ class RelayEntry(grpc.GenericRpcHandler):  # type: ignore[misc]
         if ending.code:
             await context.abort(CODES[ending.code], ending.text, unpack(ending.trailers))
 
-    def _opening(self, connection: Multiplexer, path: str, context: Any) -> bytes:
+    def _opening(self, connection: Multiplexer, path: str, context: GrpcContext) -> bytes:
         """Return the first message of a call.  Raises NotRelayed."""
         terms = self._relaying.terms()
         terms.check_on()
@@ -138,7 +144,9 @@ class RelayEntry(grpc.GenericRpcHandler):  # type: ignore[misc]
         return data
 
 
-async def _handle(kind: Callable[..., Awaitable[Any]], run: Run, request: Any, context: Any) -> Any:
+async def _handle(
+    kind: Callable[..., Awaitable[Any]], run: Run, request: Any, context: GrpcContext
+) -> Any:
     """Run a call as one of the three kinds below, and keep none of its messages afterwards."""
     try:
         return await kind(run, request, context)
@@ -147,15 +155,15 @@ async def _handle(kind: Callable[..., Awaitable[Any]], run: Run, request: Any, c
         raise
 
 
-async def _stream_stream(run: Run, _requests: object, context: Any) -> None:
+async def _stream_stream(run: Run, _requests: object, context: GrpcContext) -> None:
     await run(None, context, context.write)
 
 
-async def _unary_stream(run: Run, request: bytes, context: Any) -> None:
+async def _unary_stream(run: Run, request: bytes, context: GrpcContext) -> None:
     await run(request, context, context.write)
 
 
-async def _unary_unary(run: Run, request: bytes, context: Any) -> bytes:
+async def _unary_unary(run: Run, request: bytes, context: GrpcContext) -> bytes:
     response = None
 
     async def keep(data: bytes) -> None:
@@ -167,7 +175,9 @@ async def _unary_unary(run: Run, request: bytes, context: Any) -> bytes:
     return response
 
 
-async def _exchange(pipe: Pipe, request: bytes | None, context: Any, write: Write) -> Ending:
+async def _exchange(
+    pipe: Pipe, request: bytes | None, context: GrpcContext, write: Write
+) -> Ending:
     """Pass on all messages of a call, and return its status.  Raises PipeBroken."""
     if request is not None:
         pipe.send(Kind.MESSAGE, request)
@@ -180,7 +190,7 @@ async def _exchange(pipe: Pipe, request: bytes | None, context: Any, write: Writ
         reading.cancel()
 
 
-async def _pass_requests(pipe: Pipe, context: Any) -> None:
+async def _pass_requests(pipe: Pipe, context: GrpcContext) -> None:
     try:
         await pipe.drain()
         while (data := await context.read()) is not grpc.aio.EOF:
@@ -193,7 +203,7 @@ async def _pass_requests(pipe: Pipe, context: Any) -> None:
         pipe.close()
 
 
-async def _pass_responses(pipe: Pipe, context: Any, write: Write) -> Ending:
+async def _pass_responses(pipe: Pipe, context: GrpcContext, write: Write) -> Ending:
     while True:
         kind, data = await pipe.receive()
         if kind is Kind.END:

@@ -168,7 +168,7 @@ class Caller:
             is_administrative: The request began with `begin_administration`.
             waits: The request is watched while it waits, also if there are no rules yet.
         """
-        access = self._gate.enter(method, operation, self, is_stream=waits)
+        access = self._gate.enter(method, operation, self, needs_subject=waits)
         if access is not None:
             access.groups = self.groups
             access.unconfirmed = self._unconfirmed if is_administrative else None

@@ -35,7 +35,7 @@ class Counting(PolicyEnforcer):
 
 def stream(gate: Gate, name: str, topic_count: int = TOPIC_COUNT) -> Access:
     """Return a stream that has written to many topics."""
-    access = Access(gate, "log.v1.Log.ProduceBatch", PRODUCE, "alice", "peer", is_stream=True)
+    access = Access(gate, "log.v1.Log.ProduceBatch", PRODUCE, "alice", "peer")
     for number in range(topic_count):
         access.check(f"{name}-{number}")
     return access
