@@ -79,7 +79,7 @@ HEARTBEAT = "/log.v1.Groups/AttendGroup"
 HEALTH_CHECK = "/grpc.health.v1.Health/Check"
 
 
-class Rpc(NamedTuple):
+class StubMethod(NamedTuple):
     """A method of a service, as a stub declares it to its channel."""
 
     kind: str
@@ -88,7 +88,7 @@ class Rpc(NamedTuple):
     options: dict[str, Any]
 
 
-IDENTIFY = Rpc(
+IDENTIFY = StubMethod(
     "unary_unary",
     GET_SERVERS,
     (log_pb2.GetServersRequest.SerializeToString, log_pb2.GetServersResponse.FromString),
@@ -146,7 +146,7 @@ class ClientConnection:
         if self.responder is not None and not self.is_ready:
             self.responder = None
 
-    def method(self, rpc: Rpc) -> Any:
+    def method(self, rpc: StubMethod) -> Any:
         if rpc.path not in self.methods:
             make = getattr(self.channel, rpc.kind)
             self.methods[rpc.path] = make(rpc.path, *rpc.serializers, **rpc.options)
@@ -271,7 +271,7 @@ class Connections:
     # --- What the stubs call ---
 
     def unary_unary(self, path: str, *serializers: Any, **options: Any) -> Callable[..., Any]:
-        rpc = Rpc("unary_unary", path, serializers, options)
+        rpc = StubMethod("unary_unary", path, serializers, options)
 
         async def call(request: Any, **settings: Any) -> Any:
             if self.login.is_due and path != GET_SERVERS:
@@ -281,15 +281,15 @@ class Connections:
         return call
 
     def unary_stream(self, path: str, *serializers: Any, **options: Any) -> Callable[..., Any]:
-        return self._stream(Rpc("unary_stream", path, serializers, options))
+        return self._stream(StubMethod("unary_stream", path, serializers, options))
 
     def stream_unary(self, path: str, *serializers: Any, **options: Any) -> Callable[..., Any]:
-        return self._stream(Rpc("stream_unary", path, serializers, options))
+        return self._stream(StubMethod("stream_unary", path, serializers, options))
 
     def stream_stream(self, path: str, *serializers: Any, **options: Any) -> Callable[..., Any]:
-        return self._stream(Rpc("stream_stream", path, serializers, options))
+        return self._stream(StubMethod("stream_stream", path, serializers, options))
 
-    def _stream(self, rpc: Rpc) -> Callable[..., Any]:
+    def _stream(self, rpc: StubMethod) -> Callable[..., Any]:
         return lambda *arguments, **settings: self.open(self.choose(), rpc, arguments, settings)
 
     # --- Calls on a chosen connection ---
@@ -303,7 +303,7 @@ class Connections:
     async def call(
         self,
         connection: ClientConnection,
-        rpc: Rpc,
+        rpc: StubMethod,
         request: Any,
         given: dict[str, Any],
         route: Metadata = (),
@@ -363,7 +363,7 @@ class Connections:
     def open(
         self,
         connection: ClientConnection,
-        rpc: Rpc,
+        rpc: StubMethod,
         arguments: tuple[Any, ...],
         given: dict[str, Any],
         route: Metadata = (),

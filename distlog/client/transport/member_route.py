@@ -39,7 +39,7 @@ from distlog.client.transport.connections import (
     HEARTBEAT,
     ClientConnection,
     Connections,
-    Rpc,
+    StubMethod,
 )
 from distlog.client.transport.lines import Lines
 from distlog.errors import Unreachable
@@ -167,7 +167,7 @@ class MemberRoute:
     # --- What the stubs call ---
 
     def unary_unary(self, path: str, *serializers: Any, **options: Any) -> Callable[..., Any]:
-        rpc = Rpc("unary_unary", path, serializers, options)
+        rpc = StubMethod("unary_unary", path, serializers, options)
         is_plain = path.startswith(FREQUENT) and path != GET_SERVERS
 
         async def call(request: Any, **settings: Any) -> Any:
@@ -186,12 +186,12 @@ class MemberRoute:
         return call
 
     def unary_stream(self, path: str, *serializers: Any, **options: Any) -> Callable[..., Any]:
-        return self._stream(Rpc("unary_stream", path, serializers, options))
+        return self._stream(StubMethod("unary_stream", path, serializers, options))
 
     def stream_stream(self, path: str, *serializers: Any, **options: Any) -> Callable[..., Any]:
-        return self._stream(Rpc("stream_stream", path, serializers, options))
+        return self._stream(StubMethod("stream_stream", path, serializers, options))
 
-    def _stream(self, rpc: Rpc) -> Callable[..., Any]:
+    def _stream(self, rpc: StubMethod) -> Callable[..., Any]:
         def call(*arguments: Any, **settings: Any) -> Any:
             way = self._way(FOR_STREAM)
             if way is None:
@@ -202,7 +202,7 @@ class MemberRoute:
 
         return call
 
-    async def _search_and_ask(self, rpc: Rpc, request: Any, settings: dict[str, Any]) -> Any:
+    async def _search_and_ask(self, rpc: StubMethod, request: Any, settings: dict[str, Any]) -> Any:
         """Call `GetServers` after a search, which counts against the timeout of this call."""
         try:
             async with asyncio.timeout(settings["timeout"] + self._lines.allowance_s):
@@ -214,7 +214,7 @@ class MemberRoute:
             return way.connection.responder.response
         return await self._call(way, rpc, request, settings)
 
-    async def _call(self, way: Way, rpc: Rpc, request: Any, settings: dict[str, Any]) -> Any:
+    async def _call(self, way: Way, rpc: StubMethod, request: Any, settings: dict[str, Any]) -> Any:
         """Make a unary call.  Raises NoRoute if the member has not got it."""
         header = self._header if way.entry or not rpc.path.startswith(FREQUENT) else ()
         try:
@@ -231,7 +231,7 @@ class MemberRoute:
         return response
 
     async def _call_unrelayed(
-        self, rpc: Rpc, request: Any, settings: dict[str, Any], relay_problem: str
+        self, rpc: StubMethod, request: Any, settings: dict[str, Any], relay_problem: str
     ) -> Any:
         """Try the advertised address after relaying has failed.  Raises NoRoute."""
         await self._await_first_probe()

@@ -6,10 +6,12 @@
     services            all services, without an address; an embedded node calls them directly
       calls             runs every call: finds its handler, turns errors into statuses, logs
                         internal errors, and ends streams when the node stops
+        rpcs            one row for each call: its rights, its scope and its limits
         context         the `Call` that each handler gets
-        login           identifies the caller for the gate
-        rpc_operations  names the operation of each call
-        shard_routes    the calls that a data shard serves, and clients that know no shards
+        admission       admits a call by its row
+          login         identifies the caller for the gate
+          permissions   checks the resources that a request names
+        shard_routes    refuses the calls of other shards, and of clients that know no shards
         throttling      makes calls and streams wait for their quotas
         traced          the spans of calls
       log_service       the service log.v1.Log
@@ -50,7 +52,7 @@ Invariants
 - A waiting tail is one future: it needs no timer, no polling and no processor time.
 - gRPC cancels a call when its client has left or its deadline has passed.  The call's proposal goes
   on, since it may be in an entry already.
-- A call without a row in `rpc_operations` is not served.  Of a request, the gate reads only the
+- A call without a row in `rpcs` is not served.  Of a request, the gate reads only the
   names of the topics and of the group.
 
 Deliberately absent: interceptors and registered methods (each takes time in every call), relaying

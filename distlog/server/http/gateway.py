@@ -49,15 +49,13 @@ from distlog.server.common.deadlines import (
 from distlog.server.common.gate import LOGGED_OUT, Access, Gate, logged_out
 from distlog.server.common.quotas import Meter
 from distlog.server.grpc.context import Origin, StandIn
-from distlog.server.grpc.rpc_operations import OPERATIONS
+from distlog.server.grpc.rpcs import RPCS
 from distlog.server.grpc.services import Services
 
 # How long a call waits for an election.
 LEADER_WAIT_S = 3.0
 # How long a call waits for the leader's reply: longer than the leader's own time limits.
 REPLY_TIMEOUT_S = 25.0
-# These calls only read, but share their operation with others that change something.
-LISTING_CALLS = ("log.v1.Cluster.GetPolicy", "log.v1.Cluster.ListUsers")
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,10 +168,17 @@ class Gateway:
         meters = self.services.meters
         return meters.find(caller.subject, caller.client_id) if meters.is_on else None
 
-    def _check_mode(self, caller: Caller, method: str, operation: Operation | None) -> None:
-        """Raise PortReadOnly on a read-only port, unless the operation surely changes nothing."""
-        if not self.is_read_only or caller.is_relayed or method in LISTING_CALLS:
+    def _check_mode(self, caller: Caller, method: str, operation: Operation | None = None) -> None:
+        """Raise PortReadOnly on a read-only port, unless the call surely changes nothing.
+
+        Args:
+            operation: For a request that is no gRPC call.
+        """
+        rpc = RPCS.get(method)
+        if not self.is_read_only or caller.is_relayed or (rpc is not None and rpc.only_lists):
             return
+        if operation is None and rpc is not None:
+            operation = rpc.operation
         if operation is None or not only_reads(operation):
             self.gate.login_refused(caller.subject, caller.address, method)
             raise PortReadOnly(self.node_id)
@@ -228,7 +233,7 @@ class Gateway:
 
         Retries for a while if the call is refused for lack of a leader.
         """
-        self._check_mode(caller, method, OPERATIONS.get(method))
+        self._check_mode(caller, method)
         loop = asyncio.get_running_loop()
         gives_up_at_s = loop.time() + LEADER_WAIT_S
         while True:
@@ -366,7 +371,7 @@ class Gateway:
             raise NoLeader(f"{sender} may lack a change of the users", RETRY_DELAY_S)
 
     async def _run(self, caller: Caller, method: str, request: bytes) -> bytes:
-        self._check_mode(caller, method, OPERATIONS.get(method))
+        self._check_mode(caller, method)
         if handler := self.handlers.get(method):
             return await handler(caller, request)
         guarded = self.services.calls.unary.get(method)

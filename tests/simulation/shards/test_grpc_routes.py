@@ -14,8 +14,7 @@ from distlog.cluster.writes import Writes
 from distlog.errors import InvalidRequest, NoLeader, NotLeader
 from distlog.server.grpc.produce import ProduceBatchCall
 from distlog.server.grpc.requests import BY_KEY
-from distlog.server.grpc.rpc_operations import OPERATIONS
-from distlog.server.grpc.shard_routes import SCOPES
+from distlog.server.grpc.rpcs import RPCS, Scope
 from tests.simulation.shards.python_clients import any_client, released_client, values_in
 from tests.support.running import run_by
 from tests.support.simulated_shards import sharded
@@ -28,10 +27,11 @@ UPGRADE = "upgrade it to distlog 0.5.0"
 
 @two_shards
 async def test_other_calls_name_the_first_leader(shards):
-    assert SCOPES.keys() < OPERATIONS.keys()
+    names = {name for name, rpc in RPCS.items() if rpc.scope is Scope.CONTROLLER}
+    assert names
     async with any_client(shards) as client:
         node = routing_of(client).node(MemberName(shards[1].leader().address))
-        for name in OPERATIONS.keys() - SCOPES.keys():
+        for name in names:
             method = log_pb2.DESCRIPTOR.pool.FindMethodByName(name)
             stub = getattr(node, method.containing_service.name.lower())
             with pytest.raises(grpc.aio.AioRpcError) as raised:

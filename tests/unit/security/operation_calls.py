@@ -14,7 +14,7 @@ from distlog.api.log.v1 import log_pb2
 from distlog.errors import NoLeader, NotAuthorized
 from distlog.security.operations import On, Operation
 from distlog.security.policy import Permission
-from distlog.server.grpc.rpc_operations import OPERATIONS
+from distlog.server.grpc.rpcs import RPCS
 from distlog.server.http.gateway import Gateway
 from distlog.server.kafka.steps.acl_view import AclOperation
 from distlog.server.kafka.table import APIS
@@ -112,7 +112,8 @@ def last_by_name(key: int) -> int:
 
 
 def all_calls() -> Iterator[Call]:
-    for full_name, operation in OPERATIONS.items():
+    for full_name, rpc in RPCS.items():
+        operation = rpc.operation
         name = full_name.rpartition(".")[2]
         if operation.needs_permission:
             yield Call(operation, name, NAMING.get(name), lists=On.TOPIC not in operation.rights)

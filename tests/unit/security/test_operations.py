@@ -32,8 +32,8 @@ from distlog.security.operations import On, Operation
 from distlog.security.policy import Action, Permission, Policy
 from distlog.server.common.authorization import follow_policy
 from distlog.server.common.gate import Gate, NoAudit
-from distlog.server.grpc import calls
-from distlog.server.grpc.rpc_operations import OPERATIONS
+from distlog.server.grpc import admission
+from distlog.server.grpc.rpcs import RPCS
 from distlog.server.http.gateway import Gateway
 from distlog.server.kafka import connection
 from distlog.server.kafka.table import APIS
@@ -78,7 +78,7 @@ RESOURCES = {
 EVERYTHING = (Permission("*", "*", "*"),)
 
 
-SERVED = {Operation.IMPORT_SCHEMA, *OPERATIONS.values(), *(api.operation for api in APIS.values())}
+SERVED = {Operation.IMPORT_SCHEMA, *(each.operation for each in (*RPCS.values(), *APIS.values()))}
 GUARDED = [each for each in Operation if each.needs_permission and each in SERVED]
 
 
@@ -258,7 +258,7 @@ async def test_changes_are_decided_after_catching_up(ports: Ports, *, is_open: b
 
 
 def test_node_that_cannot_catch_up_changes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(calls, "LEAVE_WAIT_S", 0)
+    monkeypatch.setattr(admission, "LEAVE_WAIT_S", 0)
     retriable = {Code.NOT_CONTROLLER, Code.NOT_LEADER_OR_FOLLOWER}
     retriable |= {Code.NOT_COORDINATOR, Code.COORDINATOR_LOAD_IN_PROGRESS}
 
@@ -290,7 +290,7 @@ async def test_leave_with_unknown_outcome_can_be_repeated_without_a_leader(ports
 
 
 def test_node_that_never_caught_up_answers_only_discovery(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(calls, "LEAVE_WAIT_S", 0)
+    monkeypatch.setattr(admission, "LEAVE_WAIT_S", 0)
 
     async def body(ports: Ports) -> None:
         policy = ports.node.log.policy
@@ -322,7 +322,7 @@ def test_node_that_never_caught_up_answers_only_discovery(monkeypatch: pytest.Mo
 def test_stale_follower_answers_only_discovery(
     is_open: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(calls, "LEAVE_WAIT_S", 0)
+    monkeypatch.setattr(admission, "LEAVE_WAIT_S", 0)
     monkeypatch.setattr(connection, "STALE_LIFETIME_S", 3600)
 
     async def body(ports: Ports) -> None:
@@ -362,7 +362,7 @@ async def test_relayed_call_by_an_outdated_login_changes_nothing(
 
     login = user_with("alice", "a password").fingerprint
     guarded = gateway.services.calls.unary
-    for method in (each for each in guarded if OPERATIONS[each].needs_permission):
+    for method in (each for each in guarded if RPCS[each].operation.needs_permission):
         name = method.rpartition(".")[2]
         request = (NAMING.get(name) or REQUESTS[name](NAME)).SerializeToString()
         call = RelayedCall(method, "alice", "", request, login)
@@ -418,7 +418,7 @@ def test_manual_has_the_table() -> None:
 
 def manual_row(operation: Operation) -> str:
     rights = [f"`{action}` on {on.value}" for on, action in operation.rights.items()]
-    methods = [name for name, each in OPERATIONS.items() if each is operation]
+    methods = [name for name, each in RPCS.items() if each.operation is operation]
     ours = [name.rpartition(".")[2] for name in methods if name.startswith("log.")]
     ours += ["health", "reflection"] if len(ours) < len(methods) else []
     kafka = [api.name for api in APIS.values() if api.operation is operation]

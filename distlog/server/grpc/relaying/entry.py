@@ -27,7 +27,7 @@ from distlog.server.grpc.relaying.messages import (
     unpack,
 )
 from distlog.server.grpc.relaying.target import Relaying, RelayTarget
-from distlog.server.grpc.rpc_operations import TAKE_JOBS
+from distlog.server.grpc.rpcs import RPCS
 from distlog.server.grpc.services import Services
 
 # Health and reflection describe the node that the client has reached, so they ignore the header.
@@ -70,9 +70,7 @@ class RelayEntry(grpc.GenericRpcHandler):  # type: ignore[misc]
         own = self._target.handler_of(details)
         if own is None or own.request_streaming:
             return grpc.stream_stream_rpc_method_handler(partial(_handle, _stream_stream, run))
-        # The jobs of a response count as unread until the client takes them, which only a stream
-        # can tell the target.
-        if own.response_streaming or _method_of(details.method) == TAKE_JOBS:
+        if own.response_streaming or RPCS[_method_of(details.method)].is_relayed_as_stream:
             return grpc.unary_stream_rpc_method_handler(partial(_handle, _unary_stream, run))
         return grpc.unary_unary_rpc_method_handler(partial(_handle, _unary_unary, run))
 

@@ -13,7 +13,7 @@ from grpc_health.v1 import health_pb2
 
 from distlog.errors import DistlogError, NotAuthorized
 from distlog.security.policy import Permission, Rule
-from distlog.server.grpc.rpc_operations import OPERATIONS
+from distlog.server.grpc.rpcs import RPCS
 from distlog.server.grpc.services import CLUSTER, GROUPS, HEALTH, LOG, QUEUES, REFLECTION, SCHEMAS
 from tests.support.secured_server import secured
 from tests.unit.server.grpc.matrix import (
@@ -58,7 +58,7 @@ def test_table_covers_every_call() -> None:
     services = (LOG, CLUSTER, GROUPS, QUEUES, SCHEMAS, HEALTH, REFLECTION)
     methods = {method.name for service in services for method in service.methods}
     assert {row.method for row in ROWS} == methods == set(REQUESTS) - ABSENT
-    known = {name for name in OPERATIONS if name.rpartition(".")[2] not in ABSENT}
+    known = {name for name in RPCS if name.rpartition(".")[2] not in ABSENT}
     assert known == {m.full_name for service in services for m in service.methods}
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from distlog.server.grpc.rpc_operations import OPERATIONS
+from distlog.server.grpc.rpcs import RPCS
 from distlog.server.http.gateway import only_reads
 from tests.simulation.consoles import Console
 from tests.support.running import run_by
@@ -36,7 +36,7 @@ def test_only_reading_calls_count_as_reads() -> None:
         "OffsetFor",
         "Watch",
     )
-    names = [name.split(".")[-1] for name, each in OPERATIONS.items() if only_reads(each)]
+    names = [name.split(".")[-1] for name, each in RPCS.items() if only_reads(each.operation)]
     assert names
     assert [each for each in names if not each.startswith(verbs)] == []
 
