@@ -49,7 +49,7 @@ TOPIC_CONFIGS_LEVEL = 4
 # Nodes give each topic its own UUID, instead of the zero UUID.
 TOPIC_IDS_LEVEL = 4
 # Nodes run the calls that other nodes forward.  An older node would close the connection.
-RELAY_LEVEL = 4
+FORWARDING_LEVEL = 4
 # A leader reports match indexes.  Followers send it every variant of the commands that can be
 # delegated.
 DELEGATED_LEVEL = 4

@@ -4,7 +4,7 @@ transport       connections between nodes
 discovery       how nodes find each other
 raft            one voter: pysyncobj, and the rules around it
 replica         drives the voter from the event loop
-relay           carries calls from one member to another; pipes: the same for clients' gRPC calls
+forwarding      carries calls from one member to another; pipes: the same for relayed gRPC calls
 coordinators    consumer groups, transactions, users and rules
 reads           reads of local and archived segments, and the status of a node
 maintenance     retention, compaction, archiving and backups

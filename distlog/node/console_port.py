@@ -73,7 +73,7 @@ class ConsolePort:
         log = node.replicated_log
         clock = interfaces.clock
         gateway = Gateway(
-            node_id, log, gate, services, node.relay, is_read_only=config.console_read_only
+            node_id, log, gate, services, node.forwarder, is_read_only=config.console_read_only
         )
         scanner = Scanner(log, interfaces.worker, services.limits.read_timeout_s)
         if log.shards.is_data_shard:

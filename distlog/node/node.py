@@ -21,12 +21,12 @@ from functools import partial
 from distlog.base.addresses import address_text
 from distlog.base.reserve import Reserve, ReservedDisk, ReservePair, Reserves, SpareDescriptors
 from distlog.base.runtime import Worker
+from distlog.cluster.forwarding import Forwarder
 from distlog.cluster.maintenance.archiver import PROBE, ArchiveInterfaces
 from distlog.cluster.maintenance.compaction import CompactionInterfaces, LocalCleaner
 from distlog.cluster.pipes import PipeHub
 from distlog.cluster.raft.messages import Message
 from distlog.cluster.raft.rules import Rules, complete_rules
-from distlog.cluster.relay import Relay
 from distlog.cluster.replica.checkpoints import Recovered
 from distlog.cluster.replica.members import MembershipContext, ReplacementPolicy
 from distlog.cluster.replica.replica import GROUP, Replica, ReplicaInterfaces
@@ -123,7 +123,7 @@ class Node:
             events=self,
         )
         self.peers = self._known_peers.peers
-        self.relay = Relay(self._send_call, self._known_peers.takes_calls)
+        self.forwarder = Forwarder(self._send_call, self._known_peers.level_of_member)
         self.pipes = PipeHub()
         self.links = self._make_links()
         self.routes = RelayRoutes(settings, self.pipes, self.peers, self.links, self._configuration)
@@ -174,7 +174,7 @@ class Node:
             network=self._interfaces.network,
             random=self._interfaces.random,
             own_view=self._shard_view,
-            relay_handlers=self.relay.handlers,
+            member_handlers=self.forwarder.handlers,
             hub=self.pipes,
         )
         self.peers.accept_link = links.accept
@@ -212,13 +212,13 @@ class Node:
                 disk=self._disk,
                 data_dir=self._directory.path,
                 make_worker=lambda: interfaces.make_worker(f"{settings.node_id}-object-store"),
-                ask=self.relay.ask,
+                ask=self.forwarder.ask,
             ),
             make_jobs=lambda name: JobQueue(
                 name, interfaces.make_schema_runner(), lambda: self._worker("schemas")
             ),
         )
-        self.relay.handlers[PROBE] = log.archiver.probe
+        self.forwarder.handlers[PROBE] = log.archiver.probe
         log.on_role_change(self._known_peers.check_met)
         log.on_role_change(self.links.refresh)
         return log
@@ -620,7 +620,7 @@ class Node:
     def peer_disconnected(self, node_id: str) -> None:
         self.routes.peer_disconnected(node_id)
         self._known_peers.peer_disconnected(node_id)
-        self.relay.peer_disconnected(node_id)
+        self.forwarder.peer_disconnected(node_id)
         self.links.refresh()
         if self.files is not None:
             self.files.peer_disconnected(node_id)
@@ -643,7 +643,7 @@ class Node:
             self.routes.frame_received(node_id, payload)
         elif is_known and channel is Channel.CALLS:
             try:
-                self.relay.frame_received(node_id, payload)
+                self.forwarder.frame_received(node_id, payload)
             except PeerRefused as error:
                 self.peers.refuse(node_id, error)
         elif is_known and channel is Channel.GOSSIP:

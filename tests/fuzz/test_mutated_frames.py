@@ -19,7 +19,7 @@ from typing import Any
 
 import pytest
 
-from distlog.cluster import relay
+from distlog.cluster import forwarding
 from distlog.cluster.discovery.gossip_table import MalformedGossip, decode_rows
 from distlog.cluster.raft import messages
 from distlog.cluster.raft.messages import (
@@ -114,7 +114,7 @@ class Judge:
                         continue
                     if event.channel == Channel.CALLS:
                         # A simulated node serves no relayed calls.
-                        relay.decode(event.payload, HOSTILE)
+                        forwarding.decode(event.payload, HOSTILE)
                         continue
                     message = messages.decode(event.payload, HOSTILE)
                     messages.check_term(message, own_term, HOSTILE)

@@ -44,12 +44,12 @@ from distlog.base.object_store.interface import (
 from distlog.base.runtime import Worker
 from distlog.base.shard_roles import CONTROLLER
 from distlog.base.throttle import Throttle
+from distlog.cluster.forwarding import ForwardedCall
 from distlog.cluster.maintenance.inventory import LostSegment, lost_segments
 from distlog.cluster.maintenance.job import Job, Round, paced
 from distlog.cluster.maintenance.store_mark import StoreMark, archived_rows, needs_store
 from distlog.cluster.reads.remote_reads import no_store
 from distlog.cluster.reads.store_workers import StoreWorkers
-from distlog.cluster.relay import RelayedCall
 from distlog.cluster.replica.leader_clock import LeaderClock
 from distlog.cluster.replica.replica import Replica
 from distlog.errors import (
@@ -73,7 +73,7 @@ from distlog.storage.segment_object import cluster_prefix, object_chunks, object
 
 logger = logging.getLogger("distlog.consensus.archive")
 
-# The relayed call with which the leader asks a member to read the last byte of an object.
+# The call with which the leader asks a member to read the last byte of an object.
 PROBE = "archive.probe"
 # A probe's request holds the object's size in this format, and then the object's key.
 PROBE_HEAD = struct.Struct("<Q")
@@ -105,8 +105,8 @@ class ArchiveInterfaces:
     disk: Disk
     data_dir: str
     make_worker: Callable[[], Worker]
-    # Sends a call to another member, as `Relay.ask` does.
-    ask: Callable[[str, RelayedCall, float], Awaitable[bytes]]
+    # Sends a call to another member, as `Forwarder.ask` does.
+    ask: Callable[[str, ForwardedCall, float], Awaitable[bytes]]
 
 
 class Horizon(NamedTuple):
@@ -436,7 +436,7 @@ class Archiver:
         for each in expired:
             key = _key_of(partition, each)
             request = PROBE_HEAD.pack(sum(each.listing.sizes)) + key.encode()
-            call = RelayedCall(PROBE, "", "", request)
+            call = ForwardedCall(PROBE, "", "", request)
             try:
                 if key in self._checked_at:
                     await self.probe("", call)
@@ -472,7 +472,7 @@ class Archiver:
         if uploaded.listing != archived.listing:
             raise error
 
-    async def _require_readable(self, replica: Replica, call: RelayedCall) -> None:
+    async def _require_readable(self, replica: Replica, call: ForwardedCall) -> None:
         """Raise unless every other connected member can read an object.
 
         This check catches a store that only some of the nodes share.  A member that is down must
@@ -495,7 +495,7 @@ class Archiver:
                 problem = f"{node_id} has not confirmed that it can read it: {error}"
                 raise ObjectStoreFailed(self._store().url, UNAVAILABLE, problem) from error
 
-    async def probe(self, _sender: str, call: RelayedCall) -> bytes:
+    async def probe(self, _sender: str, call: ForwardedCall) -> bytes:
         """Read the last byte of the object that the leader names.
 
         Raises ObjectStoreFailed, InvalidRequest.

@@ -13,8 +13,8 @@ topic is created only once, and an unused producer id is harmless.  The other co
 or a transaction by its number, and state the result, not a difference.
 
 The wire format is released and cannot change, and it has no field for the kind of request.  Only
-`_encode` and `_decode` know the format.  Add new calls between nodes to the relay instead
-(cluster/relay.py).
+`_encode` and `_decode` know the format.  Add new calls between nodes to the forwarder instead
+(cluster/forwarding.py).
 """
 
 from __future__ import annotations

@@ -15,8 +15,8 @@ from typing import cast
 import msgspec
 
 from distlog.base.runtime import Network
+from distlog.cluster.forwarding import COUNT_MAX, Reply, error_of
 from distlog.cluster.pipes import Multiplexer
-from distlog.cluster.relay import COUNT_MAX, Reply, error_of
 from distlog.cluster.shards.link_messages import (
     OPENING,
     Heartbeat,

@@ -18,7 +18,7 @@ from typing import Annotated
 
 import msgspec
 
-from distlog.cluster.relay import Reply
+from distlog.cluster.forwarding import Reply
 from distlog.cluster.transport.connection import encode_frame
 from distlog.cluster.transport.handshake import (
     LINK_VERSION,

@@ -26,9 +26,9 @@ from distlog.base.listeners import Listeners
 from distlog.base.runtime import Network
 from distlog.base.shard_roles import CONTROLLER
 from distlog.base.throttle import Throttle
+from distlog.cluster.forwarding import OTHER_METHODS, CallHandler, ForwardedCall
 from distlog.cluster.pipes import Multiplexer, PipeHub
 from distlog.cluster.raft.read_index import no_leader
-from distlog.cluster.relay import OTHER_METHODS, CallHandler, RelayedCall
 from distlog.cluster.replica.replica import Replica
 from distlog.cluster.shards.link_connection import IncomingLink, Link
 from distlog.cluster.shards.link_messages import (
@@ -91,7 +91,7 @@ class ServedMethod(NamedTuple):
     is_open: bool
 
 
-RELAY = Method("Relay", RelayedCall, bytes)
+FORWARD = Method("Relay", ForwardedCall, bytes)
 
 
 class Links:
@@ -106,7 +106,7 @@ class Links:
         network: Network,
         random: Random,
         own_view: Callable[[], ShardView],
-        relay_handlers: Mapping[str, CallHandler],
+        member_handlers: Mapping[str, CallHandler],
         hub: PipeHub,
     ) -> None:
         """Begin without links, until `attach`.
@@ -115,7 +115,7 @@ class Links:
             first_shard: The peer addresses of --first-shard.
             own_view: Describes this node's shard.  It names this node as the leader only while the
                 node takes writes.
-            relay_handlers: The handlers of the relay between members.
+            member_handlers: The handlers of the calls that members forward to each other.
             hub: Takes the gRPC calls that nodes of other shards relay.
         """
         self._shard = shard
@@ -124,7 +124,7 @@ class Links:
         self._network = network
         self._random = random
         self._own_view = own_view
-        self._relay_handlers = relay_handlers
+        self._member_handlers = member_handlers
         self._hub = hub
         self._loop = asyncio.get_running_loop()
         self._replica: Replica | None = None
@@ -142,7 +142,7 @@ class Links:
         self._updated = asyncio.Event()
         # Notified when the view of another shard has changed.
         self.changed: Listeners[[]] = Listeners()
-        self.serve(RELAY, self._run_relayed)
+        self.serve(FORWARD, self._run_forwarded)
 
     # --- Life -------------------------------------------------------------------------------------
 
@@ -400,9 +400,9 @@ class Links:
             async with asyncio.timeout(RETRY_DELAY_S):
                 await self._updated.wait()
 
-    async def relay(self, shard: int, call: RelayedCall, timeout_s: float) -> bytes:
+    async def forward(self, shard: int, call: ForwardedCall, timeout_s: float) -> bytes:
         """Run a call of the HTTP API at the leader of a shard.  Raises the errors of `call`."""
-        return await self.call(shard, RELAY, call, timeout_s)
+        return await self.call(shard, FORWARD, call, timeout_s)
 
     async def _call_once(self, shard: int, method: str, request: bytes, timeout_s: float) -> bytes:
         if self._is_closed:
@@ -514,9 +514,9 @@ class Links:
             raise OutcomeUnknown(f"{name} did not finish {request.method} in time") from None
         return msgspec.msgpack.encode(response)
 
-    async def _run_relayed(self, origin: Origin, call: RelayedCall) -> bytes:
-        # The relay's other handlers are for members only.
-        handler = self._relay_handlers.get(OTHER_METHODS)
+    async def _run_forwarded(self, origin: Origin, call: ForwardedCall) -> bytes:
+        # The other handlers are for members only.
+        handler = self._member_handlers.get(OTHER_METHODS)
         if handler is None:
             raise no_leader(f"{self._node_id} takes no calls of the HTTP API yet")
         return await handler(f"{origin.node_id} of shard {origin.shard}", call)

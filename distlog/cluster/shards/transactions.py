@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.coordinators.transaction_coordinator import HeldBack, TransactionCoordinator
+from distlog.cluster.forwarding import COUNT_MAX
 from distlog.cluster.raft.read_index import no_leader
-from distlog.cluster.relay import COUNT_MAX
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.gate import RETRY_DELAY_S
 from distlog.cluster.shards.links import Method, Origin

@@ -18,7 +18,7 @@ from typing import NamedTuple
 import msgspec
 
 from distlog.base.addresses import address_text, host_and_port
-from distlog.base.levels import HIGHEST_LEVEL, RELAY_LEVEL
+from distlog.base.levels import HIGHEST_LEVEL
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cluster.discovery.backend import Backend
 from distlog.cluster.discovery.view import NodeDescription
@@ -358,13 +358,13 @@ class KnownPeers:
             if replica is not None and hello.level < replica.level.reached:
                 self.peers.refuse(node_id, _too_old(hello, replica.level.reached))
 
-    def takes_calls(self, node_id: str) -> bool | None:
-        """Tell whether a node answers relayed calls; None unless it is a connected member."""
+    def level_of_member(self, node_id: str) -> int | None:
+        """Return the highest level that a node supports; None unless it is a connected member."""
         replica = self._replica()
         is_member = replica is not None and node_id in replica.configuration.members
         if not is_member or node_id not in self.peers.connected_ids:
             return None
-        return self.peers.connected_hello(node_id).level >= RELAY_LEVEL
+        return self.peers.connected_hello(node_id).level
 
     def kafka_address_of(self, node_id: str) -> str:
         """Return a node's addresses for Kafka clients, separated by commas.

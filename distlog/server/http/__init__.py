@@ -19,6 +19,6 @@ themselves, with a row of the same table of operations.
 `validation` writes the texts of refusals, and `openapi` generates the API's description.
 
 A follower never redirects, because a browser may be able to reach only one node.  The follower
-relays the call to the leader over their peer connection.  Only the nodes of shard 0 serve the
+forwards the call to the leader over their peer connection.  Only the nodes of shard 0 serve the
 console.  They reach the partitions of a data shard through its leader.
 """

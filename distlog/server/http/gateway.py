@@ -1,9 +1,9 @@
-"""Makes calls for the callers of the JSON API: at this node, or through the relay at another one.
+"""Makes calls for the callers of the JSON API: at this node, or forwarded to another one.
 
 The node that a caller reaches identifies the caller.  The node that runs the call checks the
 caller's permissions and writes its own audit log, as if the caller had come by gRPC.  That node
 also checks that the caller's password still holds, because the first node may lag.  For a token,
-only the subject, the groups and the expiry are relayed.  The same holds if the call runs at the
+only the subject, the groups and the expiry are forwarded.  The same holds if the call runs at the
 leader of a data shard.
 """
 
@@ -23,7 +23,7 @@ from distlog.api.shards import KNOWS_SHARDS
 from distlog.api.status import error_from_status
 from distlog.base.levels import LEADER_CHECKS_LEVEL
 from distlog.base.shard_roles import CONTROLLER
-from distlog.cluster.relay import OTHER_METHODS, Relay, RelayedCall
+from distlog.cluster.forwarding import OTHER_METHODS, ForwardedCall, Forwarder
 from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import (
     DistlogError,
@@ -75,7 +75,7 @@ class Caller(StandIn):
     # For quotas.
     client_id: str = ""
     # Whether the request came through the port of another node.
-    is_relayed: bool = False
+    is_forwarded: bool = False
     # How long the caller will wait for a quota rather than be refused; None if it has not said.
     quota_wait_s: int | None = None
 
@@ -131,7 +131,7 @@ def only_reads(operation: Operation) -> bool:
 class Gateway:
     """Connects the routes to the rest of the node.
 
-    Every node has a gateway, because any node may lead and then receive relayed calls.
+    Every node has a gateway, because any node may lead and then receive forwarded calls.
     """
 
     def __init__(
@@ -140,7 +140,7 @@ class Gateway:
         log: ReplicatedLog,
         gate: Gate,
         services: Services,
-        relay: Relay,
+        forwarder: Forwarder,
         *,
         is_read_only: bool = False,
     ) -> None:
@@ -149,10 +149,10 @@ class Gateway:
         self.log = log
         self.gate = gate
         self.services = services
-        self.relay = relay
+        self.forwarder = forwarder
         # Calls between nodes that gRPC does not have, by name.
         self.handlers: dict[str, Handler] = {}
-        relay.handlers[OTHER_METHODS] = self._serve
+        forwarder.handlers[OTHER_METHODS] = self._serve
 
     def access(self, caller: Caller, method: str, operation: Operation) -> Access:
         """Return the `Access` that checks the permissions of a request that is no gRPC call."""
@@ -175,7 +175,7 @@ class Gateway:
             operation: For a request that is no gRPC call.
         """
         rpc = RPCS.get(method)
-        if not self.is_read_only or caller.is_relayed or (rpc is not None and rpc.only_lists):
+        if not self.is_read_only or caller.is_forwarded or (rpc is not None and rpc.only_lists):
             return
         if operation is None and rpc is not None:
             operation = rpc.operation
@@ -240,8 +240,8 @@ class Gateway:
             caller.check_current()
             try:
                 if shard != CONTROLLER:
-                    call = self._relayed(caller, method, request)
-                    return await self.log.shards.links.relay(shard, call, REPLY_TIMEOUT_S)
+                    call = self._forwarded(caller, method, request)
+                    return await self.log.shards.links.forward(shard, call, REPLY_TIMEOUT_S)
                 return await self._try_at_leader(caller, method, request)
             except ShardUnavailable:
                 # The links have waited for a leader already, but a service at shard 0 has not.
@@ -266,8 +266,8 @@ class Gateway:
                 # Without rules, the old leader would allow the token everything.
                 raise UpgradeNeeded("Logins by token", f"{leader_id} (an older version)")
             await self._confirm_login(caller)
-        call = self._relayed(caller, method, request)
-        return await self.relay.ask(leader_id, call, REPLY_TIMEOUT_S)
+        call = self._forwarded(caller, method, request)
+        return await self.forwarder.ask(leader_id, call, REPLY_TIMEOUT_S)
 
     async def _confirm_login(self, caller: Caller) -> None:
         """Check a login against the current users.  Raises NotAuthenticated and NoLeader."""
@@ -277,7 +277,7 @@ class Gateway:
             await self.log.shards.catch_up()
         caller.check_current()
 
-    def _relayed(self, caller: Caller, method: str, request: bytes) -> RelayedCall:
+    def _forwarded(self, caller: Caller, method: str, request: bytes) -> ForwardedCall:
         """Return a call with the login that the leader must check."""
         logins = self.gate.logins
         login = b""
@@ -288,7 +288,7 @@ class Gateway:
         ):
             login = caller.user.fingerprint
         user = caller.token_user
-        return RelayedCall(
+        return ForwardedCall(
             method,
             caller.subject,
             caller.address,
@@ -305,11 +305,11 @@ class Gateway:
         if not links.view(shard).leader_id:
             return None
         try:
-            return await links.relay(shard, RelayedCall(method, "", "", b""), timeout_s)
+            return await links.forward(shard, ForwardedCall(method, "", "", b""), timeout_s)
         except DistlogError:
             return None
 
-    async def _serve(self, sender: str, call: RelayedCall) -> bytes:
+    async def _serve(self, sender: str, call: ForwardedCall) -> bytes:
         def is_current() -> bool:
             if not call.login:
                 return True
@@ -321,7 +321,7 @@ class Gateway:
             f"{call.address} via {sender}",
             is_current=is_current,
             client_id=call.client_id,
-            is_relayed=True,
+            is_forwarded=True,
             quota_wait_s=call.quota_wait_s,
         )
         if call.token is not None:
@@ -344,7 +344,7 @@ class Gateway:
     def _with_token(
         self, caller: Caller, method: str, groups: Sequence[str], expires_ms: int
     ) -> Caller:
-        """Return the caller of a relayed call with its token.
+        """Return the caller of a forwarded call with its token.
 
         This node needs no issuer.  Raises NotAuthorized and LoginExpired.
         """

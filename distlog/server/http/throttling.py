@@ -26,7 +26,7 @@ from distlog.state.quotas import NAME_LENGTH_MAX, READ, TIME
 # The cost of each byte of a tail's events.
 # Pages, searches and exports are charged the time that they took.
 EVENT_BYTE_S = 30e-9
-# A relayed write must end within the gateway's REPLY_TIMEOUT_S, with this wait.
+# A forwarded write must end within the gateway's REPLY_TIMEOUT_S, with this wait.
 QUOTA_WAIT_MAX_S = 10
 PREFERRED_WAIT = re.compile(r'(?:^|,) ?wait ?= ?"?([0-9]{1,9})', re.IGNORECASE)
 

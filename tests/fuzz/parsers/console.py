@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from distlog.cluster import relay
+from distlog.cluster import forwarding
 from distlog.errors import (
     InvalidRequest,
     NotAuthenticated,
@@ -105,9 +105,11 @@ def reading_parsers() -> list[Parser[Any]]:
 
 def console_parsers() -> list[Parser[Any]]:
     calls = (
-        relay.Ask(1, relay.RelayedCall("status", "alice", "h:1", b"x")),
-        relay.Ask(2, relay.RelayedCall("status", "oidc:a", "h:1", b"", b"", (["oidc-group:b"], 5))),
-        relay.Reply(1, b"", "NO_LEADER", {"problem": "none"}),
+        forwarding.Ask(1, forwarding.ForwardedCall("status", "alice", "h:1", b"x")),
+        forwarding.Ask(
+            2, forwarding.ForwardedCall("status", "oidc:a", "h:1", b"", b"", (["oidc-group:b"], 5))
+        ),
+        forwarding.Reply(1, b"", "NO_LEADER", {"problem": "none"}),
     )
     return [
         *reading_parsers(),
@@ -158,7 +160,7 @@ def console_parsers() -> list[Parser[Any]]:
         Parser(
             "relayed call",
             [msgspec.msgpack.encode(each) for each in calls],
-            lambda data: relay.decode(data, "n2"),
+            lambda data: forwarding.decode(data, "n2"),
             (PeerRefused,),
             msgpack_field,
         ),

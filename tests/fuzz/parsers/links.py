@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from distlog.cluster.relay import Reply
+from distlog.cluster.forwarding import Reply
 from distlog.cluster.shards.link_connection import OutgoingLink
 from distlog.cluster.shards.link_messages import (
     OPENING,

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from distlog.cluster.relay import OTHER_METHODS, RelayedCall
+from distlog.cluster.forwarding import OTHER_METHODS, ForwardedCall
 from distlog.cluster.shards import link_connection, links
 from distlog.cluster.shards.links import Links, Method
 from distlog.cluster.shards.remote_shard import RemoteShard
@@ -225,9 +225,9 @@ async def test_relay_names_the_sender(shards):
     async def handle(sender, relayed):
         return f"{relayed.subject} via {sender}".encode()
 
-    shards[1].leader().node.relay.handlers[OTHER_METHODS] = handle
-    relayed = RelayedCall("status", "alice", "h:1", b"")
-    response = await shards[0].leader().ask(lambda log: log.links.relay(1, relayed, 1.0))
+    shards[1].leader().node.forwarder.handlers[OTHER_METHODS] = handle
+    relayed = ForwardedCall("status", "alice", "h:1", b"")
+    response = await shards[0].leader().ask(lambda log: log.links.forward(1, relayed, 1.0))
     assert response == b"alice via n1 of shard 0"
 
 

@@ -8,7 +8,7 @@ import ssl
 import msgspec
 
 from distlog.api.shards import KNOWS_SHARDS
-from distlog.cluster.relay import Reply
+from distlog.cluster.forwarding import Reply
 from distlog.cluster.shards.link_messages import (
     OPENING,
     Heartbeat,

@@ -31,7 +31,7 @@ def started(settings: dict[str, str], *, is_taken: bool = False) -> str:
     )
     parts: Any = SimpleNamespace(
         replicated_log=log,
-        relay=SimpleNamespace(handlers={}),
+        forwarder=SimpleNamespace(handlers={}),
         limits=SimpleNamespace(read_timeout_s=1),
         listen=listen,
     )

@@ -13,7 +13,8 @@ from typing import Any
 import pytest
 
 from distlog.api.log.v1 import log_pb2
-from distlog.cluster.relay import OTHER_METHODS, Relay, RelayedCall
+from distlog.base.levels import HIGHEST_LEVEL
+from distlog.cluster.forwarding import OTHER_METHODS, ForwardedCall, Forwarder
 from distlog.errors import (
     GroupMemberUnknown,
     GroupNotFound,
@@ -94,8 +95,8 @@ def serve(body: Callable[[Ports], Awaitable[None]]) -> None:
             grpc_serving.serving(node, gate=gate) as grpc_port,
             kafka_serving.serving(node, gate=gate, creates_topics=False) as kafka_port,
         ):
-            relay = Relay(lambda _node_id, _payload: True, lambda _node_id: True)
-            gateway = Gateway("n1", node.log, gate, grpc_port.listener.services, relay)
+            forwarder = Forwarder(lambda _node_id, _payload: True, lambda _node_id: HIGHEST_LEVEL)
+            gateway = Gateway("n1", node.log, gate, grpc_port.listener.services, forwarder)
             await body(Ports(node, grpc_port.channel, await kafka_port.connect(), gateway))
 
     on_node(run)
@@ -365,7 +366,7 @@ async def test_relayed_call_by_an_outdated_login_changes_nothing(
     for method in (each for each in guarded if RPCS[each].operation.needs_permission):
         name = method.rpartition(".")[2]
         request = (NAMING.get(name) or REQUESTS[name](NAME)).SerializeToString()
-        call = RelayedCall(method, "alice", "", request, login)
+        call = ForwardedCall(method, "alice", "", request, login)
         node.add_user("alice", "a password")
         await ports.reset(EVERYTHING)
         # The present login passes, whatever the call then makes of this request.
@@ -378,7 +379,7 @@ async def test_relayed_call_by_an_outdated_login_changes_nothing(
             GroupMemberUnknown,
             OffsetOutOfRange,
         ):
-            await gateway.relay.handlers[OTHER_METHODS]("n2", call)
+            await gateway.forwarder.handlers[OTHER_METHODS]("n2", call)
         await ports.reset(EVERYTHING)
         node.add_user("alice", "another password")
         before = ports.state()
@@ -391,7 +392,7 @@ async def test_relayed_call_by_an_outdated_login_changes_nothing(
             node.change_role(is_leader=False, has_leader=True)
             node.calls["policy.catch_up"].before_next(catch_up)
         with pytest.raises(NotAuthenticated):
-            await gateway.relay.handlers[OTHER_METHODS]("n2", call)
+            await gateway.forwarder.handlers[OTHER_METHODS]("n2", call)
         assert ports.state() == before, method
 
 

@@ -110,8 +110,8 @@ def serve(body: Callable[[Console], Awaitable[None]]) -> None:
         services = Services(
             node.log, random_bytes=random_bytes, now=SystemClock().monotonic, gate=gate
         )
-        relay = SimpleNamespace(handlers={})
-        parts: Any = SimpleNamespace(replicated_log=node.log, relay=relay)
+        forwarder = SimpleNamespace(handlers={})
+        parts: Any = SimpleNamespace(replicated_log=node.log, forwarder=forwarder)
         interfaces = ConsoleInterfaces(SystemClock(), worker, TcpNetwork())
         config = load({"console_listen": "127.0.0.1:0"}, {})
         port = ConsolePort(config, parts, gate, services, interfaces, LIMITS)

@@ -7,7 +7,8 @@ from functools import partial
 
 import pytest
 
-from distlog.cluster.relay import OTHER_METHODS, Relay, RelayedCall
+from distlog.base.levels import FIRST_LEVEL, FORWARDING_LEVEL
+from distlog.cluster.forwarding import OTHER_METHODS, ForwardedCall, Forwarder
 from distlog.errors import NoLeader, OutcomeUnknown, TopicNotFound, UpgradeNeeded
 
 
@@ -15,19 +16,21 @@ class Pair:
     """Two connected nodes, of which `b` serves."""
 
     def __init__(self) -> None:
-        self.takes_calls: dict[str, bool | None] = {"a": True, "b": True}
-        self.relays = {
-            name: Relay(partial(self._send, name), self.takes_calls.get) for name in "ab"
+        self.levels: dict[str, int | None] = dict.fromkeys("ab", FORWARDING_LEVEL)
+        self.forwarders = {
+            name: Forwarder(partial(self._send, name), self.levels.get) for name in "ab"
         }
-        self.relays["b"].handlers[OTHER_METHODS] = self._serve
+        self.forwarders["b"].handlers[OTHER_METHODS] = self._serve
         self.served: list[str] = []
         self.is_stuck = asyncio.Event()
 
     def _send(self, sender: str, node_id: str, payload: bytes) -> bool:
-        asyncio.get_running_loop().call_soon(self.relays[node_id].frame_received, sender, payload)
+        asyncio.get_running_loop().call_soon(
+            self.forwarders[node_id].frame_received, sender, payload
+        )
         return True
 
-    async def _serve(self, sender: str, call: RelayedCall) -> bytes:
+    async def _serve(self, sender: str, call: ForwardedCall) -> bytes:
         self.served.append(call.method)
         if call.method == "stuck":
             self.is_stuck.set()
@@ -37,7 +40,9 @@ class Pair:
         return f"{call.subject} via {sender}".encode()
 
     async def ask(self, method: str, timeout_s: float = 30.0) -> bytes:
-        return await self.relays["a"].ask("b", RelayedCall(method, "alice", "", b""), timeout_s)
+        return await self.forwarders["a"].ask(
+            "b", ForwardedCall(method, "alice", "", b""), timeout_s
+        )
 
 
 def test_response_and_error_come_back() -> None:
@@ -47,14 +52,14 @@ def test_response_and_error_come_back() -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "takes_calls", "error"),
-    [("b", None, NoLeader), ("b", False, UpgradeNeeded), ("a", None, NoLeader)],
+    ("name", "level", "error"),
+    [("b", None, NoLeader), ("b", FIRST_LEVEL, UpgradeNeeded), ("a", None, NoLeader)],
 )
 def test_only_current_members_take_part(
-    name: str, takes_calls: bool | None, error: type[Exception]
+    name: str, level: int | None, error: type[Exception]
 ) -> None:
     pair = Pair()
-    pair.takes_calls[name] = takes_calls
+    pair.levels[name] = level
     with pytest.raises(error):
         asyncio.run(pair.ask("who"))
     assert pair.served == []
@@ -65,7 +70,7 @@ def test_silence_and_disconnect_leave_the_outcome_unknown() -> None:
         pair = Pair()
         asking = asyncio.create_task(pair.ask("stuck", 3600))
         await pair.is_stuck.wait()
-        pair.relays["a"].peer_disconnected("b")
+        pair.forwarders["a"].peer_disconnected("b")
         await asking
 
     for call in (Pair().ask("stuck", 0.01), disconnect()):

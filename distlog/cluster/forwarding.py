@@ -4,8 +4,8 @@
                   <- Reply(number, response or error)
 
 A call names its caller, and the other node trusts that name, because a member can change the
-replicated state anyway.  The relay knows nothing about the content of a call, and never repeats a
-call.
+replicated state anyway.  The forwarder knows nothing about the content of a call, and never repeats
+a call.  *Relaying* is another path, for the calls of gRPC clients: see `pipes`.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from typing import Annotated
 
 import msgspec
 
+from distlog.base.levels import FORWARDING_LEVEL
 from distlog.cluster.raft.read_index import no_leader
 from distlog.cluster.replica.delegation import CLASSES
 from distlog.cluster.transport.limits import CALL_SIZE_MAX
@@ -39,7 +40,7 @@ OTHER_METHODS = "*"
 Text = Annotated[str, msgspec.Meta(max_length=1000)]
 
 
-class RelayedCall(msgspec.Struct, array_like=True, frozen=True):
+class ForwardedCall(msgspec.Struct, array_like=True, frozen=True):
     """A request, with the subject, the address and the login of its caller."""
 
     method: Text
@@ -60,12 +61,12 @@ class RelayedCall(msgspec.Struct, array_like=True, frozen=True):
 
 
 # Takes the id of the asking node and its call, and returns the response.
-CallHandler = Callable[[str, RelayedCall], Awaitable[bytes]]
+CallHandler = Callable[[str, ForwardedCall], Awaitable[bytes]]
 
 
 class Ask(msgspec.Struct, array_like=True, tag=1):
     number: int
-    call: RelayedCall
+    call: ForwardedCall
 
 
 class Reply(msgspec.Struct, array_like=True, tag=2):
@@ -88,23 +89,23 @@ def decode(payload: bytes, sender: str) -> Ask | Reply:
         raise PeerRefused(peer=sender, problem=f"malformed relayed call ({error})") from error
 
 
-class Relay:
+class Forwarder:
     """Both ends of the calls of one node."""
 
     def __init__(
-        self, send: Callable[[str, bytes], bool], takes_calls: Callable[[str], bool | None]
+        self, send: Callable[[str, bytes], bool], level_of_member: Callable[[str], int | None]
     ) -> None:
-        """Create a relay without handlers.
+        """Create a forwarder without handlers.
 
         Args:
             send: Sends a payload to a node, and tells whether it was queued.
-            takes_calls: Tells whether a node's version takes relayed calls.  Returns None unless
+            level_of_member: Returns the highest cluster level that a node supports; None unless
                 the node is a connected member.
         """
         self._send = send
-        self._takes_calls = takes_calls
+        self._level_of_member = level_of_member
         # The parts that answer calls add themselves here, by method or as OTHER_METHODS.
-        # The relay refuses a call without a handler.
+        # The forwarder refuses a call without a handler.
         self.handlers: dict[str, CallHandler] = {}
         self._number = 0
         # The calls that wait for a reply, by the asked node and the number of the call.
@@ -112,16 +113,16 @@ class Relay:
         # The calls that run for other nodes, each with its sender.
         self._tasks: dict[asyncio.Task[None], str] = {}
 
-    async def ask(self, node_id: str, call: RelayedCall, timeout_s: float) -> bytes:
+    async def ask(self, node_id: str, call: ForwardedCall, timeout_s: float) -> bytes:
         """Return the response of another node, or raise its error.
 
         Raises OutcomeUnknown if no reply comes.
         If this node itself raises NoLeader, Overloaded or UpgradeNeeded, nothing was sent.
         """
-        takes_calls = self._takes_calls(node_id)
-        if takes_calls is None:
+        level = self._level_of_member(node_id)
+        if level is None:
             raise no_leader(f"this node has no connection to {node_id}")
-        if not takes_calls:
+        if level < FORWARDING_LEVEL:
             raise UpgradeNeeded("requests through another node's console", f"{node_id} (too old)")
         self._number += 1
         key = node_id, self._number
@@ -149,7 +150,7 @@ class Relay:
                 future.set_result(message)
             return
         handler = self.handlers.get(message.call.method) or self.handlers.get(OTHER_METHODS)
-        if handler is None or self._takes_calls(sender) is None:
+        if handler is None or self._level_of_member(sender) is None:
             self._refuse(sender, message, no_leader(f"{sender} is not a member"))
         elif len(self._tasks) >= COUNT_MAX:
             self._refuse(sender, message, Overloaded("calls for other nodes", COUNT_MAX))
