@@ -138,18 +138,22 @@ class Multiplexer:
     """One end of a connection, with the pipes that it carries."""
 
     def __init__(
-        self, hub: PipeHub, name: str, send: Callable[[bytes], None], distrust: Callable[[], str]
+        self,
+        hub: PipeHub,
+        name: str,
+        send: Callable[[bytes], None],
+        trust_problem: Callable[[], str],
     ) -> None:
         """Begin without pipes.
 
         Args:
             name: Names the other node in errors and in the audit log.
             send: Sends a frame, or else closes the connection.  It must not call back.
-            distrust: Returns why no call may pass between the two nodes now, or "".
+            trust_problem: Returns why no call may pass between the two nodes now, or "".
         """
         self.hub = hub
         self.name = name
-        self.distrust = distrust
+        self.trust_problem = trust_problem
         self._send = send
         self.is_closed = False
         # By the call's number as this node sends it.

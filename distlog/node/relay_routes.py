@@ -82,9 +82,9 @@ class RelayRoutes:
         return shard, node_id
 
     def peer_connected(self, node_id: str) -> None:
-        distrust = partial(self._distrust, node_id, self._peers.directory_of(node_id))
+        trust_problem = partial(self._trust_problem, node_id, self._peers.directory_of(node_id))
         send = partial(self._send, node_id)
-        self._connections[node_id] = Multiplexer(self._hub, node_id, send, distrust)
+        self._connections[node_id] = Multiplexer(self._hub, node_id, send, trust_problem)
 
     def peer_disconnected(self, node_id: str) -> None:
         self._connections.pop(node_id).close()
@@ -107,7 +107,7 @@ class RelayRoutes:
             # A call must not continue after a gap.
             self._peers.refuse(node_id, PeerRefused(node_id, "it does not read its connection"))
 
-    def _distrust(self, node_id: str, directory_id: str) -> str:
+    def _trust_problem(self, node_id: str, directory_id: str) -> str:
         configuration = self._configuration()
         if configuration is None or configuration.directory_of(node_id) != directory_id:
             return f"{self._node_id} does not know {node_id} as a member"

@@ -15,7 +15,7 @@ from distlog.node.config.table import REQUIRED
 from distlog.security.certificates import is_signed_by
 from distlog.security.tls import Credentials
 from distlog.server.common.authorization import Authorization
-from distlog.server.grpc.relaying.rights import RelayTerms
+from distlog.server.grpc.relaying.rights import RelaySettings
 
 DIGEST_LENGTH = 16
 NONE = "none"
@@ -71,8 +71,8 @@ def shared_settings(
     }
 
 
-class CurrentTerms:
-    """A node's terms for relayed calls.  They are computed again when it has reloaded a file."""
+class CurrentRelaySettings:
+    """A node's settings for relayed calls.  They are computed again when it has reloaded a file."""
 
     def __init__(
         self,
@@ -86,14 +86,14 @@ class CurrentTerms:
         self._credentials = credentials
         self._log = log
         self._contents = self._file_contents()
-        self._terms = self._compute()
+        self._settings = self._compute()
 
-    def get(self) -> RelayTerms:
+    def get(self) -> RelaySettings:
         contents = self._file_contents()
         if contents != self._contents:
             self._contents = contents
-            self._terms = self._compute()
-        return self._terms
+            self._settings = self._compute()
+        return self._settings
 
     def _file_contents(self) -> tuple[object, ...]:
         tokens = self._authorization.gate.tokens
@@ -103,7 +103,7 @@ class CurrentTerms:
             tokens and tokens.keys.keys,
         )
 
-    def _compute(self) -> RelayTerms:
+    def _compute(self) -> RelaySettings:
         config = self._config
         credentials = self._credentials
         texts = shared_settings(config, self._authorization, credentials, self._log)
@@ -112,7 +112,7 @@ class CurrentTerms:
         if credentials is not None and credentials.has_dropped_authority:
             check = partial(is_signed_by, credentials.identity.authorities)
             still_trusts = lru_cache(CHAIN_COUNT_MAX)(check)
-        return RelayTerms(
+        return RelaySettings(
             node_id=config.node_id,
             is_on=config.relay_calls,
             needs_certificates=credentials is not None and config.client_certificates == REQUIRED,

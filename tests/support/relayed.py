@@ -9,7 +9,7 @@ from typing import Any
 
 from distlog.api.route import LEADER, ROUTE
 from distlog.cluster.pipes import Multiplexer, PipeHub
-from distlog.server.grpc.relaying.rights import RelayTerms
+from distlog.server.grpc.relaying.rights import RelaySettings
 from distlog.server.grpc.relaying.target import Relaying
 
 
@@ -20,10 +20,10 @@ class Wire:
         self.entry = Multiplexer(PipeHub(), "n1", lambda data: self._send(self.target, data), str)
         self.target = Multiplexer(PipeHub(), "n2", lambda data: self._send(self.entry, data), str)
         self.at_entry = Relaying(
-            self.entry.hub, lambda _: self.entry, lambda: RelayTerms("n2", **terms)
+            self.entry.hub, lambda _: self.entry, lambda: RelaySettings("n2", **terms)
         )
         self.at_target = Relaying(
-            self.target.hub, lambda _: None, lambda: RelayTerms("n1", **terms)
+            self.target.hub, lambda _: None, lambda: RelaySettings("n1", **terms)
         )
 
     def _send(self, receiver: Multiplexer, payload: bytes) -> None:

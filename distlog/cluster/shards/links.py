@@ -284,7 +284,7 @@ class Links:
             return f"the cluster has no shard {origin.shard}: see `distlog shard list`"
         return ""
 
-    def _distrust(self, remote: Origin) -> str:
+    def _trust_problem(self, remote: Origin) -> str:
         """Return why only open methods may pass between this node and another one, or ""."""
         own = self._origin()
         is_own_group = remote.shard == own.shard and remote.cluster_id == own.cluster_id
@@ -422,7 +422,7 @@ class Links:
         """Raise NoLeader unless a call may pass.  The caller retries, since metadata may lag."""
         served = self._served.get(method)
         is_open = served is not None and served.is_open
-        if not is_open and (problem := self._distrust(remote)):
+        if not is_open and (problem := self._trust_problem(remote)):
             raise no_leader(problem)
 
     # --- Relayed gRPC calls -----------------------------------------------------------------------
@@ -447,17 +447,17 @@ class Links:
         if link.pipes is not None or link.remote is None:
             return
 
-        def distrust() -> str:
+        def trust_problem() -> str:
             assert link.remote is not None
-            return self._distrust(link.remote.origin)
+            return self._trust_problem(link.remote.origin)
 
         name = f"{link.remote.origin.node_id} of shard {link.remote.origin.shard}"
-        link.pipes = Multiplexer(self._hub, name, link.send_pipes_frame, distrust)
+        link.pipes = Multiplexer(self._hub, name, link.send_pipes_frame, trust_problem)
 
     def _break_distrusted_pipes(self) -> None:
         """End the streams of nodes that were removed or replaced.  Their links stay open."""
         for link in (*self._incoming, *self._outgoing()):
-            if link.pipes is not None and (problem := link.pipes.distrust()):
+            if link.pipes is not None and (problem := link.pipes.trust_problem()):
                 link.pipes.break_all(problem)
 
     # --- Answering --------------------------------------------------------------------------------

@@ -93,9 +93,9 @@ class Connection(Protocol):
         """Return the client's address."""
 
 
-def entry_field(entry: str) -> dict[str, str]:
+def entry_field(entry_node: str) -> dict[str, str]:
     """Return the audit log's field for the node that has relayed a call; none for a direct call."""
-    return {"entry": entry} if entry else {}
+    return {"entry": entry_node} if entry_node else {}
 
 
 class Audit(Protocol):
@@ -193,7 +193,7 @@ class Gate:
         *,
         needs_subject: bool,
         user: User | None = None,
-        entry: str = "",
+        entry_node: str = "",
     ) -> Access | None:
         """Return the `Access` that checks a call, or None if the call needs no check.
 
@@ -201,21 +201,21 @@ class Gate:
             needs_subject: Return an `Access` even while everybody may do everything: for a quota,
                 or for a call that a later rule must end.
             user: The user who has logged in; None if the certificate names the caller.
-            entry: The node that has relayed the call, for the audit log.
+            entry_node: The node that has relayed the call, for the audit log.
         """
         if not operation.needs_permission:
             return None
         if self.is_open and not (needs_subject or operation.is_administrative):
             return None
-        shown = connection.auth_context()
-        subject = subject_of(shown) if user is None else user.name
+        auth_context = connection.auth_context()
+        subject = subject_of(auth_context) if user is None else user.name
         access = Access(self, method, operation, subject, connection.peer())
         access.user = user
-        access.entry_field = entry_field(entry)
+        access.entry_field = entry_field(entry_node)
         access.groups = groups_of(user)
         if operation is Operation.CHANGE_MEMBERS:
-            access.certificate = certificate_of(shown)
-        access.is_nameless = not access.subject and certificate_of(shown) != b""
+            access.certificate = certificate_of(auth_context)
+        access.is_nameless = not access.subject and certificate_of(auth_context) != b""
         return access
 
     async def check_token(self, token: str, peer: str, method: str, **more: str) -> TokenUser:

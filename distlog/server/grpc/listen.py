@@ -26,7 +26,7 @@ from distlog.server.grpc.calls import CallStats
 from distlog.server.grpc.connections import ConnectionWatch
 from distlog.server.grpc.node_facts import NO_FACTS, NodeFacts
 from distlog.server.grpc.produce import LargeRecordsWait
-from distlog.server.grpc.relaying.entry import RelayEntry
+from distlog.server.grpc.relaying.entry_node import RelayEntry
 from distlog.server.grpc.relaying.target import Relaying, RelayTarget
 from distlog.server.grpc.services import Services
 

@@ -22,10 +22,10 @@ from distlog.cluster.transport.handshake import MalformedMessage
 from distlog.errors import NotRelayed
 from distlog.security.subject import CERTIFICATE, COMMON_NAME, subject_of
 from distlog.server.grpc.relaying.messages import CODES, Ending, Opening, decode, unpack
-from distlog.server.grpc.relaying.rights import RelayTerms
+from distlog.server.grpc.relaying.rights import RelaySettings
 from tests.fuzz.parsers.parser import Parser, msgpack_field
 
-TERMS = RelayTerms(
+TERMS = RelaySettings(
     "n1",
     needs_certificates=True,
     authorities=frozenset(["ab12"]),

@@ -15,8 +15,8 @@ import grpc.aio
 from distlog.api.route import ROUTE, member_route
 from distlog.api.status import DETAILS_KEY, error_from_status
 from distlog.errors import OutcomeUnknown
-from distlog.server.grpc.relaying.entry import RelayEntry
-from distlog.server.grpc.relaying.rights import RelayTerms
+from distlog.server.grpc.relaying.entry_node import RelayEntry
+from distlog.server.grpc.relaying.rights import RelaySettings
 from distlog.server.grpc.relaying.target import CallDetails, Relaying, RelayTarget
 from distlog.server.grpc.services import Services
 from tests.support.simulated_machine import Machine
@@ -41,7 +41,7 @@ class Entries:
             return
         node = machine.node
         services = Services(node.replicated_log, random_bytes=bytes, now=self._shards.loop.time)
-        relaying = Relaying(node.pipes, node.routes.find, lambda: RelayTerms(machine.node_id))
+        relaying = Relaying(node.pipes, node.routes.find, lambda: RelaySettings(machine.node_id))
         target = RelayTarget(relaying, services, services.handlers)
         self._servers[machine.name] = RelayEntry(relaying, services, target), target
 

@@ -57,7 +57,7 @@ async def call(machine, shard, method=NAME, request=0.0, timeout_s=30.0):
 
 def drop_checks(*machines):
     for machine in machines:
-        machine.log.links._distrust = lambda far: ""
+        machine.log.links._trust_problem = lambda far: ""
 
 
 # --- Finding the leader ---------------------------------------------------------------------------
@@ -276,7 +276,7 @@ async def test_each_end_refuses_an_unregistered_group(shards, *, make_stranger):
         drop_checks(careless)
         with pytest.raises(ShardUnavailable, match=problem):
             await call(stranger, 0)
-        del careless.log.links._distrust
+        del careless.log.links._trust_problem
     assert origins == []
     assert first.replica.state_machine.shards.by_number == bound
     assert await call(stranger, 0, OPEN_NAME) == "n1"

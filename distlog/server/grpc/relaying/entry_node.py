@@ -1,4 +1,4 @@
-"""The entry of relayed calls: passes the messages between a client and the node that it names."""
+"""The entry node of a relayed call: passes messages between a client and the node that it names."""
 
 from __future__ import annotations
 
@@ -117,24 +117,24 @@ class RelayEntry(grpc.GenericRpcHandler):  # type: ignore[misc]
 
     def _opening(self, connection: Multiplexer, path: str, context: GrpcContext) -> bytes:
         """Return the first message of a call.  Raises NotRelayed."""
-        terms = self._relaying.terms()
-        terms.check_on()
+        settings = self._relaying.settings()
+        settings.check_on()
         if self._calls.stopping:
-            raise NotRelayed(f"{terms.node_id} stops")
+            raise NotRelayed(f"{settings.node_id} stops")
         if connection.is_closed:
-            raise NotRelayed(f"{terms.node_id} has no connection to {connection.name}")
-        if problem := connection.distrust():
+            raise NotRelayed(f"{settings.node_id} has no connection to {connection.name}")
+        if problem := connection.trust_problem():
             raise NotRelayed(problem)
         metadata = pack(each for each in context.invocation_metadata() if each[0] != ROUTE)
         left_s = context.time_remaining()
         opening = Opening(
             path=path,
             metadata=metadata,
-            auth_context=terms.vouch(context.auth_context(), metadata),
+            auth_context=settings.vouch(context.auth_context(), metadata),
             address=context.peer(),
             timeout_s=None if left_s is None else min(left_s, TIMEOUT_MAX_S),
-            authorities=terms.authorities,
-            access_settings=terms.access_settings,
+            authorities=settings.authorities,
+            access_settings=settings.access_settings,
         )
         data = msgspec.msgpack.encode(opening)
         if len(data) > PIECE_SIZE_MAX:

@@ -33,7 +33,7 @@ class Opening(msgspec.Struct, array_like=True, frozen=True):
     auth_context: dict[str, list[bytes]]
     address: Annotated[str, msgspec.Meta(max_length=1000)]
     timeout_s: Annotated[float, msgspec.Meta(ge=0, le=TIMEOUT_MAX_S)] | None
-    # As in the entry's `RelayTerms`.
+    # As in the entry's `RelaySettings`.
     authorities: frozenset[str]
     access_settings: dict[str, str]
 

@@ -27,7 +27,7 @@ AuthContext = Mapping[str, Sequence[bytes]]
 
 
 @dataclass(frozen=True, slots=True)
-class RelayTerms:
+class RelaySettings:
     """The settings of one node that decide which calls it passes on, and which it takes."""
 
     node_id: str
@@ -47,17 +47,17 @@ class RelayTerms:
         if not self.is_on:
             raise NotRelayed(f"{self.node_id} runs with --relay-calls false")
 
-    def vouch(self, shown: AuthContext, metadata: PackedMetadata) -> dict[str, list[bytes]]:
+    def vouch(self, auth_context: AuthContext, metadata: PackedMetadata) -> dict[str, list[bytes]]:
         """At the entry, return the client's properties for the target.  Raises NotRelayed."""
         has_login = any(name == login.NAME for name, _ in metadata)
-        if has_login and not (self.takes_open_passwords or subject.is_encrypted(shown)):
+        if has_login and not (self.takes_open_passwords or subject.is_encrypted(auth_context)):
             raise NotRelayed(
                 f"{self.node_id} has no TLS, and passes a login on only with --insecure-passwords"
             )
-        chain = subject.certificate_of(shown) + b"".join(shown.get(subject.CHAIN, ()))
+        chain = subject.certificate_of(auth_context) + b"".join(auth_context.get(subject.CHAIN, ()))
         if chain and self.still_trusts is not None and not self.still_trusts(chain):
             raise NotRelayed(f"the client's authority is no longer in --tls-ca of {self.node_id}")
-        return {name: list(shown[name]) for name in PROPERTIES if name in shown}
+        return {name: list(auth_context[name]) for name in PROPERTIES if name in auth_context}
 
     def admit(self, opening: Opening, entry: str) -> AuthContext:
         """At the target, return the client's properties for the handler.  Raises NotRelayed."""
@@ -65,11 +65,11 @@ class RelayTerms:
         if differences := self.access_settings.items() ^ opening.access_settings.items():
             flags = ", ".join(sorted({flag for flag, _ in differences}))
             raise NotRelayed(f"{entry} and {self.node_id} differ in {flags}")
-        shown = opening.auth_context
+        auth_context = opening.auth_context
         if not self.needs_certificates:
             # A direct caller could not show a certificate to this node.
-            return {subject.TRANSPORT: shown.get(subject.TRANSPORT, [])}
-        if not subject.certificate_of(shown):
+            return {subject.TRANSPORT: auth_context.get(subject.TRANSPORT, [])}
+        if not subject.certificate_of(auth_context):
             raise NotRelayed(
                 f"{self.node_id} runs with --client-certificates required, and the client has "
                 f"shown none to {entry}"
@@ -79,4 +79,4 @@ class RelayTerms:
                 f"{entry} trusts an authority that {self.node_id} does not: compare their "
                 "--tls-ca and --tls-peer-ca"
             )
-        return shown
+        return auth_context
