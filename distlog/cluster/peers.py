@@ -20,7 +20,7 @@ class Peers(Protocol):
     """The other nodes, as this node knows them from its connections."""
 
     # Unset while a restarted node still waits for the addresses of the other voters.
-    met: asyncio.Event
+    voters_seen: asyncio.Event
 
     def addresses_of(self, node_id: str) -> Addresses:
         """Return the addresses that a node has announced so far."""

@@ -219,7 +219,7 @@ class Node:
             ),
         )
         self.forwarder.handlers[PROBE] = log.archiver.probe
-        log.on_role_change(self._known_peers.check_met)
+        log.on_role_change(self._known_peers.check_voters_seen)
         log.on_role_change(self.links.refresh)
         return log
 
@@ -274,7 +274,7 @@ class Node:
             self._report_opening("the node opens its files")
             recovered = await self._checkpoint_worker.submit(self._open_state)
             self._participate(configuration, recovered)
-            self._known_peers.begin_meeting(recovered.journal.term)
+            self._known_peers.begin_wait_for_voters(recovered.journal.term)
         has_others = self._known_peers.has_others
         if len(settings.peers) > 1 or settings.bootstrap or settings.joins or has_others:
             await self._known_peers.listen()
@@ -613,7 +613,7 @@ class Node:
             self.replica.peer_connected(
                 node_id, hello.directory_id, hello.level, hello.reports_clock
             )
-        self._known_peers.check_met()
+        self._known_peers.check_voters_seen()
         self.discovery.peer_connected(node_id)
         self.links.refresh()
 

@@ -69,14 +69,16 @@ class Incoming:
         """Tell whether a complete segment is staged."""
         return has_segment(self.disk, self.staged_path(partition_id), listing, exact=True)
 
-    def lists(self, partition_id: int, listing: SegmentListing) -> bool:
+    def has_own_table(self, partition_id: int, listing: SegmentListing) -> bool:
         """Tell whether the node's own log has a segment with this table.  Checks no records."""
         return has_segment(self.disk, self.own_path(partition_id), listing, exact=False)
 
-    def lives_on(self, partition_id: int, listing: SegmentListing) -> bool:
+    def has_own_intact(self, partition_id: int, listing: SegmentListing) -> bool:
         """Tell whether the node's own log has an undamaged segment.  Checks every byte."""
         path = self.own_path(partition_id)
-        return self.lists(partition_id, listing) and not first_fault(self.disk, path, listing)
+        return self.has_own_table(partition_id, listing) and not first_fault(
+            self.disk, path, listing
+        )
 
     def keep_only(self, wanted: Mapping[int, Container[int]]) -> None:
         """Remove all segments except `wanted`, which has the base offsets by partition id."""

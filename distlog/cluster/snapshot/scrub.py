@@ -412,7 +412,7 @@ class Scrub:
             else:
                 fits = [listing[:4] for listing in listings] == [expected]
             if not fits:
-                raise fetch.nonsense("a list with other segments than this node has there")
+                raise fetch.invalid_answer("a list with other segments than this node has there")
             for listing in listings:
                 if not await self._check_worker.submit(has, target.log_id, listing):
                     await fetch.segment(target.log_id, listing)

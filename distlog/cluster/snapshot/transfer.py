@@ -69,6 +69,10 @@ class Progress:
     stall: str = ""
 
 
+# In place of a segment's greatest record time: the node had it already, and has not read it.
+NOT_FETCHED = None
+
+
 @dataclass(slots=True)
 class LogCopy:
     """The work of a transfer on one log, which each round continues."""
@@ -76,8 +80,8 @@ class LogCopy:
     # The mark up to which `listings` has all segments.
     mark: LogMark = EMPTY_MARK
     listings: list[SegmentListing] = field(default_factory=list)
-    # The listed segments that this node has.  The value is the greatest record time of a segment
-    # that this transfer has fetched, and None for the other segments.
+    # The listed segments that this node has.  The value is a segment's greatest record time, or
+    # NOT_FETCHED.
     done: dict[SegmentListing, int | None] = field(default_factory=dict)
 
     def known_beginning(self, mark: LogMark) -> list[SegmentListing]:
@@ -169,13 +173,15 @@ class SegmentFetcher:
             if response.is_last:
                 break
             if not more or more[0].base_offset < from_base:
-                raise self.nonsense(f"a list of the segments of log {partition_id} that has no end")
+                raise self.invalid_answer(
+                    f"a list of the segments of log {partition_id} that has no end"
+                )
         problem = await self.check_worker.submit(check_listing, listing, mark)
         if problem:
-            raise self.nonsense(f"of the segments of log {partition_id}: {problem}")
+            raise self.invalid_answer(f"of the segments of log {partition_id}: {problem}")
         return listing
 
-    def nonsense(self, problem: str) -> TransferFailed:
+    def invalid_answer(self, problem: str) -> TransferFailed:
         """Return the error for an impossible answer."""
         return TransferFailed(self.peer, Reason.DAMAGED, f"it sent {problem}")
 
@@ -210,7 +216,7 @@ class SegmentFetcher:
     async def _table(self, partition_id: int, listing: SegmentListing) -> bytes:
         size = listing.counts.table_size
         if size > TABLE_SIZE_MAX:
-            raise self.nonsense("a list with a batch table of impossible size")
+            raise self.invalid_answer("a list with a batch table of impossible size")
         parts: list[memoryview] = []
         position = 0
         while position < size:
@@ -219,7 +225,7 @@ class SegmentFetcher:
             position += len(data)
         table = b"".join(parts)
         if not is_table_of(listing, table):
-            raise self.nonsense("a batch table with another checksum than it has listed")
+            raise self.invalid_answer("a batch table with another checksum than it has listed")
         return table
 
     async def _fill(self, part: SegmentPart, file_number: int) -> None:
@@ -261,7 +267,7 @@ class SegmentFetcher:
         response = await self.requests.ask(self.peer, request, Part)
         data = response.data
         if not 0 < len(data) <= request.size:
-            raise self.nonsense("another number of bytes than was asked for")
+            raise self.invalid_answer("another number of bytes than was asked for")
         self.progress.fetched_size += len(data)
         return data
 
@@ -337,14 +343,14 @@ class Round:
             position += len(part.data)
             raft_index = part.raft_index
             if not part.data or position > min(part.size, CHECKPOINT_SIZE_MAX):
-                raise self._fetch.nonsense("a checkpoint of impossible size")
+                raise self._fetch.invalid_answer("a checkpoint of impossible size")
             if position == part.size:
                 break
         data = b"".join(parts)
         try:
             image = await self._fetch.check_worker.submit(decode_checkpoint, data, "its checkpoint")
         except (CorruptCheckpoint, FormatUnsupported) as error:
-            raise self._fetch.nonsense(str(error)) from error
+            raise self._fetch.invalid_answer(str(error)) from error
         if image.raft_index < max(2, index_min):
             raise TransferFailed(
                 self._fetch.peer, Reason.TOO_OLD, f"its checkpoint is at {image.raft_index}"
@@ -400,14 +406,14 @@ class Round:
         is_trusted = is_synced and not self._own.is_suspect(log_id, listing.base_offset)
         if await self._fetch.check_worker.submit(self._has_segment, log_id, listing, is_trusted):
             self._fetch.progress.done_size += sum(listing.sizes)
-            done[listing] = None
+            done[listing] = NOT_FETCHED
             return
         with self._failing_later():
             done[listing] = await self._fetch.segment(log_id, listing)
 
     def _has_segment(self, log_id: int, listing: SegmentListing, is_trusted: bool) -> bool:
         incoming = self._fetch.incoming
-        has_own = incoming.lists if is_trusted else incoming.lives_on
+        has_own = incoming.has_own_table if is_trusted else incoming.has_own_intact
         return incoming.has(log_id, listing) or has_own(log_id, listing)
 
 

@@ -45,7 +45,9 @@ class LogThrottle:
             node_id: A known node, or STRANGER.
         """
         now = self._clock.monotonic()
-        if problem.endswith(self._transient_refusals) and not self._lasts((node_id, event), now):
+        # A peer sends its refusal only as a text, so the text's ending tells its kind.
+        is_transient = problem.endswith(self._transient_refusals)
+        if is_transient and not self._lasts((node_id, event), now):
             return
         if (node_id, event) in self._last:
             logged_at, logged_problem = self._last[node_id, event]

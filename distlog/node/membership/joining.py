@@ -190,7 +190,7 @@ class JoinProcess:
             self._known_peers.peers,
             self._interfaces.random,
             judge=self._known_peers.judge_found,
-            is_finished=self._known_peers.is_in_touch,
+            is_finished=self._known_peers.may_stop_searching,
             discovery_finished=self._discovery_finished,
         )
 

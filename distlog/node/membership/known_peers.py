@@ -37,7 +37,7 @@ from distlog.state.configuration import NOWHERE, Addresses, Configuration
 logger = logging.getLogger("distlog.membership.known_peers")
 
 # After a restart, Metadata waits at most this long for the addresses of the other voters.
-MEETING_S = 10.0
+VOTERS_WAIT_S = 10.0
 
 
 class Verdict(NamedTuple):
@@ -88,12 +88,12 @@ class KnownPeers:
         self._kafka_addresses: dict[str, str] = {}
         # The monotonic time at which the last connection to each node was lost.
         self._lost_at: dict[str, float] = {}
-        # Unset from a restart until this node has met the other voters, or has waited long enough.
-        self.met = asyncio.Event()
+        # Unset from a restart until this node has seen the other voters, or has waited long enough.
+        self.voters_seen = asyncio.Event()
         if formation.configuration is None:
-            self.met.set()
+            self.voters_seen.set()
         # The term in which this node last stopped.
-        self._controller_term = 0
+        self._term_at_stop = 0
         self._clock = interfaces.clock
         self._is_listening = False
         # The members of the last committed configuration that was applied here.
@@ -234,7 +234,7 @@ class KnownPeers:
             return False
         return all(self.addresses_of(each).peer for each in replica.raft.replicas.others)
 
-    def is_in_touch(self) -> bool:
+    def may_stop_searching(self) -> bool:
         """Tell whether this node can stop searching for members.
 
         It must know all their addresses, and lead, have a leader, or be connected to all members.
@@ -327,24 +327,24 @@ class KnownPeers:
             self._kafka_addresses[hello.node_id] = _kafka_addresses(hello)
         return True
 
-    def begin_meeting(self, term: int) -> None:
+    def begin_wait_for_voters(self, term: int) -> None:
         """Start the wait for the other voters.
 
         Call this when a restarted node has opened its files.
         """
-        self._controller_term = term
-        asyncio.get_running_loop().call_later(MEETING_S, self.met.set)
-        self.check_met()
+        self._term_at_stop = term
+        asyncio.get_running_loop().call_later(VOTERS_WAIT_S, self.voters_seen.set)
+        self.check_voters_seen()
 
-    def check_met(self) -> None:
+    def check_voters_seen(self) -> None:
         """End the wait if all voters have connected, or the leader has not changed meanwhile."""
         replica = self._replica()
-        if replica is not None and not self.met.is_set():
+        if replica is not None and not self.voters_seen.is_set():
             raft = replica.raft
-            has_same_leader = raft.leader_id is not None and raft.term == self._controller_term
+            has_same_leader = raft.leader_id is not None and raft.term == self._term_at_stop
             connected_ever = self._lost_at.keys() | self.peers.connected_ids
             if has_same_leader or raft.voters <= connected_ever:
-                self.met.set()
+                self.voters_seen.set()
 
     def peer_disconnected(self, node_id: str) -> None:
         if node_id in self._kafka_addresses:
@@ -404,7 +404,7 @@ class KnownPeers:
             raise InvalidRequest(field="peer_address", problem=problem)
         self.peers.locate(node_id, place)
 
-    def found_again(self) -> None:
+    def dial_discovered(self) -> None:
         """Dial members at the addresses that discovery sees now."""
         replica = self._replica()
         if replica is None:

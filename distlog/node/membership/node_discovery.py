@@ -321,5 +321,5 @@ class NodeDiscovery:
 
     def _changed(self) -> None:
         self._forget_removed()
-        self._known_peers.found_again()
+        self._known_peers.dial_discovered()
         self.changed.notify()

@@ -162,7 +162,7 @@ class SwitchLife:
         incoming.keep_only({})
         for partition_id, segments in listings.items():
             for listing in segments:
-                if not incoming.has(partition_id, listing) and not incoming.lives_on(
+                if not incoming.has(partition_id, listing) and not incoming.has_own_intact(
                     partition_id, listing
                 ):
                     self._copy_segment(incoming, source, partition_id, listing)

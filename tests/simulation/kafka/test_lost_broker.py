@@ -10,7 +10,7 @@ import asyncio
 import pytest
 
 from distlog.cluster.peers import LOST_LISTED_S
-from distlog.node.membership.known_peers import MEETING_S
+from distlog.node.membership.known_peers import VOTERS_WAIT_S
 from tests.simulation.kafka.broker_lists import announce_kafka_addresses, listing, port_of
 from tests.support.running import run_by
 from tests.support.stories import followers, simulated, wait_for_leader
@@ -35,7 +35,7 @@ async def test_dead_leader_stays_listed_only_briefly_and_with_topics(cluster):
     assert await hosts("default") == living
 
 
-@pytest.mark.parametrize("late_s", [3, 3 * MEETING_S])
+@pytest.mark.parametrize("late_s", [3, 3 * VOTERS_WAIT_S])
 @run_by(simulated)
 async def test_metadata_waits_for_voters_after_restart_of_all(cluster, *, late_s):
     await wait_for_leader(cluster)
@@ -47,7 +47,7 @@ async def test_metadata_waits_for_voters_after_restart_of_all(cluster, *, late_s
     await second.start()
     asking = asyncio.create_task((await asker(first))("default"))
     await asyncio.sleep(late_s)
-    is_in_time = late_s < MEETING_S
+    is_in_time = late_s < VOTERS_WAIT_S
     assert asking.done() != is_in_time
     await late.start()
     assert await asking == {first.name, second.name} | ({late.name} if is_in_time else set())

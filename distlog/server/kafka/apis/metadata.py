@@ -147,11 +147,11 @@ async def _meet_peers(context: KafkaContext) -> None:
 
     One of those voters may be a group's coordinator, and librdkafka hangs if it is missing.
     """
-    met = context.log.peers.met
-    if not met.is_set():
+    voters_seen = context.log.peers.voters_seen
+    if not voters_seen.is_set():
         with suppress(TimeoutError):
             async with asyncio.timeout(context.limits.read_timeout_s):
-                await met.wait()
+                await voters_seen.wait()
     await context.log.links.wait_for_views()
 
 

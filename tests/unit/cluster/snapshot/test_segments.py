@@ -110,7 +110,7 @@ def test_other_records_of_the_same_sizes_are_not_kept() -> None:
         log.close()
     (listing,) = messages.listings_of(messages.segments_of(1, listed(disk, OTHER, mark), True))
     assert has_segment(disk, OTHER, listing, exact=True)
-    assert not Incoming(disk, "incoming", "topics").lives_on(1, listing)
+    assert not Incoming(disk, "incoming", "topics").has_own_intact(1, listing)
 
 
 def test_list_is_paged_and_omits_trimmed(
@@ -268,8 +268,8 @@ def test_growing_log_has_segments_of_older_mark() -> None:
     filled(disk, OWN, 30, closed=False)
     incoming = Incoming(disk, "incoming", "topics")
     for listing in listed(disk, OTHER, mark):
-        assert incoming.lives_on(1, listing)
+        assert incoming.has_own_intact(1, listing)
         assert has_segment(disk, OWN, listing, exact=False)
     last = listed(disk, OTHER, mark)[-1]
     disk.open(segment_path(OWN, last.base_offset, SUFFIXES[0])).write_at(9, [b"\xff"])
-    assert not incoming.lives_on(1, last)
+    assert not incoming.has_own_intact(1, last)
