@@ -128,7 +128,7 @@ class Writes:
             self._clock,
             replica.space,
             self._settings.proposals_size_max,
-            replica.kick,
+            replica.schedule_step,
             replica.level,
             replica.traces,
             replica.entry_size_max,

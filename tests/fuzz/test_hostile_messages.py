@@ -227,7 +227,7 @@ async def test_replies_for_missing_entries_change_nothing(victim: Victim) -> Non
     matched = dict(victim.replica.raft.matched)
     for next_index in (0, victim.last_index + 2, LARGEST):
         for success, reset in ((True, False), (False, True), (True, True)):
-            reply = AppendReply(term, LARGEST, next_index, success, reset, is_full=True)
+            reply = AppendReply(term, LARGEST, next_index, success, reset, is_refusing=True)
             wire.feed(encoded(reply))
     await victim.settle()
     assert victim.state() == before

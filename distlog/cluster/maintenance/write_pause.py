@@ -74,6 +74,6 @@ class WritePause:
         self._current = None
         pause.expiry.cancel()
         pause.replica.is_paused = False
-        pause.replica.kick()
+        pause.replica.schedule_step()
         duration_s = asyncio.get_running_loop().time() - pause.began_at
         logger.info("a backup has paused the writes duration_ms=%.0f", 1000 * duration_s)

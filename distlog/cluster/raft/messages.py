@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
+from enum import Enum, auto
 from typing import Annotated
 
 import msgspec
@@ -75,13 +76,22 @@ class DiskTimes(msgspec.Struct, array_like=True, frozen=True, gc=False):
 QUICK_DISKS = DiskTimes()
 
 
+class Allowance(Enum):
+    """Whether a follower that lacks space still takes commands without records."""
+
+    AVAILABLE = auto()
+    USED_UP = auto()
+    # The follower's version has no allowance.
+    UNSUPPORTED = auto()
+
+
 class AppendReply(msgspec.Struct, array_like=True, tag=2, gc=False):
     """The response to AppendEntries `number`.
 
     success: the sender's log equals the leader's below `next_index`, durably.
     reset: the leader must go back to `next_index` and send from there.  With `success`, the sender
         accepted only some of the entries.
-    is_full: the sender's disk is full, so it accepts no entries for now.
+    is_refusing: the sender's disk is full, so it accepts no entries for now.
     lacks_space: the sender has used part of its reserve, so it would refuse writes as a leader.  It
         may still accept entries.
     has_readers: readers wait at the sender for new records, so it wants each new commit index at
@@ -99,13 +109,20 @@ class AppendReply(msgspec.Struct, array_like=True, tag=2, gc=False):
     next_index: Unsigned
     success: bool
     reset: bool
-    is_full: bool = False
+    is_refusing: bool = False
     lacks_space: bool = False
     has_readers: bool = False
     disk_times: DiskTimes | None = None
     space_cause: Annotated[str, msgspec.Meta(max_length=CAUSE_LENGTH_MAX)] = ""
     has_allowance: bool | None = None
     free_size: Unsigned | None = None
+
+    @property
+    def allowance(self) -> Allowance:
+        if self.has_allowance is None:
+            return Allowance.UNSUPPORTED
+        is_available = self.has_allowance and not self.is_refusing
+        return Allowance.AVAILABLE if is_available else Allowance.USED_UP
 
 
 class VoteRequest(msgspec.Struct, array_like=True, tag=3, gc=False):

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from distlog.cluster.raft.messages import QUICK_DISKS, AppendReply, DiskTimes
+from distlog.cluster.raft.messages import QUICK_DISKS, Allowance, AppendReply, DiskTimes
 from distlog.cluster.raft.pysyncobj_adapter import Library
 from distlog.cluster.raft.rules import Rules
 from distlog.state.configuration import Configuration
@@ -39,9 +39,8 @@ class Followers:
         self.with_space: set[str] = set()
         # The followers that reported too little space, each with the cause.
         self.lacking_space: dict[str, str] = {}
-        # Whether each follower that lacks space takes commands without records.  None for a version
-        # without an allowance.
-        self.allowances: dict[str, bool | None] = {}
+        # The allowance of each follower that lacks space.
+        self.allowances: dict[str, Allowance] = {}
         # The free bytes that each follower last reported.
         self.free_sizes: dict[str, int | None] = {}
         # The time and the content of each follower's last report of slow disks.
@@ -65,13 +64,13 @@ class Followers:
             self.with_readers.discard(follower)
         self.free_sizes[follower] = reply.free_size
         if reply.lacks_space:
-            self.allowances[follower] = reply.has_allowance and not reply.is_full
+            self.allowances[follower] = reply.allowance
             self.lacking_space[follower] = reply.space_cause or "bytes"
             self.with_space.discard(follower)
         elif follower not in self.with_space:
             self.with_space.add(follower)
             self.lacking_space.pop(follower, None)
-        if reply.is_full:
+        if reply.is_refusing:
             self.full.add(follower)
         elif self.full:
             self.full.discard(follower)

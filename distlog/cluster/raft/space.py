@@ -32,6 +32,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sized
 
 from distlog.base.reserve import KEPT_PART, ReservePair, Reserves
 from distlog.base.runtime import Clock, Worker
+from distlog.cluster.raft.messages import Allowance
 from distlog.errors import DistlogError, StorageFull
 from distlog.errors.shortages import DELETE_RECORDS, shortage_of
 from distlog.state.entry import COMMAND_HEADER, ENTRY_HEADER, NO_OP
@@ -113,9 +114,8 @@ class Space:
         self._full_voters: Mapping[str, str] = {}
         # On the leader of a full cluster: the voters that do not reply.
         self._absent_voters: Collection[str] = ()
-        # On the leader: the voters that leave no majority with an allowance.  The value is None
-        # for a voter whose version has no allowance.
-        self._without_allowance: Mapping[str, bool | None] = {}
+        # On the leader: the voters that leave no majority with an allowance.
+        self._without_allowance: Mapping[str, Allowance] = {}
 
     @property
     def is_full(self) -> bool:
@@ -136,7 +136,7 @@ class Space:
         self,
         full_voters: Mapping[str, str],
         absent: Collection[str] = (),
-        without_allowance: Mapping[str, bool | None] | None = None,
+        without_allowance: Mapping[str, Allowance] | None = None,
     ) -> None:
         """As leader, record why no majority has space.
 
@@ -253,7 +253,9 @@ class Space:
                 return f"{subject} is too small for the checkpoint: raise --disk-reserve-size"
             return f"{subject} is used up or missing"
         reports = sorted(self._without_allowance.items())
-        if older := " and ".join(name for name, report in reports if report is None):
+        if older := " and ".join(
+            name for name, report in reports if report is Allowance.UNSUPPORTED
+        ):
             return f"{subject} is missing in the older version of {older}"
         if names := " and ".join(name for name, _ in reports):
             return f"{subject} is used up or missing on {names}"

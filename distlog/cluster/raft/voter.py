@@ -23,6 +23,7 @@ from distlog.cluster.raft.elections import Elections
 from distlog.cluster.raft.entry_traces import EntryTraces
 from distlog.cluster.raft.messages import (
     QUICK_DISKS,
+    Allowance,
     AppendEntries,
     AppendReply,
     CheckpointNeeded,
@@ -405,6 +406,8 @@ class Raft:
 
     def append(self, payload: bytes, raft_index: int, term: int) -> None:
         """Put an entry at the end of the journal, as the leader or as a follower."""
+        # A no-op after an entry of its own term comes from `propose_roll`.  The first of its two
+        # no-ops begins a new journal file.
         is_roll = payload == NO_OP and self.journal.term_at(raft_index - 1) == term
         if is_roll and not self.has_rolled:
             self.journal.roll()
@@ -732,12 +735,12 @@ class Raft:
         disconnected = self.voters - counting.keys()
         return self.followers.silent_since(counting, since) | disconnected
 
-    def _without_allowance(
-        self, full: Collection[str], working: set[str]
-    ) -> dict[str, bool | None]:
+    def _without_allowance(self, full: Collection[str], working: set[str]) -> dict[str, Allowance]:
         """Return the reports of the full voters without an allowance, unless a majority has one."""
         allowances = self.followers.allowances
-        lacking = {each: allowances[each] for each in full if not allowances[each]}
+        lacking = {
+            each: allowances[each] for each in full if allowances[each] is not Allowance.AVAILABLE
+        }
         # This node counts, because it checks its own allowance for each command.
         has_majority = len(working - lacking.keys()) + 1 >= self.majority_size
         return {} if has_majority else lacking
@@ -964,7 +967,7 @@ class Following:
             next_index=next_index,
             success=success,
             reset=response["reset"] or self._dropped_entries,
-            is_full=self._space.is_refusing,
+            is_refusing=self._space.is_refusing,
             lacks_space=self._space.is_full,
             space_cause=self._space.cause,
             has_allowance=self._space.has_allowance,
@@ -975,11 +978,12 @@ class Following:
         """Return a report of slow disks.  To an older leader it only shows that this node lives."""
         return AppendReply(
             sender_term=term,
+            # These four fields say that the report answers no AppendEntries, and changes nothing.
             number=0,
             next_index=1,
             success=False,
             reset=False,
-            is_full=self._space.is_refusing,
+            is_refusing=self._space.is_refusing,
             lacks_space=self._space.is_full,
             disk_times=times,
             space_cause=self._space.cause,

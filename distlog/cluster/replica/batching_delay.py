@@ -23,10 +23,10 @@ DELAY_MAX_S = 0.005
 class BatchingDelay:
     """The wait before the next entry."""
 
-    def __init__(self, clock: Clock, kick: Callable[[], None]) -> None:
-        """Begin without a wait.  `kick` is called when a wait times out."""
+    def __init__(self, clock: Clock, schedule_step: Callable[[], None]) -> None:
+        """Begin without a wait.  `schedule_step` is called when a wait times out."""
         self._clock = clock
-        self._kick = kick
+        self._schedule_step = schedule_step
         self._loop = asyncio.get_running_loop()
         # The next entry waits for this many more commands.
         self.missing_count = 0
@@ -61,4 +61,4 @@ class BatchingDelay:
             self._watch(until_s)
         else:
             self.end()
-            self._kick()
+            self._schedule_step()

@@ -112,12 +112,16 @@ class LeaderClock:
 
         Return None while the clock is distrusted.
         """
-        cutoff_ms = self.wall_ms() - age_ms
+        plain_cutoff_ms = self.wall_ms() - age_ms
         if self.is_distrusted:
             return None
         # Records that were stamped by the old time look older than they are.
         # Their age counts from the end of the distrust.
-        return min([cutoff_ms, *(start for start, end in self._gaps if cutoff_ms < end)])
+        cutoff_ms = plain_cutoff_ms
+        for distrusted_from_ms, accepted_at_ms in self._gaps:
+            if plain_cutoff_ms < accepted_at_ms:
+                cutoff_ms = min(cutoff_ms, distrusted_from_ms)
+        return cutoff_ms
 
     # --- Reports -------------------------------------------------------------------------------
 
@@ -188,14 +192,14 @@ class LeaderClock:
         # A sole voter is a majority, but cannot confirm its own clock.
         if agreeing_count > 1 and 2 * agreeing_count > len(raft.voters) + 1:
             return median
-        if abs(own - self._trusted) > SKEW_MAX_MS:
-            clocks = [own, self._trusted]
+        has_jumped = abs(own - self._trusted) > SKEW_MAX_MS
+        candidates = [own, self._trusted] if has_jumped else clocks
         # Without a majority, the time of the last entry decides.
         # If the last entry lies in the future of the nearest clock, the earliest clock does least
         # harm.
-        log = self._origin(self._replica.state_machine.producers.now_ms)
-        nearest = min(clocks, key=lambda each: abs(each - log))
-        return nearest if nearest >= log - SKEW_MAX_MS else min(clocks)
+        of_last_entry = self._origin(self._replica.state_machine.producers.now_ms)
+        nearest = min(candidates, key=lambda each: abs(each - of_last_entry))
+        return nearest if nearest >= of_last_entry - SKEW_MAX_MS else min(candidates)
 
     def _distrust(self, expected: int, monotonic_ms: int) -> None:
         if abs(expected - self._trusted) > SKEW_MAX_MS:

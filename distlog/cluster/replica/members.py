@@ -145,13 +145,17 @@ class MemberChange:
     change: Change
     node_id: str
     why: str
-    # The condition that the change waits for; "" if it is not blocked.
+    # Completes the sentence "The change waits for ..." in the status; "" if nothing blocks it.
     waits_for: str = ""
     # Arguments: `target` for SET_TARGET, `addresses` for LOCATE and ADD_LEARNER, `directory_id` for
     # ADD_LEARNER.
     target: int = 0
     addresses: Addresses = NOWHERE
     directory_id: str = ""
+
+    @property
+    def is_blocked(self) -> bool:
+        return bool(self.waits_for)
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,7 +172,7 @@ def plan(cluster_view: ClusterView, policy: ReplacementPolicy) -> Plan:
     The plan has at most one action, because members change one at a time.
     """
     found = tuple(_changes(cluster_view, policy))
-    ready = [each for each in found if not each.waits_for and each.change is not Change.KEEP]
+    ready = [each for each in found if not each.is_blocked and each.change is not Change.KEEP]
     if cluster_view.held_up or not ready:
         return Plan(found, None)
     return Plan(found, ready[0])
@@ -431,7 +435,8 @@ PENDING_JOIN_COUNT_MAX = 16
 # A node that wants to join repeats its request every second or two.
 PENDING_JOIN_AGE_MAX_S = 10.0
 RETRY_DELAY_S = 0.5
-# The reason code that `done` gets when the outcome of a change is unknown.
+# `done` gets a code of pysyncobj's FAIL_REASON, where 0 is success.  This code is our own: the
+# outcome of the change is unknown.
 OUTCOME_UNKNOWN = -1
 NOTHING = Plan((), None)
 

@@ -137,7 +137,7 @@ class Proposals:
         clock: Clock,
         space: Space,
         size_max: int,
-        kick: Callable[[], None],
+        schedule_step: Callable[[], None],
         level: ClusterLevel,
         traces: EntryTraces | None = None,
         entry_size_max: int = RaftSettings().entry_size_max,
@@ -146,7 +146,7 @@ class Proposals:
 
         Args:
             size_max: The limit on the bytes of pending commands.
-            kick: Schedules a step of the replica.
+            schedule_step: Schedules a step of the replica.
             entry_size_max: The largest entry that the voter accepts.
         """
         assert entry_size_max >= ENTRY_SIZE_TARGET, "commands that share an entry must fit"
@@ -155,7 +155,7 @@ class Proposals:
         self._clock = clock
         self._space = space
         self.size_max = size_max
-        self._kick = kick
+        self._schedule_step = schedule_step
         self._level = level
         # The highest level that a command needed and that the cluster had not reached when the
         # command arrived.
@@ -169,7 +169,7 @@ class Proposals:
         # Entry number -> its proposals, until the entry is applied.
         self._proposed: dict[int, list[Proposal]] = {}
         self._entry_count = 0
-        self.batching_delay = BatchingDelay(clock, kick)
+        self.batching_delay = BatchingDelay(clock, schedule_step)
         # Total bytes of the commands in `waiting` and `_proposed`.
         self._size = 0
         # The journal bytes of the commands that finish work, counted since the allowance was used
@@ -233,7 +233,7 @@ class Proposals:
             self._size += size
             self.batching_delay.arrived()
             if self._may_propose_now:
-                self._kick()
+                self._schedule_step()
 
     def _size_of(self, command: Command) -> int:
         """Return the encoded size of a command.
@@ -453,7 +453,7 @@ class Proposals:
         self.batching_delay.begin(len(proposals), len(self.waiting))
         if self.waiting and self._may_propose_now:
             # There is room for another entry.
-            self._kick()
+            self._schedule_step()
         if results is None or failure:
             self._level.abandon()
             for proposal in proposals:

@@ -262,4 +262,4 @@ class FileChannel:
         replica = self._replica()
         if replica is not None:
             replica.checkpoints.request(raft_index)
-            replica.kick()
+            replica.schedule_step()

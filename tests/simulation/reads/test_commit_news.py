@@ -10,7 +10,7 @@ from itertools import permutations
 
 import pytest
 
-from distlog.cluster.replica.replica import COMMIT_NEWS_DELAY_S
+from distlog.cluster.replica.replica import ANNOUNCE_COMMIT_DELAY_S
 from distlog.cluster.replicated_log import ReplicatedLog
 from tests.support.partitions import DEFAULT
 from tests.support.running import run_by
@@ -18,7 +18,7 @@ from tests.support.simulated_cluster import Machine, SimulatedCluster
 from tests.support.stories import THREE, block, followers, log_of, simulated, wait_for_leader
 
 # The time of a message, and of a sync.
-STEP_S = COMMIT_NEWS_DELAY_S / 50
+STEP_S = ANNOUNCE_COMMIT_DELAY_S / 50
 
 
 @pytest.fixture(autouse=True)
@@ -42,7 +42,7 @@ async def test_only_follower_with_reader_learns_at_once(cluster: SimulatedCluste
     await asyncio.sleep(2 * STEP_S)
     assert reader.done()
     assert unread.reads.extent(DEFAULT).high_watermark == 0
-    await asyncio.sleep(COMMIT_NEWS_DELAY_S)
+    await asyncio.sleep(ANNOUNCE_COMMIT_DELAY_S)
     assert unread.reads.extent(DEFAULT).high_watermark == 1
     # The reader has left.
     await leader.writes.propose_append(DEFAULT, block(b"y"))

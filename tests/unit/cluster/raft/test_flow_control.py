@@ -317,7 +317,7 @@ def test_step_takes_only_part_of_inbox(monkeypatch: pytest.MonkeyPatch) -> None:
         for _ in range(50):
             replica.frame_received(sender, question)
         waiting = len(replica.inbox)
-        replica.kick()
+        replica.schedule_step()
         replica._step()
         taken = waiting - len(replica.inbox)
         assert 100 <= taken * len(question) < 100 + len(question)

@@ -35,7 +35,7 @@ def test_a_full_follower_answers_without_acknowledging() -> None:
     cluster.tick("a")
     cluster.deliver("a", "b")
     reply = replies(cluster, "b")[-1]
-    assert (reply.next_index, reply.success, reply.is_full) == (before + 1, True, True)
+    assert (reply.next_index, reply.success, reply.is_refusing) == (before + 1, True, True)
     assert cluster["b"].journal.last_index == before
     cluster.deliver("b", "a")
     assert cluster["a"].raft.followers.lacking_space == {"b": "bytes"}
@@ -111,7 +111,7 @@ def test_entries_beyond_reserve_are_taken_in_parts() -> None:
     taken = cluster["b"].journal.last_index - 2
     assert 0 < taken < len(LARGE)
     assert any(
-        reply.success and reply.reset and not reply.is_full for reply in replies(cluster, "b")
+        reply.success and reply.reset and not reply.is_refusing for reply in replies(cluster, "b")
     )
     cluster.settle("a", "b", "c", rounds=30)
     assert cluster["b"].applied == cluster["a"].applied

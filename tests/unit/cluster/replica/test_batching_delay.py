@@ -46,14 +46,14 @@ class Leader:
             clock,
             space,
             1 << 30,
-            self._kick,
+            self._schedule_step,
             ClusterLevel(machine, lambda _level: {}, lambda: False),
         )
         # Each entry's command count and send time.
         self.entries: list[tuple[int, float]] = []
         self.under_way: list[Done] = []
 
-    def _kick(self) -> None:
+    def _schedule_step(self) -> None:
         self.loop.call_soon(self._step)
 
     def _step(self) -> None:
