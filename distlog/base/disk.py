@@ -217,7 +217,10 @@ class Disk(Protocol):
         """Return the bytes that this process may still write to the file system of `path`."""
 
     def inodes(self, path: str) -> Inodes | None:
-        """Return the inodes of the file system of `path`; None if it runs out of space first."""
+        """Return the inodes of the file system of `path`.
+
+        Returns None if inodes are no limit there: the free space would be used up before them.
+        """
 
     def open_max(self) -> int:
         """Return how many descriptors this process may have for files, maps and connections."""

@@ -38,7 +38,7 @@ def endpoint_advice(bucket: Bucket, endpoint: str) -> str:
 
 
 def corrected_url(bucket: Bucket, endpoint: str) -> str:
-    """Return a URL of the same objects whose endpoint lacks the bucket; "" if this one lacks it.
+    """If the endpoint names the bucket too, return a correct URL of the same objects; else "".
 
     obstore appends the bucket to the endpoint.  If the endpoint already names the bucket, the
     server takes the second name for the start of a key.  All requests but listings then work.

@@ -49,7 +49,7 @@ async def ensure_topic(client: Client, topic: str, policy: str, age: timedelta) 
             exist_ok=True,
         )
     else:
-        # The topics that are not compacted hold only passing messages.
+        # The topics that are not compacted hold only transient messages.
         if "compact" in policy and not matches_retention(found, policy, age):
             await adopt_topic(client, topic, {}, policy, age)
         if "compact" not in policy:
@@ -57,12 +57,18 @@ async def ensure_topic(client: Client, topic: str, policy: str, age: timedelta) 
 
 
 def record_size_max(client: Client) -> int:
-    """Return the limit for the messages of a new topic; 0 if the operator has chosen the nodes'."""
+    """Return the limit for the messages of a new topic.
+
+    Returns 0 if the operator has changed the nodes' own limit, which then applies.
+    """
     return RECORD_SIZE_MAX if client.record_size_max == DEFAULT_RECORD_SIZE_MAX else 0
 
 
 async def raise_size_limit(client: Client, topic: TopicRange) -> bool:
-    """Allow large messages in a topic from 0.5.0, or log the command.  Tell whether it changed."""
+    """Allow large messages in a topic without a limit of its own.  Tell whether it changed.
+
+    Version 0.5.0 created such topics.  Without the right to change one, log the command.
+    """
     if topic.record_size_max or not record_size_max(client):
         return False
     try:

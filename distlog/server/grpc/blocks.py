@@ -43,7 +43,7 @@ RECORD_COUNT_MAX = 1000
 KEY_TAG = 0x0A
 
 
-class LeaderTime(NamedTuple):
+class WriteRules(NamedTuple):
     """The leader's time, and the topic's rules for the times and keys of records."""
 
     # The time that records without a timestamp get.
@@ -59,7 +59,7 @@ class LeaderTime(NamedTuple):
 
 
 def block_of(
-    request: log_pb2.ProduceRequest, record_size_max: int, time: Callable[[], LeaderTime]
+    request: log_pb2.ProduceRequest, record_size_max: int, rules: Callable[[], WriteRules]
 ) -> Block:
     """Return the record of a request as a block.
 
@@ -67,13 +67,13 @@ def block_of(
     """
     data = request.record
     attributes = 0
-    if not request.HasField("key") and time().needs_key:
+    if not request.HasField("key") and rules().needs_key:
         raise _key_missing()
     if request.headers or request.HasField("key"):
         key = request.key if request.HasField("key") else None
         record = log_pb2.NewRecord(key=key, headers=request.headers, value=data)
         if _needs_kafka(record):
-            return block_of_records((record,), record_size_max, record_size_max, time())
+            return block_of_records((record,), record_size_max, record_size_max, rules())
         data = _stored(record)
         attributes = ATTRIBUTE_STRUCTURED
     if len(data) > record_size_max:
@@ -86,7 +86,7 @@ def block_of_records(
     records: Sequence[log_pb2.NewRecord],
     record_size_max: int,
     batch_size_max: int,
-    time: LeaderTime,
+    rules: WriteRules,
 ) -> Block:
     """Return one or more records as a block.  Raises InvalidRequest and RecordTooLarge."""
     if len(records) > RECORD_COUNT_MAX:
@@ -95,11 +95,11 @@ def block_of_records(
     block = Block.from_records([_stored(record) for record in records], ATTRIBUTE_STRUCTURED)
     # The limits apply to this form, so they are the same with and without nulls and times.
     check_block(block, record_size_max, batch_size_max)
-    if time.needs_key:
+    if rules.needs_key:
         check_keys(block)
     has_delays = may_have_delays(block)
     if any(map(_needs_kafka, records)):
-        block = kafka_block([_loose(record, time) for record in records])
+        block = kafka_block([_loose(record, rules) for record in records])
     return with_due_time(block) if has_delays else block
 
 
@@ -151,7 +151,7 @@ def _time_of(record: log_pb2.NewRecord) -> int:
     return record.timestamp_ms if record.HasField("timestamp_ms") else NO_TIME
 
 
-def _loose(record: log_pb2.NewRecord, time: LeaderTime) -> bytes:
+def _loose(record: log_pb2.NewRecord, rules: WriteRules) -> bytes:
     timestamp_ms = _time_of(record)
     if not NO_TIME <= timestamp_ms <= TIME_MAX_MS:
         raise InvalidRequest(
@@ -159,12 +159,12 @@ def _loose(record: log_pb2.NewRecord, time: LeaderTime) -> bytes:
             f"{timestamp_ms} is not a time from 1970 to 9999",
             cause=causes.RECORD_TIME_REFUSED,
         )
-    _check_time(timestamp_ms, time)
+    _check_time(timestamp_ms, rules)
     return loose_record(
         _value_of(record),
         record.key if record.HasField("key") else None,
         [(header.name, _value_of(header)) for header in record.headers],
-        time.now_ms if timestamp_ms == NO_TIME else timestamp_ms,
+        rules.now_ms if timestamp_ms == NO_TIME else timestamp_ms,
     )
 
 
@@ -174,10 +174,10 @@ def _value_of(message: log_pb2.NewRecord | log_pb2.Header) -> bytes | None:
     return None if message.is_null else message.value
 
 
-def _check_time(timestamp_ms: int, time: LeaderTime) -> None:
+def _check_time(timestamp_ms: int, rules: WriteRules) -> None:
     """Raise InvalidRequest for a time that is too far in the future, or in the past."""
-    ahead_ms = timestamp_ms - time.latest_ms
-    ahead_max_ms = time.limits.after_ms
+    ahead_ms = timestamp_ms - rules.latest_ms
+    ahead_max_ms = rules.limits.after_ms
     if ahead_ms > ahead_max_ms:
         ahead_s = ahead_ms // 1000
         limit_s = ahead_max_ms // 1000
@@ -186,10 +186,10 @@ def _check_time(timestamp_ms: int, time: LeaderTime) -> None:
             "its unit and the clocks"
         )
         raise InvalidRequest("timestamp_ms", problem, cause=causes.RECORD_TIME_REFUSED)
-    if NO_TIME < timestamp_ms < time.earliest_ms:
+    if NO_TIME < timestamp_ms < rules.earliest_ms:
         raise InvalidRequest(
             "timestamp_ms",
-            str(RecordTooOld(timestamp_ms, time.earliest_ms)),
+            str(RecordTooOld(timestamp_ms, rules.earliest_ms)),
             cause=causes.RECORD_TIME_REFUSED,
         )
 
@@ -221,7 +221,7 @@ def _key_missing() -> InvalidRequest:
 
 
 def checked_kafka_block(
-    block: Block, record_size_max: int, batch_size_max: int, time: LeaderTime
+    block: Block, record_size_max: int, batch_size_max: int, rules: WriteRules
 ) -> Block:
     """Check a client's block that holds a Kafka batch, and return it with its times filled in.
 
@@ -232,14 +232,14 @@ def checked_kafka_block(
     is_one = block.record_count == 1
     size_max = record_size_max if is_one else batch_size_max
     records_size_max = size_max + RECORD_OVERHEAD * block.record_count
-    rules = RecordRules(needs_key=time.needs_key, earliest_ms=time.earliest_ms)
+    record_rules = RecordRules(needs_key=rules.needs_key, earliest_ms=rules.earliest_ms)
     try:
         found = check_batch(
             block.frames[PREFIX_SIZE:],
             size_max=KAFKA_HEADER_SIZE + RECORD_OVERHEAD + size_max,
             unpacked_size_max=records_size_max,
             record_size_max=record_size_max + RECORD_OVERHEAD,
-            rules=rules if time.needs_key or time.earliest_ms > 0 else NO_RULES,
+            rules=record_rules if rules.needs_key or rules.earliest_ms > 0 else NO_RULES,
             wanted=DELAY_HEADER,
         )
     except BatchTooLarge as error:
@@ -255,8 +255,8 @@ def checked_kafka_block(
     if found.producer_id != -1:
         raise InvalidRequest("block", "a Kafka batch has no producer here: the request names it")
     if found.greatest_timestamp == NO_TIME:
-        block = Block.from_kafka(stamped(found.data, time.now_ms))
+        block = Block.from_kafka(stamped(found.data, rules.now_ms))
     else:
-        _check_time(found.greatest_timestamp, time)
+        _check_time(found.greatest_timestamp, rules)
         block = Block.from_kafka(found.data)
     return with_due_time(block) if found.has_wanted else block

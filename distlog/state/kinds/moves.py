@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from distlog.base.levels import LONG_WAITS_LEVEL, MOVES_LEVEL
+from distlog.base.shard_roles import CONTROLLER
 from distlog.errors import DistlogError, InvalidRequest
 from distlog.state.entry import Command
 from distlog.state.moves.transitions import check_transition, publish
@@ -46,7 +47,7 @@ def check_drain(state: State, command: DrainShard) -> DistlogError | None:
     if not command.is_draining:
         return None
     others = state.shards.by_number.keys() - state.moves.draining - {shard}
-    if shard and shard not in state.shards.by_number:
+    if shard != CONTROLLER and shard not in state.shards.by_number:
         return InvalidRequest("shard", f"there is no shard {shard}: see `distlog shard list`")
     if not others:
         return InvalidRequest("shard", "no other shard takes partitions: add a shard first")

@@ -421,9 +421,9 @@ class WriteRoutes:
         if len(records) == 1 and not first.is_null and not first.HasField("timestamp_ms"):
             key = first.key if first.HasField("key") else None
             single = log_pb2.ProduceRequest(record=first.value, key=key, headers=first.headers)
-            return block_of(single, size_max, lambda: produce.time(topic))
+            return block_of(single, size_max, lambda: produce.rules(topic))
         return block_of_records(
-            records, size_max, produce.limits.batch_size_max, produce.time(topic)
+            records, size_max, produce.limits.batch_size_max, produce.rules(topic)
         )
 
     def _count_keys(self, caller: Caller, key_count: int) -> None:
