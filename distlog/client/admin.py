@@ -386,7 +386,7 @@ class AdminMethods:
             self._routing,
             lambda node, timeout_s: node.cluster.AddPartitions(request, timeout=timeout_s),
             self._deadline(),
-            done=InvalidRequest,
+            already_done=InvalidRequest,
             only_if=lambda refusal: refusal.cause == causes.PARTITION_COUNT_REACHED,
         )
         return partition_count if response is None else response.partition_count
@@ -523,7 +523,7 @@ class AdminMethods:
             self._routing,
             lambda node, timeout_s: node.cluster.DeleteTopic(request, timeout=timeout_s),
             deadline,
-            done=TopicNotFound,
+            already_done=TopicNotFound,
         )
 
     # --- Consumer groups ---
@@ -1135,7 +1135,7 @@ class AdminMethods:
             self._routing,
             lambda node, timeout_s: node.cluster.RemoveUser(request, timeout=timeout_s),
             self._deadline(),
-            done=UserNotFound,
+            already_done=UserNotFound,
         )
 
     async def list_users(self) -> Sequence[User]:
@@ -1392,7 +1392,7 @@ class AdminMethods:
             self._routing,
             lambda node, timeout_s: node.cluster.RemoveMember(request, timeout=timeout_s),
             self._deadline(),
-            done=MemberNotFound,
+            already_done=MemberNotFound,
         )
 
     async def list_shards(self) -> Sequence[ShardSummary]:

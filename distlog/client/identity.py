@@ -47,7 +47,9 @@ class Identity:
 
 async def identity_at(routing: Routing, deadline: Deadline) -> Identity:
     """Ask any node.  `Client.whoami` documents the call."""
-    attempt = feature_attempt("Calls of whoami", "cluster", "WhoAmI", log_pb2.WhoAmIRequest())
+    attempt = feature_attempt(
+        "WhoAmI", log_pb2.WhoAmIRequest(), stub="cluster", feature="Calls of whoami"
+    )
     response: log_pb2.WhoAmIResponse = await retries.read(routing, attempt, deadline)
     return Identity(
         subject=response.subject,

@@ -55,7 +55,8 @@ def check_timers(loop: asyncio.AbstractEventLoop) -> None:
     """Raise InvalidRequest if the event loop's clock is frozen, so that no timeout would end."""
     if isinstance(time.monotonic, BuiltinFunctionType):
         return
-    # uvloop has its own clock, which advances only between two turns.
+    # Two readings of a running clock differ.  uvloop is the exception: its own clock advances only
+    # between two turns.
     if isinstance(loop, asyncio.BaseEventLoop) and loop.time() == loop.time():
         problem = (
             "time.monotonic is frozen, as by freezegun, so the event loop runs no timers: use "

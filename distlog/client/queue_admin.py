@@ -16,7 +16,7 @@ from distlog.client.transport.nodes import feature_attempt
 from distlog.client.transport.routing import Routing
 from distlog.errors import GroupNotFound
 
-_attempt = partial(feature_attempt, "Queues", "queues")
+_attempt = partial(feature_attempt, stub="queues", feature="Queues")
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,7 +167,7 @@ class QueueAdmin:
     async def delete(self, group: str, deadline: Deadline) -> None:
         request = log_pb2.DeleteQueueRequest(group=group)
         await retries.change(
-            self._routing, _attempt("DeleteQueue", request), deadline, done=GroupNotFound
+            self._routing, _attempt("DeleteQueue", request), deadline, already_done=GroupNotFound
         )
 
     async def redrive(

@@ -25,7 +25,7 @@ from distlog.errors import AnswerInvalid, InvalidRequest
 # The characters that gRPC allows in metadata.
 CLIENT_ID_TEXT = re.compile(r"[!-~]([ -~]{0,253}[!-~])?")
 
-_attempt = partial(feature_attempt, "Quotas", "cluster")
+_attempt = partial(feature_attempt, stub="cluster", feature="Quotas")
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,7 +22,7 @@ GivenSchema = str | Mapping[str, Any] | list[Any] | type
 # The codes of SchemaNotFound for the permanent deletion of a subject or a version that is live.
 NOT_SOFT_DELETED = (40405, 40407)
 
-_attempt = partial(feature_attempt, "Schemas", "schemas")
+_attempt = partial(feature_attempt, stub="schemas", feature="Schemas")
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +127,7 @@ class SchemaAdmin:
             self._routing,
             attempt,
             deadline,
-            done=SchemaNotFound,
+            already_done=SchemaNotFound,
             only_if=lambda refusal: refusal.code not in NOT_SOFT_DELETED,
         )
         return [] if response is None else list(response.versions)

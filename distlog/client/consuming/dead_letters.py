@@ -58,7 +58,7 @@ async def _create_topic(routing: Routing, topic: str, shards: set[int], deadline
         routing,
         lambda node, timeout_s: node.cluster.CreateTopic(request, timeout=timeout_s),
         deadline,
-        done=TopicExists,
+        already_done=TopicExists,
     )
     with contextlib.suppress(TopicExists):
         try:

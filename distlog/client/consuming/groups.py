@@ -61,7 +61,7 @@ class Groups:
             self._routing,
             lambda node, timeout_s: node.groups.DeleteGroup(request, timeout=timeout_s),
             deadline,
-            done=GroupNotFound,
+            already_done=GroupNotFound,
         )
 
     async def delete_offsets(

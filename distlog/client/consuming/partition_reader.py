@@ -248,7 +248,7 @@ class PartitionReader:
         Raises `error` if it is final, or failures have lasted too long.
         """
         self.close()
-        error = self._routing.naming_shard(error)
+        error = self._routing.with_shard_named(error)
         topic = self._settings.topic
         deadline = Deadline(self._settings.timeout_s)
         try:

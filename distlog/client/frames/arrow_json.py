@@ -46,21 +46,23 @@ ESCAPED_NUMBER = rf'"([-+.\da-fx]*{ESCAPED_NUMERAL})+[-+.\da-fx]*"'
 class ArrowParser:
     """Parses JSON objects as structs of these fields."""
 
-    def __init__(self, fields: Fields, rules_of: Callable[[str], Rules], is_complete: bool) -> None:
+    def __init__(
+        self, fields: Fields, rules_of: Callable[[str], Rules], has_chosen_fields: bool
+    ) -> None:
         """Prepare a parser for fields that `can_parse` accepts."""
         self._fields = fields
         self._rules_of = rules_of
-        self._is_complete = is_complete
+        self._has_chosen_fields = has_chosen_fields
         self._type = pa.struct(fields)
         parsed = {
             name: mapped(each, partial(_parsed_as, rules_of(name))) for name, each in fields.items()
         }
         self._options = pyarrow.json.ParseOptions(
             pa.schema(parsed),
-            unexpected_field_behavior="ignore" if is_complete else "error",
+            unexpected_field_behavior="ignore" if has_chosen_fields else "error",
         )
         self._has_exact_floats = any(
-            not rules_of(name).is_chosen and any(map(types.is_floating, scalars_of(each)))
+            not rules_of(name).has_chosen_type and any(map(types.is_floating, scalars_of(each)))
             for name, each in fields.items()
         )
         self._has_decimals = any(map(types.is_decimal, scalars_of(self._type)))
@@ -94,7 +96,7 @@ class ArrowParser:
             )
             # The parser checks neither UTF-8 nor the digits of a decimal.
             table.validate(full=True)
-            if self._is_complete:
+            if self._has_chosen_fields:
                 lines.validate(full=True)
             parsed = table.to_struct_array().combine_chunks()
             structs = parsed.cast(self._type)
@@ -104,7 +106,7 @@ class ArrowParser:
             return None
         if len(structs) != len(values):
             return None
-        if self._is_complete and size_max >= DEEP_SIZE_MIN and _has_deep_value(values):
+        if self._has_chosen_fields and size_max >= DEEP_SIZE_MIN and _has_deep_value(values):
             return None
         if any(map(self._may_be_changed, _leaves(parsed), _leaves(structs))):
             return None
@@ -117,7 +119,7 @@ class ArrowParser:
             may_be_amount = self._has_exact_floats and greatest >= LARGE_MIN
             if may_be_amount and has_large_amount(cast.to_numpy(zero_copy_only=False)):
                 return True
-            return bool(greatest >= (float("inf") if self._is_complete else EXACT_MAX))
+            return bool(greatest >= (float("inf") if self._has_chosen_fields else EXACT_MAX))
         if types.is_timestamp(cast.type) and cast.type.unit == "ns":
             bounds = pc.min_max(parsed).as_py()
             first, end = NANOSECOND_YEARS
@@ -192,7 +194,7 @@ def _is_doubtful(stated: pa.DataType, column: pa.DataType, rules: Rules) -> bool
     if not is_plain and stated not in (pa.null(), pa.string(), pa.float64()):
         return True
     kinds = (types.is_float32, types.is_duration, types.is_decimal)
-    return not rules.is_chosen and any(
+    return not rules.has_chosen_type and any(
         is_kind(each) for each in scalars_of(column) for is_kind in kinds
     )
 

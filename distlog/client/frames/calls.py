@@ -64,8 +64,10 @@ async def open_scan(
         if fields is None:
             found = readable(await values.fields(await source.sample(sample_count)))
             fields = {name: mapped(each, _text_for_null) for name, each in found.items()}
-        is_chosen = schema is not None
-        decoder = FieldDecoder(fields, chosen=fields if is_chosen else (), is_complete=is_chosen)
+        has_schema = schema is not None
+        decoder = FieldDecoder(
+            fields, chosen=fields if has_schema else (), has_chosen_fields=has_schema
+        )
 
     async def steps() -> Steps:
         async with aclosing(source.tables()) as tables:

@@ -59,13 +59,13 @@ class Rules(NamedTuple):
 
     # The user has chosen the column's type.  That type then rounds fractions, and interprets
     # untyped values: a number counts the units of a time, and a text is the base64 of bytes.
-    is_chosen: bool = False
+    has_chosen_type: bool = False
     # The user has also chosen the set of fields.  Other fields are then no error, and a float
     # column may round integers.
-    is_complete: bool = False
+    has_chosen_fields: bool = False
     # The value is Avro or Protobuf, whose schemas evolve.  A text column then accepts bytes and the
     # number of an enum, a binary column accepts a text, and a list accepts a single element.
-    is_registered: bool = False
+    has_registered_schema: bool = False
     # Whether the type cuts the digits of a time that are finer than its unit.
     cuts_times: bool = False
 
@@ -104,7 +104,7 @@ def members_of(
 def converted_struct(
     members: dict[str, Member],
     path: tuple[str, ...],
-    is_complete: bool,
+    has_chosen_fields: bool,
     value: Any,
     problems: list[Problem],
 ) -> dict[str, Any]:
@@ -121,7 +121,7 @@ def converted_struct(
                 found[name] = members[name].convert(each, problems)
             except REFUSALS:
                 problems.append(Problem((*path, name), _refusal(members[name].type, each)))
-        elif not is_complete:
+        elif not has_chosen_fields:
             problems.append(Problem((*path, key_text(name)), "has no column: see `_value`"))
     return found
 
@@ -151,7 +151,7 @@ def _converter(given: pa.DataType, rules: Rules, path: tuple[str, ...]) -> Conve
         return _json_text
     if types.is_struct(given):
         members = members_of({each.name: each.type for each in given}, lambda _: rules, path)
-        convert = partial(converted_struct, members, path, rules.is_complete)
+        convert = partial(converted_struct, members, path, rules.has_chosen_fields)
     elif types.is_map(given):
         key = _key_converter(given.key_type, rules)
         convert = partial(_map, key, _converter(given.item_type, rules, path))
@@ -175,7 +175,7 @@ def _json_text(value: Any, _problems: list[Problem]) -> bytes:
 
 
 def _list(item: Convert, rules: Rules, value: Any, problems: list[Problem]) -> list[Any]:
-    if type(value) is not list and rules.is_registered:
+    if type(value) is not list and rules.has_registered_schema:
         value = [value]
     return [None if each is None else item(each, problems) for each in _of_kind(value, list)]
 
@@ -231,9 +231,9 @@ def _range_of(given: pa.DataType) -> range:
 
 def _as_number(rules: Rules, value: Any) -> Any:
     """Return the number that a boolean or a time stands for, if allowed; otherwise the value."""
-    if type(value) is bool and rules.is_registered:
+    if type(value) is bool and rules.has_registered_schema:
         return int(value)
-    if type(value) is Temporal and rules.is_chosen and type(value.stored) is int:
+    if type(value) is Temporal and rules.has_chosen_type and type(value.stored) is int:
         return value.stored
     return value
 
@@ -241,7 +241,7 @@ def _as_number(rules: Rules, value: Any) -> Any:
 def _whole(allowed: range, rules: Rules, value: Any) -> int:
     if type(value) is not int:
         value = _as_number(rules, value)
-        may_be_whole = rules.is_chosen and type(value) in (float, StatedDecimal)
+        may_be_whole = rules.has_chosen_type and type(value) in (float, StatedDecimal)
         is_whole = may_be_whole and abs(value) < 1 << 64 and value == int(value)
         if is_whole or value is NEGATIVE_ZERO:
             value = int(value)
@@ -256,18 +256,18 @@ def _float(is_narrow: bool, rules: Rules, value: Any) -> float:
     value = _of_kind(_as_number(rules, value), Decimal, float, int, StatedDecimal)
     number = float(value)
     if type(value) is int:
-        is_kept = rules.is_complete or number == value
-    elif type(value) is StatedDecimal and not rules.is_chosen:
+        is_kept = rules.has_chosen_fields or number == value
+    elif type(value) is StatedDecimal and not rules.has_chosen_type:
         is_kept = Decimal(repr(number)) == value
     else:
-        is_long = type(value) is Decimal and not rules.is_chosen and is_long_fraction(value)
+        is_long = type(value) is Decimal and not rules.has_chosen_type and is_long_fraction(value)
         is_kept = not is_long and (not math.isinf(number) or number == value)
     if not is_kept:
         raise ValueError
     if not is_narrow or math.isnan(number):
         return number
     narrow = as_float32(number)
-    if narrow != number and not rules.is_chosen:
+    if narrow != number and not rules.has_chosen_type:
         raise ValueError
     return narrow
 
@@ -278,7 +278,7 @@ def as_float32(number: float) -> float:
 
 
 def _decimal(given: pa.DataType, rules: Rules, value: Any) -> Decimal:
-    if type(value) is str and not rules.is_chosen and not PLAIN_DECIMAL.fullmatch(value):
+    if type(value) is str and not rules.has_chosen_type and not PLAIN_DECIMAL.fullmatch(value):
         raise ValueError
     value = _of_kind(_as_number(rules, value), Decimal, StatedDecimal, str, int, float)
     number = Decimal(repr(value) if type(value) is float else value)
@@ -298,15 +298,15 @@ def _decimal(given: pa.DataType, rules: Rules, value: Any) -> Decimal:
 def _text(rules: Rules, value: Any) -> bytes:
     kind = type(value)
     if kind is bytes:
-        is_base64 = rules.is_chosen and not rules.is_registered
+        is_base64 = rules.has_chosen_type and not rules.has_registered_schema
         value = base64.b64encode(value).decode() if is_base64 else value.decode()
     elif kind is StatedDecimal:
         value = format(value, "f")
     elif kind is UUID or (kind is Temporal and type(value.stored) is str):
         value = str(value)
-    elif rules.is_registered and kind in (int, bool, float):
+    elif rules.has_registered_schema and kind in (int, bool, float):
         value = json.dumps(value)
-    elif rules.is_registered and isinstance(value, Temporal | date | time):
+    elif rules.has_registered_schema and isinstance(value, Temporal | date | time):
         value = str(value if isinstance(value, Temporal) else temporal_of_object(value))
     # Raises TypeError unless the value is a text by now, and ValueError for a lone surrogate.
     return str.encode(value)
@@ -315,7 +315,7 @@ def _text(rules: Rules, value: Any) -> bytes:
 def _binary(rules: Rules, value: Any) -> bytes:
     if type(value) is bytes:
         return value
-    if rules.is_chosen and not rules.is_registered:
+    if rules.has_chosen_type and not rules.has_registered_schema:
         return base64.b64decode(_of_kind(value, str), validate=True)
     return _text(rules, _of_kind(value, str, UUID))
 
@@ -323,10 +323,10 @@ def _binary(rules: Rules, value: Any) -> bytes:
 def meanings_of(given: pa.DataType, rules: Rules) -> tuple[str, ...]:
     """Return the meanings that a temporal column accepts, with the column's own meaning first."""
     own = meaning_of(given)
-    if own in CALENDAR and rules.is_chosen:
+    if own in CALENDAR and rules.has_chosen_type:
         # A time without a zone counts as UTC.  A column in another zone would show another hour.
         is_utc = types.is_timestamp(given) and given.tz in (None, "UTC")
-        if is_utc or rules.is_registered:
+        if is_utc or rules.has_registered_schema:
             return (own, *CALENDAR)
     return (own, DATE) if own == LOCAL else (own,)
 
@@ -336,11 +336,11 @@ def _temporal(
 ) -> int:
     """Return a time as a count of the column's unit, which is `unit` nanoseconds."""
     if type(value) is int or value is NEGATIVE_ZERO:
-        if not rules.is_chosen:
+        if not rules.has_chosen_type:
             raise TypeError("a number has no unit")
         value = Temporal(meanings[0], int(value) * unit)
     elif type(value) is str:
-        if rules.is_registered and not rules.is_chosen:
+        if rules.has_registered_schema and not rules.has_chosen_type:
             raise TypeError("its schema says that it is a text")
         value = temporal_of_text(value)
     elif isinstance(value, date | time):

@@ -70,7 +70,7 @@ class FieldDecoder:
         fields: Fields,
         *,
         chosen: Collection[str] = (),
-        is_complete: bool = False,
+        has_chosen_fields: bool = False,
         names: Mapping[str, str] | None = None,
     ) -> None:
         """Prepare the columns.
@@ -78,7 +78,7 @@ class FieldDecoder:
         Args:
             fields: The type of each field.
             chosen: The fields whose types the user has chosen.
-            is_complete: Whether the user has chosen the fields, so that other fields are no error.
+            has_chosen_fields: Whether the user has chosen the fields, so that others are no error.
             names: The column name of each field; by default the result of `column_names`.
         """
         self.fields = fields
@@ -86,11 +86,11 @@ class FieldDecoder:
         # The fields that have had a value that did not fit.
         self.misfit_names: set[str] = set()
         self._chosen = frozenset(chosen)
-        self._is_complete = is_complete
+        self._has_chosen_fields = has_chosen_fields
         self._type = in_arrow(pa.struct(fields))
         self._parser = None
         if can_parse(fields):
-            self._parser = ArrowParser(fields, self._json_rules, is_complete)
+            self._parser = ArrowParser(fields, self._json_rules, has_chosen_fields)
         # The number of cells in a row.
         self._width = len(scalars_of(self._type))
         # The number of cells in the widest element of any list.
@@ -100,11 +100,13 @@ class FieldDecoder:
         self.schema = pa.schema([*first, *columns, value, ("_error", pa.string())])
 
     def _json_rules(self, name: str) -> Rules:
-        return Rules(is_chosen=name in self._chosen, is_complete=self._is_complete)
+        return Rules(
+            has_chosen_type=name in self._chosen, has_chosen_fields=self._has_chosen_fields
+        )
 
     def _registered_rules(self, name: str) -> Rules:
         rules = self._json_rules(name)
-        return rules._replace(is_registered=True, cuts_times=rules.is_chosen)
+        return rules._replace(has_registered_schema=True, cuts_times=rules.has_chosen_type)
 
     @cached_property
     def _json_members(self) -> dict[str, Member]:
@@ -186,7 +188,7 @@ class FieldDecoder:
                 continue
             members = self._registered_members if is_registered else self._json_members
             problems: list[Problem] = []
-            structs[row] = converted_struct(members, (), self._is_complete, found, problems)
+            structs[row] = converted_struct(members, (), self._has_chosen_fields, found, problems)
             if problems:
                 errors[row] = error_text(problems)
                 self.misfit_names.update(self.fields.keys() & {each.path[0] for each in problems})

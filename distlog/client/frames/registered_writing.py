@@ -37,7 +37,7 @@ from distlog.schemas.source import AVRO, JSON, PROTOBUF, Schema
 from distlog.schemas.wire import frame, unframe
 
 # The rules that convert a decoded value back to the frame's type, without cutting any digits.
-RETURN_RULES = Rules(is_chosen=True, is_registered=True)
+RETURN_RULES = Rules(has_chosen_type=True, has_registered_schema=True)
 
 # Takes a value of the frame and the typed value that a scan would read.  Tells if they are equal.
 Compare = Callable[[Any, Any], bool]

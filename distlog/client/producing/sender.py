@@ -222,7 +222,7 @@ class Sender:
             pause_s = pauses.next_pause_s(error)
             is_overdue = loop.time() + pause_s > self.progress_at + self._delivery_timeout_s
             if is_overdue and len(self.window):
-                return self._routing.naming_shard(error)
+                return self._routing.with_shard_named(error)
             await asyncio.sleep(pause_s)
 
     async def _check_owner(self, routing: Routing, error: DistlogError) -> None:

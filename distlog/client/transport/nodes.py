@@ -153,11 +153,15 @@ class RemoteNode:
 
 
 def feature_attempt(
-    feature: str, stub: str, method: str, request: object
+    method: str, request: object, *, stub: str, feature: str
 ) -> Callable[[RemoteNode, float], Awaitable[Any]]:
     """Return an attempt to call a method of a node's stub.
 
     The attempt raises UpgradeNeeded at a node that is older than the feature.
+
+    Args:
+        stub: The attribute of `RemoteNode` that has the method.
+        feature: The feature's name in that error.
     """
 
     async def attempt(node: RemoteNode, timeout_s: float) -> Any:

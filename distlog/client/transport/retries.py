@@ -114,7 +114,7 @@ async def at_leader(
         pauses = pauses or routing.retry_pauses()
         pause_s = pauses.next_pause_s(error)
         if not is_retried(error) or not deadline.allows(pause_s):
-            raise unknown or routing.naming_shard(error)
+            raise unknown or routing.with_shard_named(error)
         await asyncio.sleep(pause_s)
 
 
@@ -123,15 +123,15 @@ async def change(
     call: Callable[[RemoteNode, float], Awaitable[Response]],
     deadline: Deadline,
     *,
-    done: type[Refusal],
+    already_done: type[Refusal],
     only_if: Callable[[Refusal], bool] = lambda _: True,
 ) -> Response | None:
-    """Like `at_leader`, for a change that a node refuses with `done` if it is already made.
+    """Like `at_leader`, for a change whose repetition a node refuses with `already_done`.
 
     Returns None if an earlier attempt with an unknown outcome has made the change.
 
     Args:
-        only_if: Tells whether a `done` means "already made", if that class has other meanings too.
+        only_if: Tells whether such a refusal means "already made", if it has other meanings too.
     """
     failures: list[DistlogError] = []
     try:
@@ -141,7 +141,7 @@ async def change(
         if not was_unknown:
             raise
         refusal = failures[-1]
-        if not isinstance(refusal, done):
+        if not isinstance(refusal, already_done):
             raise
         if only_if(refusal):
             return None
@@ -193,13 +193,13 @@ async def read(
         if check_owner is not None:
             await check_owner(chosen, error)
         if not isinstance(error, Unreachable):
-            refusal = chosen.naming_shard(error)
+            refusal = chosen.with_shard_named(error)
         pause_s = pauses.next_pause_s(error)
         if not isinstance(error, READ_ELSEWHERE):
             raise error
         if not deadline.allows(pause_s):
             # The last attempt had little time, so an earlier refusal says more.
-            raise refusal or chosen.naming_shard(error)
+            raise refusal or chosen.with_shard_named(error)
         await asyncio.sleep(pause_s)
 
 

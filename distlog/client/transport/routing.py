@@ -357,7 +357,7 @@ class Routing:
         """Return False if a node is known to be in another shard."""
         return self.shards.at.get(name, self.shard) == self.shard
 
-    def naming_shard(self, error: DistlogError) -> DistlogError:
+    def with_shard_named(self, error: DistlogError) -> DistlogError:
         """Return ShardUnavailable for an outage in a cluster with shards; otherwise `error`."""
         if not self.shards.by_number:
             return error
@@ -494,7 +494,7 @@ class Routing:
             name = self._leader_name or await self._find_leader()
             self._leader = await self.verified_node(name, is_idle=is_idle)
         except DistlogError as error:
-            raise self.naming_shard(error) from None
+            raise self.with_shard_named(error) from None
         return self._leader
 
     def leader_in(self, answers: Sequence[Sequence[Server]]) -> MemberName | None:

@@ -83,7 +83,7 @@ def scan_json(good: bytes, types: bytes, value: bytes) -> None:
         [
             lambda: FieldDecoder(usual),
             lambda: FieldDecoder(inferred_fields(raw)),
-            lambda: FieldDecoder(usual, chosen=usual, is_complete=True),
+            lambda: FieldDecoder(usual, chosen=usual, has_chosen_fields=True),
         ]
     )()
     slow = decoder.object_table(raw, lambda _, each: Loaded(loaded(each, header)))
