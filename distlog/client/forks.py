@@ -7,6 +7,8 @@ there use the channel on h2.
 
 Even a call that has ended enters grpcio when it is freed, which aborts or hangs a child.  So the
 child hides all inherited objects from its garbage collector, and keeps those that it might drop.
+At its exit the child reveals them again, except grpcio's, so that Python finalizes the program's
+own objects.  Sorting them at the fork would copy the whole heap into each child.
 
 uWSGI forks without running Python's hooks.  So this module also compares process ids.
 
@@ -16,6 +18,7 @@ gRPC's fork support starts threads in the child that later crash the process
 
 from __future__ import annotations
 
+import atexit
 import ctypes
 import gc
 
@@ -155,15 +158,44 @@ class Forks:
     def _disable_inherited(self) -> None:
         if self._has_used_grpcio:
             gc.freeze()
+            # A child of a child has inherited the hook.
+            atexit.unregister(_unfreeze_all_but_grpcio)
+            atexit.register(_unfreeze_all_but_grpcio)
         inherited = list(self._open)
         self._open = WeakSet()
         self.lacks_grpcio = self._has_used_grpcio
         if inherited and self.lacks_grpcio:
             self._was_forked_while_open = True
-        # Python's exit would free an ordinary reference.
-        ctypes.pythonapi.Py_IncRef(ctypes.py_object([*inherited, *self._kept]))
+        _keep_for_ever([*inherited, *self._kept])
         for each in inherited:
             each.forked()
+
+
+def _unfreeze_all_but_grpcio() -> None:
+    """Let Python's exit collect the program's modules, and so flush the files that they hold."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    gc.unfreeze()
+    objects = gc.get_objects()
+    # By id, because a program's metaclass may make its classes unhashable.
+    kinds = {id(type(each)): type(each) for each in objects}
+    kept = {key for key, kind in kinds.items() if _is_of_grpcio(kind)}
+    _keep_for_ever([each for each in objects if id(type(each)) in kept])
+    if was_enabled:
+        gc.enable()
+
+
+def _is_of_grpcio(kind: type) -> bool:
+    # A plain error has only data, but its traceback would keep the program's variables.
+    if issubclass(kind, BaseException) and not hasattr(kind, "__del__"):
+        return False
+    modules = (str(getattr(base, "__module__", "")) for base in kind.__mro__)
+    return any(module.partition(".")[0] == "grpc" for module in modules)
+
+
+def _keep_for_ever(objects: list[object]) -> None:
+    # Python's exit would free an ordinary reference.
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(objects))
 
 
 FORKS = Forks()
