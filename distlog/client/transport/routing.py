@@ -319,6 +319,18 @@ class Routing:
             is_idle: The call is periodic, and does not count as a use of the client.
             prefer: The program's choice.  A given address then means the node that answers there.
         """
+        try:
+            return await self._verify(name, is_idle, prefer)
+        except Unreachable as error:
+            if not prefer or prefer in self._given or self.has_answered:
+                raise
+            problem = (
+                f"{error.problem}; prefer={prefer!r} was not tried, because only the client's own "
+                "addresses identify its cluster, so add it to them"
+            )
+            raise Unreachable(error.addresses, problem) from None
+
+    async def _verify(self, name: MemberName, is_idle: bool, prefer: str) -> RemoteNode:
         await self._identify_cluster()
         is_given = name in self._given_names
         if self.shard == CONTROLLER and not self.cluster_id and not is_given:
