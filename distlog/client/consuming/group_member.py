@@ -14,7 +14,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TypeVar
 
@@ -23,6 +22,7 @@ from distlog.base.throttle import Throttle
 from distlog.client.consuming.groups import Groups, messages_of
 from distlog.client.consuming.partition_reader import WARN_AFTER_S, WARN_INTERVAL_S
 from distlog.client.group_values import GroupSettings, TopicPartition
+from distlog.client.loop_watch import LoopWatch
 from distlog.client.transport import retries
 from distlog.client.transport.attempts import Deadline, failure_text, is_retried
 from distlog.client.transport.nodes import RemoteNode
@@ -51,11 +51,6 @@ OUTDATED = (GroupGenerationOld, GroupMemberUnknown)
 # How long a commit waits for the new assignment if its generation is old.
 ASSIGNMENT_TIMEOUT_S = 5.0
 LEAVE_TIMEOUT_S = 5.0
-# The interval at which `LoopWatch` checks the event loop.
-POLL_INTERVAL_S = 0.5
-# The shortest stall that `LoopWatch` stores, and how many stalls it keeps.
-STALL_MIN_S = 0.5
-STALL_COUNT_MAX = 16
 
 
 class GroupMembership:
@@ -406,34 +401,3 @@ class GroupMembership:
                 partition,
                 error,
             )
-
-
-class LoopWatch:
-    """Detects stalls of the event loop, during which the client cannot send heartbeats.
-
-    A periodic timer that fires late shows a stall.
-    """
-
-    def __init__(self) -> None:
-        # The end of each stall, on the loop's clock, and its duration.
-        self._stalls: deque[tuple[float, float]] = deque(maxlen=STALL_COUNT_MAX)
-        self._timer: asyncio.TimerHandle | None = None
-
-    def begin(self) -> None:
-        loop = asyncio.get_running_loop()
-        due_at = loop.time() + POLL_INTERVAL_S
-        self._timer = loop.call_at(due_at, self._check, due_at)
-
-    def end(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-
-    def total_s(self, since: float) -> float:
-        """Return the duration of the stalls that ended after `since`, in seconds."""
-        return sum(late_s for ended_at, late_s in self._stalls if ended_at > since)
-
-    def _check(self, due_at: float) -> None:
-        now = asyncio.get_running_loop().time()
-        if now - due_at >= STALL_MIN_S:
-            self._stalls.append((now, now - due_at))
-        self.begin()

@@ -11,11 +11,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from dataclasses import dataclass
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.throttle import Throttle
 from distlog.client.batches import Batch, PartitionCount
+from distlog.client.loop_watch import LoopWatch
 from distlog.client.transport.attempts import READ_ELSEWHERE, Deadline
 from distlog.client.transport.placement import (
     check_owner,
@@ -143,6 +145,10 @@ class PartitionReader:
         self._opened_at = 0.0
         # When the current series of failures began, on the loop's clock.
         self._failing_since: float | None = None
+        # Runs from a failure until `next` ends.
+        self._watch = LoopWatch()
+        # The beginning of the series on the watch's clock.
+        self._away_since = 0.0
         self._throttle = Throttle(WARN_INTERVAL_S)
         # When a node last said that a quota holds records back, on the loop's clock.
         self.held_back_at = float("-inf")
@@ -154,6 +160,12 @@ class PartitionReader:
         Raises OffsetOutOfRange if the first offset does not exist or was trimmed, TopicNotFound,
         and after a long outage the last error of the nodes.
         """
+        try:
+            return await self._next()
+        finally:
+            self._watch.end()
+
+    async def _next(self) -> Batch | PartitionCount | None:
         while not self.is_at_end:
             try:
                 if self._stream is None:
@@ -272,6 +284,7 @@ class PartitionReader:
         self._opened_at = float("inf")
         if self._failing_since is None or has_lived:
             self._failing_since = now
+            self._away_since = self._watch.now()
             self._throttle.hold(now + WARN_AFTER_S)
             self._pauses.reset()
         pause_s = self._pauses.next_pause_s(error)
@@ -279,9 +292,11 @@ class PartitionReader:
         if is_away:
             # After a restore or a recovery, other records may have this reader's offsets.
             self._routing.verify_again()
-        timeout_s = self._settings.outage_timeout_s if is_away else self._settings.timeout_s
+            left_s = self._away_since + self._settings.outage_timeout_s - self._watch.now()
+        else:
+            left_s = self._failing_since + self._settings.timeout_s - now
         is_final = not isinstance(error, (*READ_ELSEWHERE, WrongShard))
-        if is_final or now + pause_s > self._failing_since + timeout_s:
+        if is_final or pause_s > left_s:
             raise error
         if self._throttle.allows(now):
             logger.warning(
@@ -295,4 +310,6 @@ class PartitionReader:
             )
         if not isinstance(error, LoginExpired):
             self._moves += 1
+        if self._settings.outage_timeout_s < math.inf:
+            self._watch.begin()
         await asyncio.sleep(pause_s)
