@@ -443,9 +443,11 @@ class Client(AdminMethods):
             await self._require_partition(topic, whole_number("partition", partition))
         if expected_offset is not None:
             whole_number("expected_offset", expected_offset)
-        return await self._produce(
+        offset = await self._produce(
             topic, record, partition, deadline, expected_offset, timestamp_ms, None
         )
+        self._backlog.note_written()
+        return offset
 
     async def _produce(
         self,
@@ -692,7 +694,7 @@ class Client(AdminMethods):
         Raises:
             InvalidRequest: `consumer` is not a group member of this client.
         """
-        return Transaction(self._atomic, consumer)
+        return Transaction(self._atomic, self._backlog, consumer)
 
     # --- Reading ---
 

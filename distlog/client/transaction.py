@@ -33,6 +33,7 @@ from distlog.client.consuming.group_consumer import GroupConsumer, run_in_sessio
 from distlog.client.consuming.group_session import GroupSession
 from distlog.client.delays import delayed
 from distlog.client.producing.atomic_writes import AtomicWrites, Attempt, Write
+from distlog.client.producing.backlog import Backlog
 from distlog.client.records import checked
 from distlog.client.values import DEFAULT_TOPIC, GivenHeaders
 from distlog.errors import InvalidRequest
@@ -51,7 +52,9 @@ class TransactionContents:
     Its methods only collect, and never wait.
     """
 
-    def __init__(self, sender: AtomicWrites, session: GroupSession | None) -> None:
+    def __init__(
+        self, sender: AtomicWrites, backlog: Backlog, session: GroupSession | None
+    ) -> None:
         """Begin empty, with the client's sender.
 
         Raises InvalidRequest if the session belongs to another client.
@@ -59,6 +62,7 @@ class TransactionContents:
         if session is not None and session.owner is not sender:
             raise not_own_consumer()
         self._sender = sender if session is None else session.sender
+        self._backlog = backlog
         self._session = session
         self._writes: list[Write] = []
         self._size = 0
@@ -248,10 +252,12 @@ class Transaction(TransactionContents):
     An async context manager that commits when its block ends without an exception.
     """
 
-    def __init__(self, sender: AtomicWrites, consumer: GroupConsumer | None) -> None:
+    def __init__(
+        self, sender: AtomicWrites, backlog: Backlog, consumer: GroupConsumer | None
+    ) -> None:
         if not isinstance(consumer, GroupConsumer | None):
             raise not_own_consumer()
-        super().__init__(sender, None if consumer is None else session_of(consumer))
+        super().__init__(sender, backlog, None if consumer is None else session_of(consumer))
         self._consumer = consumer
 
     async def __aenter__(self) -> Self:
@@ -267,6 +273,7 @@ class Transaction(TransactionContents):
         try:
             work = self._end(commits=kind is None)
             await (work if self._consumer is None else run_in_session(self._consumer, work))
+            self._backlog.note_written(len(self._offsets or ()))
         except InvalidRequest:
             # The error of a closed client must not replace the program's own exception.
             if kind is None:
@@ -285,11 +292,11 @@ class SyncTransaction(TransactionContents):
         """Begin empty.
 
         Args:
-            template: A transaction of the async client, which only provides its sender.
+            template: A transaction of the async client, which provides its sender and backlog.
             session: The session of the transaction's consumer, if there is one.
             run: Runs a coroutine in the async client's event loop.
         """
-        super().__init__(template._sender, session)
+        super().__init__(template._sender, template._backlog, session)
         self._run = run
 
     def __enter__(self) -> Self:
@@ -304,6 +311,7 @@ class SyncTransaction(TransactionContents):
     ) -> None:
         try:
             self._run(self._end(commits=kind is None))
+            self._backlog.note_written(len(self._offsets or ()))
         except InvalidRequest:
             if kind is None:
                 raise

@@ -53,6 +53,7 @@ INTERNAL = {
         "is_sent_back",
         "is_taken",
         "is_trial",
+        "loops",
         "seen",
         "serial",
         "shard",

@@ -100,15 +100,15 @@ def method_text(method: Method, lines: list[str], own: set[str]) -> str:
         body = f"super().__init__(Client({arguments}))"
     elif f"_{method.name}" in own:
         body = f"return self._{method.name}({arguments})"
-    else:
-        body = f"return self._thread.run(self._client.{method.name}({arguments}))"
-    if method.args.vararg:
+    elif method.args.vararg:
         # A type checker cannot choose an overload for `*given`.
         body = (
             f"call: Callable[..., Work[{ast.unparse(method.returns)}]]"
             f" = self._client.{method.name}\n"
             f"        return self._thread.run(call({arguments}))"
         )
+    else:
+        body = f"return self._thread.run(self._client.{method.name}({arguments}))"
     return f"{head}\n        {body}\n"
 
 

@@ -11,7 +11,7 @@ for that record, commits its offset, and only then releases the partition.
 An automatic commit covers a processed record only when its *results* are acknowledged: all records
 that the client's producers took before its end (`PendingInputs`).  If a result fails, and the
 program does not handle that, the session goes back to the first record that it may not commit, and
-raises the failure.
+raises the failure.  If the program does handle it, the session logs the input (`SkippedInputs`).
 
 A transaction covers the partitions that the program takes records from while it is open.  Only the
 transaction commits these partitions.  If it fails, they go back to their committed offsets.
@@ -34,7 +34,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator,
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from functools import partial
-from itertools import islice
+from itertools import islice, pairwise
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client.batches import Batch, PartitionCount
@@ -44,13 +44,15 @@ from distlog.client.consuming.group_member import LEAVE_TIMEOUT_S, OUTDATED, Gro
 from distlog.client.consuming.interruptions import is_interrupted_since, last_uncaught
 from distlog.client.consuming.partition_reader import PartitionReader, ReadSettings
 from distlog.client.consuming.pending_inputs import PendingInputs
+from distlog.client.consuming.skipped_inputs import SkippedInputs
 from distlog.client.forks import FORKS
 from distlog.client.group_values import IS_CALLED_BACK, GroupSettings, OnChange, TopicPartition
 from distlog.client.loop_thread import call_soon
 from distlog.client.producing.atomic_writes import AtomicWrites, WithCommit
+from distlog.client.producing.authors import Author
 from distlog.client.producing.backlog import Backlog
-from distlog.client.producing.callers import current_caller, with_waiting_tasks
-from distlog.client.producing.losses import Author
+from distlog.client.producing.inputs import InputLoop
+from distlog.client.producing.losses import Loss
 from distlog.client.transport.attempts import RETRIED
 from distlog.client.transport.routing import Routing
 from distlog.client.values import Record, TopicRange
@@ -239,6 +241,7 @@ class GroupSession:
         self._describe = describe
         self._run_callback = run_callback
         self._backlog = backlog
+        self._skipped = SkippedInputs(logger, group)
 
         # --- Written by the program's thread ---
         # For `handler_timeout_s`: how often the program has asked for records.
@@ -249,6 +252,7 @@ class GroupSession:
         self._authors: Collection[Author] = ()
         # The serial of the end of the last input.
         self._input_ended_at = 0
+        self._inputs = InputLoop()
 
         # --- Written by the program's thread, and by the loop while the program waits for it ---
         self._current: CurrentBatch | None = None
@@ -370,22 +374,33 @@ class GroupSession:
             self._input_ended_at = serial
             for author in self._authors:
                 author.input_ended_at = serial
+            inputs = self._inputs
+            if self._in_transaction is not None:
+                inputs.input.exempt()
+            inputs.end_input(serial)
+            if inputs.skip_reason is not None:
+                self._skipped.add(*held.partition, offset, inputs.skip_reason)
+                inputs.skip_reason = None
             held.pending.add(serial, offset, self._safe_serial)
 
     def _note_author(self) -> None:
         """Note that the caller asks for records, so that its own records count as results."""
-        caller = current_caller()
-        author_of = self._backlog.authors.of
-        if author_of(caller) not in self._authors:
-            running = {each for each in self._authors if each.is_running}
-            self._authors = running.union(map(author_of, with_waiting_tasks(caller)))
+        author = self._backlog.authors.current()
+        if author in self._authors:
+            return
+        found = self._backlog.authors.with_waiting(author)
+        self._authors = {each for each in self._authors if each.is_running}.union(found)
+        if self._settings.auto_commit:
+            author.join(self._inputs)
+            for awaited, waiting in pairwise(found):
+                waiting.join(self._inputs, awaited)
 
     def _safe_serial(self) -> float:
         """Return a serial before which no result is unacknowledged or lost."""
         serial = self._backlog.oldest_serial()
         for loss in self._backlog.losses_since(self._losses_seen_at):
             # A failure that was received during the input in progress may still end the loop.
-            serial = min(serial, loss.first_unhandled(as_of=self._input_began_at()))
+            serial = min(serial, loss.first_unhandled([self._inputs], self._input_began_at()))
         return serial
 
     def _input_began_at(self) -> float:
@@ -429,6 +444,9 @@ class GroupSession:
             return
         current.records = NO_RECORDS
         current.taken = current.held.position
+        self._inputs.input.exempt()
+        self._inputs.end_input(self._backlog.next_serial())
+        self._inputs.skip_reason = None
         logger.warning(
             "a new loop repeats the record at which the previous loop stopped: if that record "
             "was processed, call commit() between the loops group=%r topic=%s partition=%d "
@@ -452,7 +470,8 @@ class GroupSession:
         held = current.held
         taken = current.taken
         backlog = self._backlog
-        if backlog.producers and held.position != taken:
+        inputs = self._inputs
+        if (backlog.producers or inputs.skip_reason) and held.position != taken:
             if not is_in_loop:
                 self._note_author()
             self._await_results(held, held.position or 0)
@@ -478,6 +497,7 @@ class GroupSession:
                 return None
         current.taken = record.offset + 1
         current.is_in_loop = is_in_loop
+        inputs.input.is_taken = not is_in_loop
         current.records = records
         return record
 
@@ -499,6 +519,7 @@ class GroupSession:
         current.records = NO_RECORDS
         current.taken = part.wanted.stop
         current.is_in_loop = is_in_loop
+        self._inputs.input.record_count = len(part.wanted)
         return part
 
     def begin_collecting(self) -> None:
@@ -519,7 +540,10 @@ class GroupSession:
         collected.earlier_error = last_uncaught()
         collected.is_watched = is_main_thread() and not is_in_block
         collected.is_returned = True
-        if not collected.records:
+        if collected.records:
+            self._inputs.input.is_taken = True
+            self._inputs.input.record_count = len(collected.records)
+        else:
             self._collected = None
         return collected.records
 
@@ -728,6 +752,7 @@ class GroupSession:
                 self._backlog.hurry()
             if self._has_new_losses:
                 self._arrived.set()
+            self._skipped.warn_if_due()
             await self._commit_if_possible()
 
     async def _commit(self, *, is_automatic: bool = True) -> None:
@@ -762,9 +787,17 @@ class GroupSession:
 
     def _has_undecided_loss(self) -> bool:
         """Tell whether a possible result has failed, whose author may still handle that."""
-        return self._backlog.undecided_serial(self._losses_seen_at) < self._input_ended_at
+        is_unreceived = self._backlog.undecided_serial(self._losses_seen_at) < self._input_ended_at
+        return is_unreceived or self._has_retry_in_flight()
+
+    def _has_retry_in_flight(self) -> bool:
+        if not self._has_new_losses:
+            return False
+        return self._backlog.has_retry_in_flight(self._inputs, since=self._losses_seen_at)
 
     async def _until_decided(self) -> None:
+        if self._has_retry_in_flight():
+            await self._backlog.flush(self._input_ended_at)
         await self._backlog.until_decided(self._input_ended_at, since=self._losses_seen_at)
 
     def _check_results(self) -> None:
@@ -774,12 +807,13 @@ class GroupSession:
         current = self._current
         if not losses or (current and current.is_in_progress) or self._has_undecided_loss():
             return
-        errors_by_serial = {loss.first_unhandled(): loss.error for loss in losses}
+        errors_by_serial = {loss.first_unhandled([self._inputs]): loss.error for loss in losses}
         first_serial = min(errors_by_serial)
         partitions = [*self._held.values(), *self._lost.values()]
         # An input is affected if the first unhandled failure may be one of its results.
         starts = [held.pending.first_offset(lambda: first_serial) for held in partitions]
         is_affected = any(start is not None for start in starts)
+        self._note_skipped(losses, before=first_serial if is_affected else math.inf)
         if is_affected:
             self._put_back_collected()
             for held in partitions:
@@ -789,6 +823,23 @@ class GroupSession:
         self._losses_seen_at = losses[-1].failed_at
         if is_affected:
             raise errors_by_serial[first_serial]
+
+    def _note_skipped(self, losses: Sequence[Loss], before: float) -> None:
+        """Count the inputs whose commit the failures before a serial do not prevent."""
+        problems: dict[tuple[TopicPartition, int], str] = {}
+        for loss in losses:
+            for first, _ in loss.possible_results([self._inputs]):
+                ends = (
+                    (end, held.partition)
+                    for held in self._held.values()
+                    if (end := held.pending.first_after(first)) is not None
+                )
+                if earliest := min(ends, default=None):
+                    (ended_at, offset), partition = earliest
+                    if ended_at < before:
+                        problems[partition, offset] = str(loss.error)
+        for (partition, offset), problem in problems.items():
+            self._skipped.add(*partition, offset, problem)
 
     # --- Transactions ---
 
@@ -1279,6 +1330,9 @@ class GroupSession:
 
     async def _leave_at_close(self) -> None:
         FORKS.closed(self)
+        self._inputs.close()
+        self._note_skipped(self._backlog.losses_since(self._losses_seen_at), self._safe_serial())
+        self._skipped.warn()
         if self._has_pending_inputs():
             logger.warning(
                 "a consumer closes without committing its last records, because their results "

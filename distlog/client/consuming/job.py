@@ -28,6 +28,7 @@ from distlog.client.arguments import (
 )
 from distlog.client.delays import DELAY_MAX_S
 from distlog.client.loop_thread import SIGNAL_INTERVAL_S
+from distlog.client.producing.inputs import InputLoop
 from distlog.client.values import DEFAULT_TOPIC, NULL, Headers, offset_in
 from distlog.errors import DistlogError, InvalidRequest
 
@@ -264,6 +265,7 @@ class Job:
         "is_taken",
         "is_trial",
         "key",
+        "loops",
         "offset",
         "partition",
         "seen",
@@ -308,6 +310,8 @@ class Job:
         self.is_taken = False
         # The serial of that moment; see `PendingJobs`.
         self.serial = 0
+        # The place that runs the job's handler, and its whole `run`; empty without a handler.
+        self.loops: Sequence[InputLoop] = ()
         # Whether the session has sent the job back, at its time limit or because it waited too
         # long.
         self.is_sent_back = False
@@ -321,7 +325,8 @@ class Job:
     def __getstate__(self) -> tuple[None, dict[str, object]]:
         """Return the slots of a copy, which has the record but not its lock."""
         slots = {name: getattr(self, name) for name in Job.__slots__}
-        return None, slots | {"_session": NoSession(), "confirmation": None, "interrupt": None}
+        unlocked = {"_session": NoSession(), "confirmation": None, "interrupt": None, "loops": ()}
+        return None, slots | unlocked
 
     def __repr__(self) -> str:
         return (

@@ -9,18 +9,21 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from distlog.client.consuming.job import Job
+from distlog.client.consuming.skipped_inputs import SkippedInputs
 from distlog.client.producing.backlog import Backlog
+from distlog.client.producing.losses import Loss, SerialRange
 from distlog.errors import DistlogError
 
 
 class PendingJobs:
     """Holds jobs back until their results are settled.  Any thread may add a job."""
 
-    def __init__(self, backlog: Backlog) -> None:
+    def __init__(self, backlog: Backlog, skipped: SkippedInputs) -> None:
         self._backlog = backlog
+        self._skipped = skipped
         # Each job with the serial of its end, oldest first.
         self._jobs: deque[tuple[Job, int]] = deque()
         # The session sets this event after `add`.
@@ -65,13 +68,22 @@ class PendingJobs:
             if losses and self._backlog.undecided_serial(job.serial) < ended_at:
                 return
             self._jobs.popleft()
-            errors = (
-                loss.error
-                for loss in losses
-                for serials in loss.unhandled()
-                if serials.first < ended_at and serials.last > job.serial
-            )
-            yield job, next(errors, None)
+            yield job, self._error_of(job, ended_at, losses) if losses else None
+
+    def _error_of(self, job: Job, ended_at: int, losses: Sequence[Loss]) -> DistlogError | None:
+        """Return the error of a result that is lost.  Count the job if its failure is handled."""
+
+        def is_during_job(serials: SerialRange) -> bool:
+            return serials.first < ended_at and serials.last > job.serial
+
+        for loss in losses:
+            if any(map(is_during_job, loss.unhandled(job.loops))):
+                return loss.error
+        for loss in losses:
+            if any(map(is_during_job, loss.possible_results(job.loops))):
+                self._skipped.add(job.topic, job.partition, job.offset, str(loss.error))
+                break
+        return None
 
     def take_all(self) -> Iterator[Job]:
         while self._jobs:

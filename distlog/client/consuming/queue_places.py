@@ -27,6 +27,7 @@ import concurrent.futures
 import contextlib
 import contextvars
 import logging
+import math
 import os
 import signal
 import sys
@@ -50,6 +51,7 @@ from distlog.client.consuming.job_threads import (
 from distlog.client.consuming.queue_session import QueueSession
 from distlog.client.loop_thread import call_soon
 from distlog.client.monkey_patches import green_threads
+from distlog.client.producing.inputs import InputLoop
 from distlog.errors import ProducerStopped, WorkerStuck
 
 logger = logging.getLogger("distlog.client.queues")
@@ -96,6 +98,9 @@ class Places:
         self._thread_id = threading.get_ident()
         # Each job gets a copy, so that it does not see the context variables of earlier jobs.
         self.context = contextvars.copy_context()
+        # With several places, nothing shows which job a helper works for.
+        self._run = InputLoop(1 if place_count == 1 else math.inf)
+        self._has_one_place = place_count == 1
         # Guards the next five fields.
         self._lock = threading.Lock()
         self._place_count = place_count
@@ -127,6 +132,7 @@ class Places:
 
     def __enter__(self) -> Self:
         self._session.begin_run()
+        self._session.backlog.authors.current().join(self._run)
         is_main = threading.current_thread() is threading.main_thread() and not green_threads()
         self._blocks_main = self._blocks_caller and is_main
         if (
@@ -146,6 +152,7 @@ class Places:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        self._run.close()
         with self._lock:
             self._ended.set()
             self._session.blocking_job = None
@@ -162,11 +169,19 @@ class Places:
 
     # --- The places ---
 
-    def begin(self, job: Job, task: asyncio.Task[Any] | None = None) -> bool:
+    def open_place(self) -> InputLoop:
+        """Return the loop of a new place, which its handlers must join."""
+        return self._run if self._has_one_place else InputLoop(run=self._run)
+
+    def begin(self, job: Job, loop: InputLoop, task: asyncio.Task[Any] | None = None) -> bool:
         """Give a job a place and return True, or park it and return False.
 
         After True, the caller must run the handler and then call `end`.
         """
+        job.loops = (loop,) if self._has_one_place else (loop, self._run)
+        # The previous job may have failed.
+        loop.end_input(job.serial)
+        loop.skip_reason = None
         with self._lock:
             has_orphans = any(each.id == job.id for each in self._orphans)
             if not has_orphans and self._running.setdefault(job.id, job) is job:
@@ -193,6 +208,7 @@ class Places:
         if is_accepted:
             # The parked delivery depends on the same results.
             parked.serial = job.serial
+            parked.loops = job.loops
             self._session.finish(parked)
         else:
             self._session.give_back(parked)

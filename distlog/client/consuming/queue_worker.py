@@ -45,6 +45,7 @@ from distlog.client.consuming.queue_places import (
 )
 from distlog.client.consuming.queue_session import QueueSession
 from distlog.client.loop_thread import call_soon
+from distlog.client.producing.inputs import InputLoop
 
 
 class QueueWorker:
@@ -106,7 +107,7 @@ class QueueWorker:
 
         A job is accepted only after the records that this client's producers have taken are
         acknowledged.  If such a record fails, the jobs that were running at its call are retried,
-        unless the handler that produced the record has received the failure.
+        unless the handler has caught a refusal, or has written a record again after an outage.
 
         Also raises the errors of `__anext__`.
 
@@ -157,10 +158,11 @@ class QueueWorker:
         place = asyncio.current_task()
         assert place is not None, "`run` makes a task"
         session = self._session
+        loop = places.open_place()
         error = None
         try:
             while error is None and not (place.cancelling() or session.is_stopped):
-                serving = self._serve(handler, places, place)
+                serving = self._serve(handler, places, place, loop)
                 context = places.context.copy()
                 task = asyncio.create_task(serving, name="distlog job", context=context)
                 # A cancellation ends only this job, unless the place itself was cancelled.
@@ -171,7 +173,11 @@ class QueueWorker:
         return error or session.failure
 
     async def _serve(
-        self, handler: Callable[[Job], object], places: Places, place: asyncio.Task[Any]
+        self,
+        handler: Callable[[Job], object],
+        places: Places,
+        place: asyncio.Task[Any],
+        loop: InputLoop,
     ) -> BaseException | None:
         """Wait for one job and handle it.  Return an error that ends the worker.
 
@@ -182,8 +188,9 @@ class QueueWorker:
         assert task is not None, "`_work` makes a task"
         try:
             job = await self._next()
-            if job is None or not places.begin(job, task):
+            if job is None or not places.begin(job, loop, task):
                 return None
+            self._session.backlog.authors.of(task).join(loop)
             job.interrupt = partial(call_soon, task.get_loop(), task.cancel)
             try:
                 return await self._handle(handler, job, place)

@@ -11,6 +11,7 @@
     pipeline, opening     get the producer's identity, and decide what a failure means
     backlog, losses       tell consumers which records are unacknowledged, or have failed
     futures, callers      find out which thread or task receives a failure
+    authors, inputs       know which loop that thread or task works for, and on what
     single_records, sharded_records, repeats   `Client.produce`
     atomic_writes         transactions; like `Client.produce`, they borrow `identities`
 
@@ -29,8 +30,8 @@ A producer ends in one of four ways:
     drop      `give_up`, or a closing client    no        are logged
 
 The client's event loop owns all state.  Other threads only add to an intake, read the backlog, and
-note the receipts of failures and the ends of inputs.  None of that takes a lock, so signal handlers
-may do it too.
+note receipts, retries, turned-down calls and the ends of inputs.  Signal handlers may do that too:
+the only lock is reentrant, and is taken only after a failure.
 
 Invariants:
 

@@ -9,9 +9,9 @@ consumer.  The input may be committed when no record with a lower serial is unac
 
 A handled failure does not count as a loss (`losses.py`).
 
-Only the producers' event loop changes a backlog.  Other threads and signal handlers read it without
-a lock, so the order matters: a producer reports a loss before its oldest serial advances, and a
-reader reads the oldest serial before the losses.
+Other threads and signal handlers read a backlog without a lock, so the order matters: a producer
+reports a loss or a retry before its oldest serial advances, and a reader reads the oldest serial
+before the losses.  Only the producers' event loop adds losses, except for `turn_down`.
 """
 
 from __future__ import annotations
@@ -22,14 +22,17 @@ import copy
 import functools
 import itertools
 import math
+import threading
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Protocol
 from weakref import ref
 
 from distlog.client.loop_thread import call_soon
-from distlog.client.producing.callers import Caller
-from distlog.client.producing.losses import Author, Authors, Loss, Receipts, SerialRange
+from distlog.client.producing.authors import Author, Authors
+from distlog.client.producing.callers import Caller, current_caller
+from distlog.client.producing.inputs import InputLoop
+from distlog.client.producing.losses import Claim, Loss, Receipts, SerialRange, is_refusal
 from distlog.errors import DistlogError
 
 # How long the last flush takes at most, after an exception, a cancellation or Ctrl-C.
@@ -78,6 +81,10 @@ class Backlog:
         self.losses: Sequence[Loss] = ()
         # The serial of the latest failure; 0 before the first one.
         self.failed_at = 0
+        # Held to add a loss.  Reentrant, because a signal handler may call a stopped producer.
+        self.lock = threading.RLock()
+        # The outages whose retries are counted.  Usually empty, so acknowledgements cost nothing.
+        self._outages: Sequence[Loss] = ()
         self._watchers: list[Callable[[], None]] = []
         # The serial at which the latest last flush began, and its end on the loop's clock.
         self._flush_serial = 0
@@ -89,19 +96,142 @@ class Backlog:
         return Receipts(self.authors, self.next_serial)
 
     def lose(
-        self, records: Iterable[tuple[int, Caller | None]], error: DistlogError, receipts: Receipts
+        self,
+        records: Iterable[tuple[int, Caller | None]],
+        error: DistlogError,
+        receipts: Receipts,
+        openers: Sequence[Author],
     ) -> None:
-        """Note that records have failed.  Each comes as its serial and its caller."""
+        """Note that records have failed.
+
+        Args:
+            records: The serial and the caller of each record.
+            openers: Who has opened the producer.
+        """
+        serials = self._by_author(records)
+        ranges = {author: SerialRange(min(each), max(each)) for author, each in serials.items()}
+        earlier = (loss.ranges for loss in self.losses if loss.receipts is receipts)
+        is_outage = not is_refusal(error, len(set(ranges).union(*earlier)))
+        with self.lock:
+            self._add(self.losses, ranges, error, receipts, openers, is_outage=is_outage)
+        asyncio.get_running_loop().call_later(RECEIPT_TIMEOUT_S, receipts.expire)
+
+    def turn_down(
+        self, error: DistlogError, stop_receipts: Receipts, openers: Sequence[Author]
+    ) -> None:
+        """Note that a stopped producer turns down the running call, in any thread.
+
+        For a loop that is an outage.  A mere user of the loop's producer may be a web request,
+        which would end every new loop.
+        """
+        author = self.authors.current()
+        loops = self.authors.loops_of(author)
+        if not loops:
+            self.note_skip(error, openers)
+            return
+        with self.lock:
+            if all(self._reports_refusal(author, loop, stop_receipts) for loop in loops):
+                return
+            kept = self.losses
+            # A loop may make thousands of such calls.  The last one of an input decides.
+            is_repeated = bool(kept) and kept[-1].is_turned_down
+            if is_repeated and all(_is_in(kept[-1], author, loop) for loop in loops):
+                kept = kept[:-1]
+            serial = self.next_serial()
+            receipts = self.new_receipts()
+            receipts.note(current_caller())
+            ranges = {author: SerialRange(serial, serial)}
+            self._add(kept, ranges, error, receipts, (), is_outage=True, is_turned_down=True)
+
+    def _reports_refusal(self, author: Author, loop: InputLoop, receipts: Receipts) -> bool:
+        """Tell whether a call only learns that an earlier result of its input was refused."""
+        if author in receipts.by_author and loop.input.record_count > 1:
+            # The loop has gone on to other records of its batch.
+            return False
+        stop = (loss for loss in self.losses if loss.receipts is receipts)
+        return any(not loss.is_outage and _is_in(loss, author, loop) for loss in stop)
+
+    def note_skip(self, error: DistlogError, openers: Sequence[Author]) -> None:
+        """Let the loops of the running call log that a producer has not taken its record."""
+        for loop in self._loops_served(self.authors.current(), openers):
+            loop.skip_reason = str(error)
+
+    def _add(
+        self,
+        kept: Sequence[Loss],
+        ranges: Mapping[Author, SerialRange],
+        error: DistlogError,
+        receipts: Receipts,
+        openers: Sequence[Author],
+        *,
+        is_outage: bool,
+        is_turned_down: bool = False,
+    ) -> None:
+        claims = {
+            author: [
+                Claim(author, loop, loop.input, is_own=loop in author.loops)
+                for loop in self._loops_served(author, openers)
+            ]
+            for author in ranges
+        }
+        loss = Loss(
+            ranges,
+            self.next_serial(),
+            ref(error),
+            copy.copy(error),
+            receipts,
+            claims,
+            is_outage,
+            is_turned_down,
+        )
+        losses = [*kept, loss]
+        self.losses = _merged(losses[:-LOSS_COUNT_MAX]) + losses[-LOSS_COUNT_MAX:]
+        self._outages = [each for each in self.losses if each.is_outage]
+        self.failed_at = loss.failed_at
+
+    def _loops_served(self, author: Author, openers: Sequence[Author]) -> list[InputLoop]:
+        """Return the loops whose results an author writes with the producer of these openers."""
+        loops = self.authors.loops_of(author)
+        return loops or [loop.whole for opener in openers for loop in opener.loops]
+
+    def note_acknowledged(self, serials: Sequence[int], callers: Sequence[Caller | None]) -> None:
+        """Count the records of an acknowledged block that belong to a retry."""
+        if self._outages:
+            for author, own in self._by_author(zip(serials, callers, strict=True)).items():
+                self._count_retry(author, own)
+            self._forget_outages()
+
+    def note_written(self, record_count: int = 1) -> None:
+        """Like `note_acknowledged`, for records that the running call wrote without a producer."""
+        if self._outages:
+            self._count_retry(self.authors.current(), [self.next_serial()] * record_count)
+            self._forget_outages()
+
+    def _count_retry(self, author: Author, serials: Sequence[int]) -> None:
+        loops = self.authors.loops_of(author)
+        for loss in self._outages:
+            for claim in loss.open_claims():
+                # Other users of the loop's producers retry nothing: they may be web requests.
+                if claim.author is author or claim.loop in loops:
+                    begin, end = loss.retry_span(claim)
+                    claim.written_count += sum(1 for each in serials if begin < each < end)
+
+    def _forget_outages(self) -> None:
+        """Stop counting for the outages that no present or later record can retry."""
+        oldest = min(self.next_serial(), self.oldest_serial())
+        with self.lock:
+            self._outages = [
+                loss
+                for loss in self._outages
+                if any(claim.input.ended_at > oldest for claim in loss.open_claims())
+            ]
+
+    def _by_author(self, records: Iterable[tuple[int, Caller | None]]) -> dict[Author, list[int]]:
         author_of = functools.cache(self.authors.of)
         serials: dict[Author, list[int]] = {}
         for serial, caller in records:
             serials.setdefault(author_of(caller), []).append(serial)
-        ranges = {author: SerialRange(min(each), max(each)) for author, each in serials.items()}
-        failed_at = self.next_serial()
-        losses = [*self.losses, Loss(ranges, failed_at, ref(error), copy.copy(error), receipts)]
-        self.losses = _merged(losses[:-LOSS_COUNT_MAX]) + losses[-LOSS_COUNT_MAX:]
-        self.failed_at = failed_at
-        asyncio.get_running_loop().call_later(RECEIPT_TIMEOUT_S, receipts.expire)
+        return serials
 
     def changed(self) -> None:
         """Wake the watchers, because records were acknowledged or have failed."""
@@ -127,6 +257,17 @@ class Backlog:
         """Return the oldest record that failed after `since`, and that may still be handled."""
         serials = (serial for loss in self.losses_since(since) for serial in loss.undecided())
         return min(serials, default=math.inf)
+
+    def has_retry_in_flight(self, loop: InputLoop, since: int) -> bool:
+        """Tell whether unacknowledged records may still handle an outage of an ended input."""
+        oldest = self.oldest_serial()
+        spans = (
+            loss.retry_span(claim)
+            for loss in self.losses_since(since)
+            for claim in loss.open_claims()
+            if claim.loop is loop
+        )
+        return any(max(begin, oldest) < end < math.inf for begin, end in spans)
 
     def hurry(self) -> None:
         """End the batching delay of all producers."""
@@ -211,15 +352,20 @@ class Backlog:
             self._watchers.remove(wake)
 
 
+def _is_in(loss: Loss, author: Author, loop: InputLoop) -> bool:
+    """Tell whether an author's records of a loss have failed during the loop's present input."""
+    return any(claim.input is loop.input for claim in loss.claims.get(author, ()))
+
+
 def _merged(losses: Sequence[Loss]) -> list[Loss]:
     """Return one loss without an author for all unhandled records, if there are any."""
-    unhandled = [(loss, serials) for loss in losses for serials in loss.unhandled()]
+    unhandled = [(loss, serials) for loss in losses for serials in loss.unhandled(None)]
     if not unhandled:
         return []
     first = min(serials.first for _, serials in unhandled)
     last = max(serials.last for _, serials in unhandled)
     latest, _ = unhandled[-1]
-    return [latest._replace(ranges={Author(): SerialRange(first, last)})]
+    return [latest._replace(ranges={Author(): SerialRange(first, last)}, claims={})]
 
 
 def warn_of_losses(producers: Sequence[Source]) -> None:

@@ -5,6 +5,7 @@ holds up only the records for its partitions.
 
 After a final refusal, or `delivery_timeout_s` without progress on any shard, all unacknowledged
 records fail.  By default the producer then stops, so that it writes no record behind a missing one.
+Time in which the event loop stood still does not count.
 A record that a node finds too large fails alone, and the others are sent again in a new epoch.
 
 The cluster forgets a producer that was idle for a week, and the sequences of a deleted topic.
@@ -22,14 +23,18 @@ import contextlib
 import logging
 import math
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from types import TracebackType
+from typing import TypeVar
 
 from distlog.api.log.v1 import log_pb2
 from distlog.base.shard_roles import CONTROLLER
+from distlog.client.loop_watch import LoopWatch
+from distlog.client.producing.authors import Author
 from distlog.client.producing.backlog import LOSS_COUNT_MAX, Backlog, BlockSerials
 from distlog.client.producing.callers import Caller
+from distlog.client.producing.identities import ProducerIdentity
 from distlog.client.producing.losses import Receipts
 from distlog.client.producing.opening import admit, has_lost_home, open_for_topic
 from distlog.client.producing.sender import Sender, deliver_all
@@ -61,6 +66,8 @@ from distlog.errors import (
 from distlog.records.producer_ids import home_of
 
 logger = logging.getLogger("distlog.client.producer")
+
+Result = TypeVar("Result")
 
 # The node refuses the record itself, so no earlier attempt can have written it.
 NEVER_WRITTEN = (InvalidRequest, RecordTooLarge)
@@ -108,6 +115,8 @@ class Pipeline:
         # Whether to stop at a record that a node finds too large, as the import of a file must.
         self.stops_at_large_record = False
         self._backlog = backlog
+        # Who has opened the producer, and the tasks that waited for that.
+        self.openers: Sequence[Author] = backlog.authors.with_waiting(backlog.authors.current())
         self._on_stop = on_stop
         self._loop = asyncio.get_running_loop()
         self.first_offset: int | None = None
@@ -120,7 +129,7 @@ class Pipeline:
         self.unraised_failure: DistlogError | None = None
         # The latest failure of a record.
         self.last_failure: DistlogError | None = None
-        # Who has received `failure`.  A thread may do so before the stop has failed its records.
+        # Who has received `failure`.
         self.stop_receipts = backlog.new_receipts()
         # The same for the latest failures after which the producer went on.
         self._receipts: deque[Receipts] = deque(maxlen=LOSS_COUNT_MAX)
@@ -131,6 +140,7 @@ class Pipeline:
         # Set while the windows are empty.
         self.idle = asyncio.Event()
         self.idle.set()
+        self._watch = LoopWatch(is_needed=lambda: not self.idle.is_set())
         self.serials = BlockSerials()
         self._new_window = partial(new_window, now=self._loop.time, serials=self.serials)
         # By shard.  A sender stays when the topic leaves its shard, for its count of records.
@@ -181,9 +191,9 @@ class Pipeline:
 
     async def look_up(self, timeout_s: float | None = None) -> None:
         """Learn the present partitions and limit of the topic.  Raises the errors of an outage."""
-        deadline = Deadline(timeout_s or self._delivery_timeout_s)
+        ask = partial(placement_of, self._routing, self.topic, age_max_s=0)
         try:
-            found = await placement_of(self._routing, self.topic, deadline, age_max_s=0)
+            found = await _within_running_time(ask, timeout_s or self._delivery_timeout_s)
         except (NotAuthorized, TopicNotFound):
             return
         self.record_size_max = found.record_size_max or RECORD_SIZE_MAX
@@ -244,6 +254,8 @@ class Pipeline:
             response_timeout_s=self._response_timeout_s,
             linger_s=self._linger_s,
             idle=self.idle,
+            backlog=self._backlog,
+            watch=self._watch,
             on_acknowledged=self._acknowledged,
             follow_move=self._follow_move,
         )
@@ -311,7 +323,7 @@ class Pipeline:
             self.idle.set()
         elif self.only is None:
             # A sender that gave up its shard would stop the working shards too.
-            now = self._loop.time()
+            now = self._watch.now()
             for sender in self.senders.values():
                 sender.progress_at = now
         # New records may go to added partitions.
@@ -361,16 +373,16 @@ class Pipeline:
     async def _reopen(self, known_id: int, *, has_shards: bool = False) -> None:
         """Give all blocks the next epoch of `known_id`, or a new id if that is 0 or has no home."""
         routing = self._routing
-        deadline = Deadline(self._delivery_timeout_s)
-        if await has_lost_home(routing, known_id):
-            known_id = 0
-        if known_id and (has_shards or routing.shards.by_number):
-            # The refusing shard may not know that this producer is fenced.  It must not take the id
-            # back from its successor.
-            await admit(routing.of_shard(home_of(known_id)), known_id, self.epoch, deadline)
-        identity, shards = await open_for_topic(
-            routing, self.topic, self.partition, known_id, deadline
-        )
+
+        async def ask(deadline: Deadline) -> tuple[ProducerIdentity, Sequence[int]]:
+            kept_id = 0 if await has_lost_home(routing, known_id) else known_id
+            if kept_id and (has_shards or routing.shards.by_number):
+                # The refusing shard may not know that this producer is fenced.  It must not take
+                # the id back from its successor.
+                await admit(routing.of_shard(home_of(kept_id)), kept_id, self.epoch, deadline)
+            return await open_for_topic(routing, self.topic, self.partition, kept_id, deadline)
+
+        identity, shards = await _within_running_time(ask, self._delivery_timeout_s)
         self.producer_id = identity.producer_id
         self.epoch = identity.epoch
         self._topic_id = identity.topic_id
@@ -457,10 +469,12 @@ class Pipeline:
 
     def stop(self, error: DistlogError, failed: Sender | None = None) -> None:
         """Fail all unacknowledged records, and refuse new ones."""
-        self.failure = error
-        self._tracebacks[error] = error.__traceback__
-        self._fail_windows(error, failed)
-        self._on_stop(error)
+        # A thread whose call is turned down must find the losses of this stop.
+        with self._backlog.lock:
+            self.failure = error
+            self._tracebacks[error] = error.__traceback__
+            self._fail_windows(error, failed)
+            self._on_stop(error)
 
     def _fail_windows(self, error: DistlogError, failed: Sender | None) -> None:
         """Fail all blocks.  `failed` is the sender that got the error; None if it concerns all."""
@@ -513,7 +527,7 @@ class Pipeline:
         if self.failure is None:
             receipts = self._backlog.new_receipts()
             self._receipts.append(receipts)
-        self._backlog.lose(records, error, receipts)
+        self._backlog.lose(records, error, receipts, self.openers)
         self.first_failed_number = min(self.first_failed_number, number)
         self.unraised_failure = self.unraised_failure or error
         self.last_failure = error
@@ -532,6 +546,25 @@ def stopped_by(failure: DistlogError) -> ProducerStopped:
     refusal = ProducerStopped(cause=str(failure))
     refusal.__cause__ = failure
     return refusal
+
+
+async def _within_running_time(
+    call: Callable[[Deadline], Awaitable[Result]], timeout_s: float
+) -> Result:
+    """Make a call, and repeat it if a stall of the event loop has used up its time."""
+    watch = LoopWatch()
+    watch.begin()
+    end = watch.now() + timeout_s
+    try:
+        while True:
+            stalled_s = watch.stalled_s
+            try:
+                return await call(Deadline(end - watch.now()))
+            except DistlogError as error:
+                if not is_retried(error) or watch.stalled_s == stalled_s or watch.now() >= end:
+                    raise
+    finally:
+        watch.end()
 
 
 def _is_forgotten(error: DistlogError) -> bool:

@@ -141,8 +141,6 @@ class Producer:
         self._linger_s = linger_s
         self._loop = asyncio.get_running_loop()
         self._backlog = backlog or Backlog()
-        # The thread that has opened this producer as a `SyncProducer`.
-        self._opener: Caller | None = None
         self._next_serial = self._backlog.next_serial
         self.intake = Intake(self._take_from_intake)
         self.pipeline = Pipeline(
@@ -292,7 +290,11 @@ class Producer:
                     return self._take(value, key, headers, partition, timestamp_ms)
                 except NEEDS_LOOKUP:
                     pass
-        return await self._produce(value, key, headers, partition, timestamp_ms)
+        try:
+            return await self._produce(value, key, headers, partition, timestamp_ms)
+        except NEEDS_LOOKUP as refusal:
+            self._note_skip(refusal)
+            raise
 
     def produce_nowait(
         self,
@@ -358,14 +360,17 @@ class Producer:
         self.check_working()
         await self._empty_intake()
         caller = current_caller()
+        numbered: Iterable[tuple[bytes, int]]
         if isinstance(values, list | tuple) and self.pipeline.partition_count == 1:
-            await self._take_many(self._fill_blocks(values, caller), caller, self.check_working)
-            return
-        serials = iter(self._next_serial, None)
-        # A generator may read a consumer, so each value gets its serial after it was computed.
-        await self._take_many(
-            zip(several("values", values), serials, strict=False), caller, self.check_working
-        )
+            numbered = self._fill_blocks(values, caller)
+        else:
+            # A generator may read a consumer, so each value gets its serial after it was computed.
+            numbered = zip(several("values", values), iter(self._next_serial, None), strict=False)
+        try:
+            await self._take_many(numbered, caller, self.check_working)
+        except NEEDS_LOOKUP as refusal:
+            self._note_skip(refusal)
+            raise
 
     async def produce_batch(
         self,
@@ -413,12 +418,16 @@ class Producer:
             await self._yield()
         await self._empty_intake()
         largest_size = max(map(len, values))
-        if largest_size > self.pipeline.record_size_max or self._is_unknown(partition):
-            await self._look_up()
-            self._check_size(largest_size, form)
         is_named = partition is not None
-        if self.pipeline.partition_count > 1 or partition:
-            partition = self._choose_for_all(records, partition)
+        try:
+            if largest_size > self.pipeline.record_size_max or self._is_unknown(partition):
+                await self._look_up()
+                self._check_size(largest_size, form)
+            if self.pipeline.partition_count > 1 or partition:
+                partition = self._choose_for_all(records, partition)
+        except NEEDS_LOOKUP as refusal:
+            self._note_skip(refusal)
+            raise
         partition = partition or 0
         if self.pipeline.sender_of[partition].window.is_full:
             if is_named or _keys_of(records):
@@ -913,19 +922,26 @@ class Producer:
             ClientForked: This is a forked child process.
         """
         FORKS.notice()
-        if self.pipeline.failure is not None:
-            self.pipeline.unraised_failure = None
-            if isinstance(self.pipeline.failure, ClientForked):
-                raise self.pipeline.failure
+        pipeline = self.pipeline
+        if pipeline.failure is not None:
+            if isinstance(pipeline.failure, ClientForked):
+                raise pipeline.failure
+            self._backlog.turn_down(pipeline.failure, pipeline.stop_receipts, pipeline.openers)
+            pipeline.unraised_failure = None
             caller = current_caller()
             # The failed records of a pool's thread may be the results of earlier inputs.
-            if not self._backlog.authors.of(caller).may_work_for_others(self._opener):
-                self.pipeline.stop_receipts.note(caller)
-            if isinstance(self.pipeline.failure, ProducerStopped):
-                raise ProducerStopped(cause=self.pipeline.failure.cause)
-            raise stopped_by(self.pipeline.failure)
+            if not self._backlog.authors.of(caller).may_work_for_others(pipeline.openers):
+                pipeline.stop_receipts.note(caller)
+            if isinstance(pipeline.failure, ProducerStopped):
+                raise ProducerStopped(cause=pipeline.failure.cause)
+            raise stopped_by(pipeline.failure)
         if self.is_closed:
-            raise ProducerStopped(cause="it is closed")
+            closed = partial(ProducerStopped, cause="it is closed")
+            self._backlog.turn_down(closed(), pipeline.stop_receipts, pipeline.openers)
+            raise closed()
+
+    def _note_skip(self, refusal: DistlogError) -> None:
+        self._backlog.note_skip(refusal, self.pipeline.openers)
 
     def _check_running(self) -> None:
         """Raise ProducerStopped if nothing would send a record.  A closing producer still sends."""

@@ -16,7 +16,9 @@ import math
 from collections.abc import Awaitable, Callable, Sequence
 
 from distlog.api.log.v1 import log_pb2
+from distlog.client.loop_watch import LoopWatch
 from distlog.client.monkey_patches import check_timers
+from distlog.client.producing.backlog import Backlog
 from distlog.client.producing.opening import admit
 from distlog.client.producing.pacing import Pacing, wait_at_most
 from distlog.client.producing.window import Window
@@ -56,6 +58,8 @@ class Sender:
         response_timeout_s: float,
         linger_s: float,
         idle: asyncio.Event,
+        backlog: Backlog,
+        watch: LoopWatch,
         on_acknowledged: Callable[[log_pb2.ProduceBatchResponse], None],
         follow_move: Callable[[Sender], Awaitable[bool]],
     ) -> None:
@@ -63,6 +67,7 @@ class Sender:
 
         Args:
             idle: Cleared when the window gets its first record.
+            watch: Its clock measures outages.
             on_acknowledged: Called for each written block.  Its error ends the stream.
             follow_move: Called after WrongShard.  Returns False if no move explains that error.
         """
@@ -72,6 +77,8 @@ class Sender:
         self._delivery_timeout_s = delivery_timeout_s
         self._response_timeout_s = response_timeout_s
         self._idle = idle
+        self._backlog = backlog
+        self._watch = watch
         self._on_acknowledged = on_acknowledged
         self._follow_move = follow_move
         self._loop = asyncio.get_running_loop()
@@ -94,7 +101,7 @@ class Sender:
         # The round trips of the current stream.
         self._pacing = Pacing()
         # Time of the last acknowledgement from any shard, or of the first record after an idle
-        # period, on the loop's clock.
+        # period, on the watch's clock.
         self.progress_at = 0.0
         self._out_of_sequence_count = 0
         # How often a node has said that a quota holds the blocks back.
@@ -117,7 +124,7 @@ class Sender:
         self._is_admitted = self._routing.shard == home_of(producer_id)
         self._out_of_sequence_count = 0
         self._offsets_min.clear()
-        self.progress_at = self._loop.time()
+        self.progress_at = self._watch.now()
         self.changed.set()
 
     def hand_over(self, partition: int, target: Sender) -> None:
@@ -128,7 +135,7 @@ class Sender:
         self._offsets_min.pop(partition, None)
         # The target may never have known the producer, or may have forgotten it.
         target._is_admitted = False
-        target.progress_at = self._loop.time()
+        target.progress_at = self._watch.now()
         self.changed.set()
 
     @property
@@ -164,7 +171,8 @@ class Sender:
     def begin(self) -> None:
         """Wake the task: the first record after an idle period has arrived."""
         check_timers(self._loop)
-        self.progress_at = self._loop.time()
+        self._watch.begin()
+        self.progress_at = self._watch.now()
         self._is_failing = False
         self._idle.clear()
         self._work.set()
@@ -203,7 +211,8 @@ class Sender:
             error = await self._attempt()
             if not self._is_failing and self._routing.lines.slow_at > began_at:
                 # The time that blocks have spent on a slow line was no outage.
-                self.progress_at = max(self.progress_at, self._routing.lines.slow_at)
+                slow_at = self._routing.lines.slow_at - self._watch.stalled_s
+                self.progress_at = max(self.progress_at, slow_at)
             self._routing.correct_size_limit(error)
             self._routing.note_failure(error)
             self._is_failing = True
@@ -220,7 +229,7 @@ class Sender:
                 if not self._is_worth_another_stream(error):
                     return error
             pause_s = pauses.next_pause_s(error)
-            is_overdue = loop.time() + pause_s > self.progress_at + self._delivery_timeout_s
+            is_overdue = self._watch.now() + pause_s > self.progress_at + self._delivery_timeout_s
             if is_overdue and len(self.window):
                 return self._routing.with_shard_named(error)
             await asyncio.sleep(pause_s)
@@ -254,7 +263,7 @@ class Sender:
 
         def note_quota() -> None:
             self._throttle_count += 1
-            is_overdue = self._loop.time() > self.progress_at + self._delivery_timeout_s
+            is_overdue = self._watch.now() > self.progress_at + self._delivery_timeout_s
             if is_overdue and len(self.window):
                 stream.cancel(
                     f"a quota has held the records back for {self._delivery_timeout_s:g} s"
@@ -386,10 +395,11 @@ class Sender:
                 f"{self._offsets_min[partition] - 1}"
             )
             raise AnswerInvalid(topic, problem)
+        self._backlog.note_acknowledged(oldest.contents.serials, oldest.contents.callers)
         block = self.window.take_answered(response.producer_byte_rate)
         self._offsets_min[partition] = base_offset + record_count
-        self.progress_at = self._loop.time()
-        self._pacing.answered(self.progress_at - block.cut_at)
+        self.progress_at = self._watch.now()
+        self._pacing.answered(self._loop.time() - block.cut_at)
         self._is_failing = False
         block.settle(base_offset, of_several=response.partition_count > 1)
         self.changed.set()

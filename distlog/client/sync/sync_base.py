@@ -96,6 +96,12 @@ class SyncBase:
         """
         return self._client.record_size_max
 
+    def _produce(self, *given: Any, **options: Any) -> int:
+        offset: int = self._thread.run(self._client.produce(*given, **options))
+        # The event loop's thread cannot tell whose result this was.
+        self._client._backlog.note_written()
+        return offset
+
     def _open_producer(self, topic: str, **options: Any) -> SyncProducer:
         opened = self._thread.run(self._client.open_producer(topic, **options))
         return SyncProducer(self, self._thread, self._own().callbacks, opened)
@@ -162,7 +168,7 @@ class SyncBase:
         async def open_table() -> Table:
             return await self._client.table(topic, prefix=prefix)
 
-        return SyncTable(self, self._thread, self._thread.run(open_table()))
+        return SyncTable(self, self._thread, self._thread.run(open_table()), self._client._backlog)
 
     def decode(
         self, record: Encoded, *, key: bool = False, into: type | None = None, as_json: bool = False

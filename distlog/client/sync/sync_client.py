@@ -234,20 +234,17 @@ class SyncClient(SyncBase):
             StorageFull: The disk of the leader is full, or the disks of a majority are.
             OutcomeUnknown: The log may hold the record.  After any other error it does not.
         """
-        call: Callable[..., Work[int]] = self._client.produce
-        return self._thread.run(
-            call(
-                *given,
-                value=value,
-                topic=topic,
-                key=key,
-                headers=headers,
-                partition=partition,
-                expected_offset=expected_offset,
-                timestamp_ms=timestamp_ms,
-                delay_s=delay_s,
-                deliver_at_ms=deliver_at_ms,
-            )
+        return self._produce(
+            *given,
+            value=value,
+            topic=topic,
+            key=key,
+            headers=headers,
+            partition=partition,
+            expected_offset=expected_offset,
+            timestamp_ms=timestamp_ms,
+            delay_s=delay_s,
+            deliver_at_ms=deliver_at_ms,
         )
 
     def producer(

@@ -12,7 +12,6 @@ import math
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from concurrent.futures import Future
 from functools import partial
-from threading import current_thread
 from types import TracebackType
 from typing import Self, TypeVar
 
@@ -57,7 +56,8 @@ class SyncProducer:
         self._thread = thread
         self._callbacks = callbacks
         self._producer = producer
-        producer._opener = current_thread()
+        authors = producer._backlog.authors
+        producer.pipeline.openers = authors.with_waiting(authors.current())
 
     # --- State ---
 

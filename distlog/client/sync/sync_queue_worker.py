@@ -25,7 +25,6 @@ from distlog.client.consuming.queue_places import (
 )
 from distlog.client.consuming.queue_session import QueueSession
 from distlog.client.loop_thread import SIGNAL_INTERVAL_S, LoopThread, Work
-from distlog.client.producing.callers import current_caller
 
 # A worker with one place ends if a job hangs.  That job's retry waits this much longer, so that the
 # worker's replacement begins with the other jobs.
@@ -93,7 +92,7 @@ class SyncQueueWorker:
 
         A job is accepted only after the records that this client's producers have taken are
         acknowledged.  If such a record fails, the jobs that were running at its call are retried,
-        unless the handler that produced the record has received the failure.
+        unless the handler has caught a refusal, or has written a record again after an outage.
 
         Also raises the errors of `__next__`.
 
@@ -159,10 +158,12 @@ class SyncQueueWorker:
 
     def _work(self, handler: Callable[[Job], object], places: Places) -> None:
         session = self._session
-        author = session.backlog.authors.of(current_caller())
+        loop = places.open_place()
+        author = session.backlog.authors.current()
+        author.join(loop)
         author.input_ended_at = session.backlog.next_serial()
         while (job := self._next()) is not None:
-            if not places.begin(job):
+            if not places.begin(job, loop):
                 continue
             try:
                 result = places.context.copy().run(handler, job)

@@ -12,7 +12,8 @@ from typing import Self
 from weakref import finalize
 
 from distlog.client.consuming.loops import Loop
-from distlog.client.loop_thread import LoopThread
+from distlog.client.loop_thread import LoopThread, Work
+from distlog.client.producing.backlog import Backlog
 from distlog.client.tables.changes import Change, Changes
 from distlog.client.tables.table import Table, TableView
 from distlog.client.values import Record
@@ -27,12 +28,13 @@ class SyncTable(TableView):
     error.
     """
 
-    def __init__(self, client: object, thread: LoopThread, table: Table) -> None:
+    def __init__(self, client: object, thread: LoopThread, table: Table, backlog: Backlog) -> None:
         super().__init__(table._follower)
         # Keeps the client open while the table is in use.
         self._client = client
         self._thread = thread
         self._table = table
+        self._backlog = backlog
         # Stops following if the program drops the table without closing it.
         finalize(self, thread.call_soon, table.close).atexit = False
 
@@ -99,9 +101,7 @@ class SyncTable(TableView):
                 lookups at that timeout.
             InvalidRequest: The key does not begin with the table's prefix.
         """
-        return self._thread.run(
-            self._table.put(key, value, if_offset=if_offset, if_absent=if_absent)
-        )
+        return self._write(self._table.put(key, value, if_offset=if_offset, if_absent=if_absent))
 
     def delete(self, key: bytes, *, if_offset: int | None = None) -> int:
         """Delete a key by writing a tombstone, even if the key has no value.
@@ -124,7 +124,12 @@ class SyncTable(TableView):
                 lookups at that timeout.
             InvalidRequest: The key does not begin with the table's prefix.
         """
-        return self._thread.run(self._table.delete(key, if_offset=if_offset))
+        return self._write(self._table.delete(key, if_offset=if_offset))
+
+    def _write(self, work: Work[int]) -> int:
+        offset = self._thread.run(work)
+        self._backlog.note_written()
+        return offset
 
     def close(self) -> None:
         """Stop following the topic.  Lookups keep the last contents."""

@@ -1,12 +1,15 @@
 """Each way to receive a producer's failure, and who must receive it so that consumers go on."""
 
 import asyncio
+import gc
+import re
 from contextlib import suppress
 
 import pytest
 
+from distlog.client.producing.authors import RETRIEVAL_INTERVAL_S
 from distlog.client.producing.backlog import LOSS_COUNT_MAX, RECEIPT_TIMEOUT_S
-from distlog.errors import DistlogError, RecordTooLarge, TopicNotFound
+from distlog.errors import DistlogError, InvalidRequest, RecordTooLarge, TopicNotFound
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
 from tests.support.stories import simulated
@@ -173,9 +176,167 @@ async def test_many_handled_failures_in_one_input(cluster):
         await fill(client)
         producer = await client.producer("small")
         async with client.consume(group="g") as records:
-            await anext(records)
-            for _ in range(LOSS_COUNT_MAX + 5):
-                await swallow(producer.produce_nowait(bytes(11)))
-            await anext(records)
+            async for record in records:
+                if record.offset == 1:
+                    break
+                for _ in range(LOSS_COUNT_MAX + 5):
+                    await swallow(producer.produce_nowait(bytes(11)))
         assert await committed(client) == 1
         await producer.abort()
+
+
+async def fail(client):
+    async with client.producer("missing") as producer:
+        await (await producer.produce(b"result"))
+
+
+async def is_finished(client, process):
+    """Tell whether a loop gets past an input whose result fails."""
+    with suppress(DistlogError):
+        async with client.consume(group="g", end="latest") as records:
+            async for record in records:
+                if record.offset == 2:
+                    await process()
+    return await committed(client) == INPUT_COUNT
+
+
+@pytest.mark.parametrize("is_retrieved", [True, False])
+@pytest.mark.parametrize("pause_s", [0, 3.5 * RETRIEVAL_INTERVAL_S])
+@one_node
+async def test_dead_task_handles_only_if_retrieved(cluster, *, is_retrieved, pause_s):
+    async def process():
+        (task,), _ = await asyncio.wait([asyncio.create_task(fail(client))])
+        await asyncio.sleep(pause_s)
+        if is_retrieved:
+            task.exception()
+        del task
+        await asyncio.sleep(pause_s)
+        gc.collect(0)
+
+    # The task's exception is logged, not raised.
+    asyncio.get_running_loop().set_exception_handler(lambda *_: None)
+    async with client_of(cluster) as client:
+        await fill(client)
+        assert await is_finished(client, process) == is_retrieved
+
+
+@pytest.mark.parametrize("task_count", [1, 2])
+@one_node
+async def test_invalid_record_is_no_refusal_of_its_neighbours(cluster, *, task_count):
+    async def write(timestamp_ms):
+        await swallow(await producer.produce(b"result", timestamp_ms=timestamp_ms))
+
+    async with client_of(cluster) as client:
+        await fill(client)
+        producer = await client.producer(linger_s=1)
+        times_ms = (1 << 42, None)[:task_count]
+        is_handled = await is_finished(client, lambda: asyncio.gather(*map(write, times_ms)))
+        assert isinstance(producer.failure, InvalidRequest)
+        assert is_handled == (task_count == 1)
+
+
+@pytest.mark.parametrize("is_closed", [True, False])
+@one_node
+async def test_call_of_stopped_producer_is_not_handled(cluster, *, is_closed):
+    async with client_of(cluster) as client:
+        await fill(client)
+        producer = await client.producer("missing")
+        await (producer.close() if is_closed else swallow(await producer.produce(b"earlier")))
+        assert not await is_finished(client, lambda: swallow(producer.produce(b"result")))
+        assert await committed(client) == 2
+
+
+@one_node
+async def test_retry_after_many_turned_down_calls(cluster):
+    async def process():
+        for _ in range(2 * LOSS_COUNT_MAX):
+            await swallow(closed.produce(b"result"))
+        await working.produce(b"result")
+
+    async with client_of(cluster) as client:
+        await fill(client)
+        closed = await client.producer()
+        await closed.close()
+        working = await client.producer(linger_s=600)
+        assert await is_finished(client, process)
+
+
+@pytest.mark.parametrize("writer", ["refused retry", "heartbeat"])
+@one_node
+async def test_only_own_acknowledged_record_is_a_retry(cluster, *, writer):
+    async def beat():
+        await (await working.produce(b"alive"))
+
+    async def process():
+        await swallow(closed.produce(b"result"))
+        if writer == "heartbeat":
+            beating = asyncio.create_task(beat())
+            await asyncio.sleep(1)
+            beating.result()
+        else:
+            await swallow(fail(client))
+
+    async with client_of(cluster) as client:
+        await fill(client)
+        closed = await client.producer()
+        await closed.close()
+        working = await client.producer()
+        assert not await is_finished(client, process)
+
+
+@one_node
+async def test_outage_of_one_loop_leaves_another_alone(cluster):
+    async def read(group, process):
+        async for _ in client.consume(group=group, end="latest"):
+            await process()
+            await asyncio.sleep(1)
+
+    async with client_of(cluster) as client:
+        await fill(client)
+        closed = await client.producer()
+        await closed.close()
+        await asyncio.gather(
+            swallow(read("failing", lambda: swallow(closed.produce(b"result")))),
+            read("other", lambda: asyncio.sleep(0)),
+        )
+        assert await committed(client, "failing") == 0
+        assert await committed(client, "other") == INPUT_COUNT
+
+
+@pytest.mark.parametrize("is_refused_at_call", [True, False])
+@pytest.mark.parametrize("loop", ["group", "queue"])
+@one_node
+async def test_skipped_inputs_are_logged(cluster, *, loop, is_refused_at_call, caplog):
+    async def process(record):
+        if record.offset >= 2:
+            write = producer.produce if is_refused_at_call else producer.produce_nowait
+            await swallow(write(bytes(11)))
+
+    async with client_of(cluster) as client:
+        await fill(client)
+        producer = await client.producer("small")
+        if loop == "queue":
+            await client.queue(group="g", until_empty=True).run(process)
+        else:
+            async for record in client.consume(group="g", end="latest"):
+                await process(record)
+        await producer.abort()
+    lines = re.findall(r"group='g' inputs=(\d+) .* offset=(\d+) .* has 11 bytes", caplog.text)
+    assert len(lines) <= 2
+    assert sum(int(count) for count, _ in lines) == INPUT_COUNT - 2
+    assert lines[-1][1] == str(INPUT_COUNT - 1)
+
+
+@one_node
+async def test_turned_down_helper_is_logged(cluster, *, caplog):
+    async def process():
+        helping = asyncio.create_task(swallow(closed.produce(b"result")))
+        await asyncio.sleep(1)
+        helping.result()
+
+    async with client_of(cluster) as client:
+        await fill(client)
+        closed = await client.producer()
+        await closed.close()
+        assert await is_finished(client, process)
+    assert re.search(r"group='g' inputs=1 .* offset=2 .*it is closed", caplog.text)

@@ -3,13 +3,15 @@
 import asyncio
 from collections import Counter
 from contextlib import AsyncExitStack, suppress
+from functools import partial
+from itertools import product
 
 import pytest
 
 from distlog.client.consuming.pending_inputs import PendingInputs
 from distlog.client.consuming.pending_jobs import PendingJobs
 from distlog.client.producing.futures import SyncRecordFuture
-from distlog.client.producing.losses import Loss
+from distlog.client.producing.losses import Claim, Loss
 from distlog.client.values import NewRecord
 from distlog.errors import DistlogError, RecordTooLarge, TopicNotFound
 from tests.simulation.shards.python_clients import any_client, values_in
@@ -186,14 +188,23 @@ async def copy_with_refusals(cluster, loop, flush_interval, is_caught):
                     if not is_caught:
                         raise
                     parked.add(record.value)
+                    return True
+            return False
 
         if loop == "queue":
             jobs = client.queue("in", group="g", until_empty=True, dead_letters=None)
-            await jobs.run(process, concurrency=3)
+            await jobs.run(partial(handle, process), concurrency=3)
             return
         async with client.consume("in", group="g", end="latest") as records:
             async for record in records_of(records, loop, 1, 1):
-                await process(record)
+                is_parked = await process(record)
+                if is_parked and loop == "take" and flush_interval == 1:
+                    # After `take`, only an explicit commit gets past a failure.
+                    await written.flush()
+                    await records.commit()
+
+    async def handle(process, job):
+        await process(job)
 
     async with client_of(cluster) as client:
         await fill(client, 30, 2)
@@ -221,12 +232,205 @@ def test_flush_handles_only_the_input_in_work(seed, loop, flush_interval, is_cau
 
 
 def test_too_wide_receipt_is_found(monkeypatch):
-    def unhandled(loss, _as_of=None):
+    def unhandled(loss, _loops, _as_of=None):
         return () if loss.receipts.by_author else loss.ranges.values()
 
     monkeypatch.setattr(Loss, "unhandled", unhandled)
     with pytest.raises(AssertionError, match="an input has no result"):
         simulated(lambda cluster: copy_with_refusals(cluster, "records", 10, True), ("a",))
+
+
+WRITERS = ("loop", "awaited task", "writer task")
+REACTIONS = ("go on", "reopen", "retry", "ask again")
+OUTAGE_INPUT_COUNT = 12
+
+
+class Catcher:
+    """Copies a topic on shard 0 to one on shard 1, which goes down twice.  Catches every error."""
+
+    def __init__(self, shards, loop, writer, reaction):
+        self._shards = shards
+        self._loop = loop
+        self._writer = writer
+        self._reaction = reaction
+        self.name = f"{loop}-{writer}-{reaction}".replace(" ", "-")
+        self._outages_at = set(shards.random.sample(range(OUTAGE_INPUT_COUNT), 2))
+        self._concurrency = shards.random.choice((1, 3))
+        # A writer task keeps its producer: with one that it has opened, it would be no helper.
+        self._keeps_producer = writer == "writer task" and reaction in ("reopen", "retry")
+        self._is_lasting = self._keeps_producer or shards.random.random() < 0.5
+        self._repair = None
+        self.start_count = 0
+
+    @property
+    def needs_no_restart(self):
+        """Whether the client can tell that each failed result was written again."""
+        is_shared = self._loop == "queue" and self._concurrency > 1
+        has_one_input = self._loop in ("records", "queue")
+        is_known = has_one_input and not (is_shared and self._writer == "writer task")
+        return self._reaction == "retry" and is_known
+
+    async def run(self):
+        is_done = False
+        while not is_done and self.start_count < 8:
+            self.start_count += 1
+            with suppress(DistlogError):
+                async with any_client(self._shards, 0) as self._client:
+                    await self._open()
+                    self._waiting = asyncio.Queue()
+                    writing = asyncio.create_task(self._write_for_ever())
+                    try:
+                        await self._work()
+                    finally:
+                        writing.cancel()
+                    is_done = True
+        await self._until_repaired()
+
+    async def _open(self):
+        await self._until_repaired()
+        self._producer = await self._client.producer(
+            self.name, delivery_timeout_s=2, stop_on_failure=not self._is_lasting
+        )
+
+    async def _work(self):
+        if self._loop == "queue":
+            jobs = self._client.queue("in", group=self.name, until_empty=True, attempts=50)
+            await jobs.run(self._process, concurrency=self._concurrency)
+            return
+        async with self._client.consume("in", group=self.name, end="latest") as records:
+            while not records.has_ended:
+                try:
+                    async for record in records_of(records, self._loop, 3, 3):
+                        await self._process(record)
+                except DistlogError:
+                    if self._reaction != "ask again":
+                        raise
+                    await self._open()
+
+    async def _process(self, record):
+        if self._writer == "loop":
+            await self._write(record)
+        elif self._writer == "awaited task":
+            await asyncio.gather(self._write(record))
+        else:
+            written = asyncio.get_running_loop().create_future()
+            self._waiting.put_nowait((record, written))
+            await written
+
+    async def _write_for_ever(self):
+        while True:
+            record, written = await self._waiting.get()
+            try:
+                written.set_result(await self._write(record))
+            except DistlogError as error:
+                written.set_exception(error)
+
+    async def _write(self, record):
+        if record.offset in self._outages_at and self._repair is None:
+            self._outages_at.remove(record.offset)
+            self._shards[1].kill_all()
+            self._repair = asyncio.create_task(self._end_outage())
+        while True:
+            try:
+                await (await self._producer.produce(record.value))
+            except DistlogError:
+                if self._reaction == "ask again":
+                    raise
+                if self._reaction == "go on":
+                    return
+                await (self._until_repaired() if self._keeps_producer else self._open())
+                if self._reaction == "retry":
+                    continue
+            return
+
+    async def _end_outage(self):
+        await asyncio.sleep(self._shards.random.uniform(3, 6))
+        await self._shards.restart_all()
+        await self._shards.ready()
+        self._repair = None
+
+    async def _until_repaired(self):
+        while self._repair is not None:  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
+
+
+async def copy_with_outages(shards, loop, styles):
+    async with any_client(shards, 0) as client:
+        await fill(client, OUTAGE_INPUT_COUNT)
+        inputs = set(await values_in(client, "in"))
+        for writer, reaction in styles:
+            worker = Catcher(shards, loop, writer, reaction)
+            await client.create_topic(worker.name, shards=[1])
+            await asyncio.wait_for(worker.run(), 900)
+            results = set(await values_in(client, worker.name))
+            assert results == inputs, f"an input has no result in {worker.name}"
+            assert worker.start_count == 1 or not worker.needs_no_restart, worker.name
+
+
+@pytest.mark.seeds(12, sample=1)
+@pytest.mark.parametrize("loop", LOOPS)
+def test_caught_outage_loses_no_result(seed, loop):
+    styles = list(product(WRITERS, REACTIONS))
+    sharded(lambda shards: copy_with_outages(shards, loop, styles), 2, seed=seed, node_count=1)
+
+
+@pytest.mark.parametrize(("loop", "writer"), [("records", "writer task"), ("queue", "loop")])
+def test_caught_outage_is_found(loop, writer, monkeypatch):
+    monkeypatch.setattr(Claim, "is_retried", True)
+    style = writer, "reopen"
+    with pytest.raises(AssertionError, match="an input has no result"):
+        sharded(lambda shards: copy_with_outages(shards, loop, [style]), 2, node_count=1)
+
+
+async def transact_beside_failures(shards, loop, waits):
+    """Copy in transactions, and write statistics with a producer that fails."""
+
+    async def work(client):
+        topic = random.choice(("missing", "statistics"))
+        is_stopping = random.random() < 0.5
+        side = await client.producer(topic, delivery_timeout_s=2, stop_on_failure=is_stopping)
+        if topic == "statistics":
+            shards[1].kill_all()
+
+        async def copy(transaction, record):
+            transaction.produce("out", record.value)
+            with suppress(DistlogError):
+                offset = await side.produce(b"one more")
+                await (offset if waits else asyncio.sleep(random.choice((0, 1))))
+
+        async with client.consume("in", group="g", end="latest") as records:
+            while loop == "take" and not records.has_ended:
+                async with client.transaction(records) as transaction:
+                    for _ in range(random.randint(1, 3)):
+                        for record in await records.take(2, timeout_s=0.01):
+                            await copy(transaction, record)
+            async for record in records:
+                async with client.transaction(records) as transaction:
+                    await copy(transaction, record)
+        await side.abort()
+
+    random = shards.random
+    async with any_client(shards, 0) as client:
+        await fill(client, OUTAGE_INPUT_COUNT)
+        await client.create_topic("out", shards=[0])
+        await client.create_topic("statistics", shards=[1])
+        for _ in range(1 if waits else 50):
+            await shards.restart_all()
+            await shards.ready()
+            with suppress(DistlogError):
+                async with any_client(shards, 0) as own:
+                    await work(own)
+                break
+        assert await values_in(client, "out") == await values_in(client, "in")
+
+
+@pytest.mark.seeds(12, sample=2)
+@pytest.mark.parametrize("waits", [True, False])
+@pytest.mark.parametrize("loop", ["records", "take"])
+def test_transactions_beside_failing_producer(seed, loop, waits):
+    sharded(
+        lambda shards: transact_beside_failures(shards, loop, waits), 2, seed=seed, node_count=1
+    )
 
 
 @one_node

@@ -112,8 +112,8 @@ async def test_job_that_hangs_in_to_thread_takes_one_thread(log, distlog):
 
 
 async def test_retry_runs_when_its_orphan_has_ended(log, distlog, monkeypatch):
-    def begin(places, job, task):
-        has_place = real_begin(places, job, task)
+    def begin(places, job, loop, task):
+        has_place = real_begin(places, job, loop, task)
         if not has_place:
             gate.opened.set()
         return has_place

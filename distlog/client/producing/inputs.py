@@ -1,0 +1,69 @@
+"""The inputs that a loop has in work, as far as its producers must know them.
+
+A *loop* is the program's loop over a group, or one place of a queue's `run`.  Only the loop's own
+thread changes it.  A loss keeps the `Input` that was in work when its records failed.
+"""
+
+from __future__ import annotations
+
+import math
+
+
+class Input:
+    """What a loop gets from one request: a record, a batch, the records of `take`, or a job."""
+
+    __slots__ = ("began_at", "ended_at", "is_taken", "record_count")
+
+    def __init__(self, began_at: int, record_count: float) -> None:
+        # The serials of the end of the previous input, and of this input's end.
+        self.began_at = began_at
+        self.ended_at = math.inf
+        # How many records the program must write after an outage: one for each that is in work.
+        self.record_count = record_count
+        # Whether the input came from `take` or `next`.  The next request then ends it, even if an
+        # exception has left the work on it.
+        self.is_taken = False
+
+    def exempt(self) -> None:
+        """Ask for no retry, because no automatic commit follows this work on the input."""
+        self.record_count = 0
+        self.is_taken = False
+
+
+class InputLoop:
+    """Works on one input after the other."""
+
+    def __init__(self, record_count: float = 1, run: InputLoop | None = None) -> None:
+        """Begin the first input.
+
+        Args:
+            record_count: The default of each input; infinite if the inputs overlap.
+            run: The whole `run`, if this loop is one of its several places.
+        """
+        self._record_count = record_count
+        self._run = run
+        self._is_closed = False
+        self.input = Input(0, record_count)
+        # Why a producer has not taken a record during the input, if that does not end the loop.
+        self.skip_reason: str | None = None
+
+    @property
+    def whole(self) -> InputLoop:
+        """The loop that the helpers of this one work for: a helper may serve any place."""
+        return self._run or self
+
+    @property
+    def is_open(self) -> bool:
+        return not self.whole._is_closed
+
+    def end_input(self, serial: int) -> None:
+        self.input.ended_at = serial
+        self.input = Input(serial, self._record_count)
+
+    def take_skip_reason(self) -> str | None:
+        reason = self.skip_reason
+        self.skip_reason = None
+        return reason
+
+    def close(self) -> None:
+        self._is_closed = True
