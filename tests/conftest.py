@@ -78,6 +78,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="inputs for each fuzzed parser (default: a small sample)",
     )
     group.addoption(
+        "--release",
+        metavar="VERSION",
+        help="run the programs of tests/compat/programs on this earlier release",
+    )
+    group.addoption(
         "--rewrite",
         action="store_true",
         help=(

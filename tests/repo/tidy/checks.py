@@ -103,10 +103,12 @@ VIRTUAL_TIME = (
     "tests/support/virtual_loop",
     "tests/fuzz/flood/",
 )
-# Their pauses wait for nothing: they make a line slow, pace a load, or give a fault its length.
+# Their pauses wait for nothing: they make a line slow, pace a load, give a fault its length, or
+# stand for the work of a user's program.
 PACED = (
     "tests/system/topics/s3_drill.py",
     "tests/clients/test_shards.py",
+    "tests/compat/programs/",
     "tests/support/backup_load.py",
     "tests/unit/client/transport/forwarder.py",
 )
@@ -117,7 +119,7 @@ def sleeps(source: Source) -> Problems:
 
     Giving way once, sleep(0), is no waiting; nor is it on virtual time.
     """
-    if not source.is_test or source.path in PACED:
+    if not source.is_test or source.path.startswith(PACED):
         return
     virtual = source.path.startswith(VIRTUAL_TIME)
     for node in calls(source):

@@ -1,0 +1,87 @@
+"""Programs that are forked, frozen or stopped, or that begin while a node is down."""
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+from contextlib import closing, contextmanager, suppress
+from functools import partial
+from http.client import HTTPConnection
+from pathlib import Path
+
+from distlog import SyncClient
+from distlog.errors import DistlogError
+from tests.compat.programs.surroundings import WAIT_MAX_S, Fault, program
+
+expect = partial(program, Fault.OWN)
+SCRIPTS = Path(__file__).parent / "scripts"
+
+
+@contextmanager
+def started(node, directory, *arguments, **options):
+    variables = {**os.environ, "DISTLOG_SERVER": node.address}
+    command = [sys.executable, *arguments]
+    with subprocess.Popen(command, cwd=directory, env=variables, **options) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def count_in(node, topic):
+    with SyncClient(node.address) as log:
+        return len(list(log.consume(topic, end="latest")))
+
+
+@expect("exit code 0, 100 lines")
+def forked_child_leaves_its_file_to_python(node, directory):
+    with started(node, directory, SCRIPTS / "report.py") as process:
+        code = process.wait(WAIT_MAX_S)
+    lines = (directory / "report.txt").read_text().splitlines()
+    return f"exit code {code}, {len(lines)} lines"
+
+
+@expect("4 records")
+def frozen_function_keeps_its_producer(node, directory):
+    with started(node, directory, SCRIPTS / "function.py") as process:
+        os.waitpid(process.pid, os.WUNTRACED)
+        node.kill(*node.names)
+        # The freeze lasts until this call has waited for as long as the function's producer would.
+        with SyncClient(node.address, timeout_s=5) as log, suppress(DistlogError):
+            log.list_topics()
+        node.restart(*node.names)
+        process.send_signal(signal.SIGCONT)
+        process.wait(WAIT_MAX_S)
+    return f"{count_in(node, 'calls')} records"
+
+
+@expect("20 records")
+def uvicorn_closes_its_client_at_shutdown(node, directory):
+    with SyncClient(node.address) as log:
+        log.create_topic("visits")
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        descriptor = listener.fileno()
+        arguments = "-m", "uvicorn", "web:app", f"--app-dir={SCRIPTS}", f"--fd={descriptor}"
+        with started(node, directory, *arguments, pass_fds=[descriptor]) as process:
+            with closing(HTTPConnection(*listener.getsockname(), timeout=WAIT_MAX_S)) as browser:
+                for _ in range(20):
+                    browser.request("GET", "/")
+                    browser.getresponse().read()
+            process.terminate()
+            process.wait(WAIT_MAX_S)
+    return f"{count_in(node, 'visits')} records"
+
+
+@expect("the error names prefer")
+def reader_prefers_a_node_while_the_given_one_is_down(node, _directory):
+    with SyncClient(node.address) as log:
+        log.create_topic("teas")
+        log.produce("teas", b"tea")
+    with socket.socket() as down:
+        down.bind(("127.0.0.1", 0))
+        with SyncClient(f"127.0.0.1:{down.getsockname()[1]}", timeout_s=1) as log:
+            try:
+                return f"reads {log.read('teas', 0, prefer=node.address).value}"
+            except DistlogError as error:
+                return "the error names prefer" if "prefer=" in str(error) else str(error)
