@@ -121,13 +121,12 @@ class Backlog:
     ) -> None:
         """Note that a stopped producer turns down the running call, in any thread.
 
-        For a loop that is an outage.  A mere user of the loop's producer may be a web request,
-        which would end every new loop.
+        That is an outage.  But the loop gets no claim on a mere user of its producer: that may be a
+        web request, which would end every new loop.  Such a user must only survive the error.
         """
         author = self.authors.current()
-        loops = self.authors.loops_of(author)
+        loops = self._loops_served(author, openers)
         if not loops:
-            self.note_skip(error, openers)
             return
         with self.lock:
             if all(self._reports_refusal(author, loop, stop_receipts) for loop in loops):
@@ -152,7 +151,7 @@ class Backlog:
         return any(not loss.is_outage and _is_in(loss, author, loop) for loss in stop)
 
     def note_skip(self, error: DistlogError, openers: Sequence[Author]) -> None:
-        """Let the loops of the running call log that a producer has not taken its record."""
+        """Let the loops of the running call log that a producer has refused its record."""
         for loop in self._loops_served(self.authors.current(), openers):
             loop.skip_reason = str(error)
 

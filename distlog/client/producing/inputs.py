@@ -44,7 +44,7 @@ class InputLoop:
         self._run = run
         self._is_closed = False
         self.input = Input(0, record_count)
-        # Why a producer has not taken a record during the input, if that does not end the loop.
+        # Why a producer has refused a record at its call during the input.  That ends no loop.
         self.skip_reason: str | None = None
 
     @property

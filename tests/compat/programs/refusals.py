@@ -135,6 +135,20 @@ def unseen_thread_with_its_own_producer(run):
 
 
 @expect("kept")
+def pool_wait_with_a_stopped_producer(run):
+    def forward(record):
+        is_stopped = run.pick(record) is run.bad
+        (stopped if is_stopped else run.out).produce(record.value).result()
+
+    stopped = run.log.producer("missing")
+    with suppress(DistlogError):
+        stopped.produce(b"earlier").result()
+    with run.group() as records, ThreadPoolExecutor(4) as pool:
+        for record in records:
+            wait([pool.submit(forward, record)])
+
+
+@expect("kept")
 def pool_map_read(run):
     with run.group() as records, ThreadPoolExecutor(4) as pool:
         for batch in takes(records):
