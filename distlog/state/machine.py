@@ -167,7 +167,8 @@ class StateMachine(State):
         results: list[Result] = []
         for number, command in enumerate(entry.commands):
             if isinstance(command, Append):
-                results.append(check_append(self, command) or apply_append(self, command))
+                refused = check_append(self, command)
+                results.append(refused or apply_append(self, command))
                 continue
             if not isinstance(command, Atomic):
                 # Other commands read the logs, which must have the earlier appends.

@@ -558,7 +558,7 @@ class Topics:
     @property
     def is_short_of_files(self) -> bool:
         """Tell whether a checkpoint is due because too many unsynced logs need open files."""
-        return self._cache.is_short
+        return self._cache.wants_checkpoint
 
     # --- Owners and their logs -------------------------------------------------------------------
 

@@ -176,7 +176,8 @@ class Log:
             # Recovery has synced the files that it kept.  But the process that made them may have
             # been killed before it synced their names.  So sync the names and the mark now.
             log._names_changed = True
-            log.begin_sync()()
+            sync = log.begin_sync()
+            sync()
         return log
 
     @classmethod
@@ -318,7 +319,8 @@ class Log:
         sealed = self._active
         self._unsynced.append(sealed.seal())
         self._summary.append(sealed.store_size, sealed.latest_ms)
-        # The next start takes this sum from the table, so only a lower time is worth storing.
+        # The batch table already bounds the times of the segment's records.  Store their greatest
+        # time only if it is a tighter bound.
         if sealed.latest_ms < self.last_timestamp_ms + sealed.ahead_ms:
             sealed.store_latest(sealed.latest_ms)
         active = Segment(self._disk, self._path, self.next_offset, self._cache, files)
@@ -674,7 +676,7 @@ class Log:
         new: list[AnySegment] = []
         for listing in listings:
             segment = Segment(self._disk, self._path, listing.base_offset, self._cache)
-            segment.measure(listing.extent)
+            segment.set_extent(listing.extent)
             for each in old:
                 segment.readers.update(each.readers)
             new.append(segment)
@@ -698,7 +700,7 @@ class Log:
         """
         if self._active is not None:
             if gives_back:
-                self._active.give_back()
+                self._active.cut_spare_space()
             self.begin_sync()()
             self._close_synced()
         for segment in self._segments:

@@ -335,7 +335,7 @@ class Recovery:
         self._finish(files, extent, changed=changed)
         base_offset = files.index.base_offset
         segment = Segment(self._disk, self._directory, base_offset, self._cache, files)
-        segment.measure(extent)
+        segment.set_extent(extent)
         self._log.segments.append(segment)
         self._log.last_timestamp_ms = max(self._log.last_timestamp_ms, extent.last_timestamp_ms)
 
@@ -395,7 +395,7 @@ class Recovery:
 
     def _segment(self, base_offset: int, extent: Extent) -> Segment:
         segment = Segment(self._disk, self._directory, base_offset, self._cache)
-        segment.measure(extent)
+        segment.set_extent(extent)
         return segment
 
     def _quarantine(self, base_offset: int, next_offset: int, fault: Fault) -> None:

@@ -23,7 +23,7 @@ def remote_segment(key: str, listing: SegmentListing, ahead_s: int, read: ReadOb
     segment = Segment(
         object_disk(listing, read), key, listing.base_offset, SegmentCache(open_max=0)
     )
-    segment.measure(listing.extent)
+    segment.set_extent(listing.extent)
     segment.ahead_s = ahead_s
     return segment
 

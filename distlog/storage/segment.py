@@ -157,6 +157,7 @@ class Segment:
         ahead_s = self.ahead_s
         latest_ms = timestamp_ms
         if block.attributes & ATTRIBUTE_KAFKA:
+            # A Kafka batch has one index row for all its records, and their times may lie ahead.
             unindexed_count += record_count - frame_count
             latest_ms = block.kafka_timestamp_ms()
             if latest_ms > timestamp_ms + 1000 * ahead_s:
@@ -183,7 +184,7 @@ class Segment:
         self.ahead_s = ahead_s
         self.latest_ms = max(self.latest_ms, latest_ms)
 
-    def measure(self, extent: Extent) -> None:
+    def set_extent(self, extent: Extent) -> None:
         """Set how far the segment goes."""
         self.next_offset = extent.next_offset
         self.store_size = extent.store_size
@@ -199,7 +200,7 @@ class Segment:
         assert self._active is not None
         return self._active
 
-    def give_back(self) -> None:
+    def cut_spare_space(self) -> None:
         """Cut reserved space off the active files.
 
         The cut need not be durable: if a power failure undoes it, the next start finds nothing
@@ -399,7 +400,7 @@ class Segment:
     # --- End --------------------------------------------------------------------------------------
 
     def close(self) -> None:
-        """Close all open files.  A clean stop calls `give_back` first."""
+        """Close all open files.  A clean stop calls `cut_spare_space` first."""
         self._cache.drop(self.path)
         if self._active is not None:
             self._active.close()
@@ -907,10 +908,10 @@ class SegmentCache:
         self.maps = Maps(maps_max)
         self.buffers = WriteBuffers()
         # The process ran out of descriptors since `used` was last called.
-        self._give_way = False
+        self._lacks_descriptors = False
         # Whether closing a segment has needed a sync.  A checkpoint would then make many segments
         # closable at once.
-        self.is_short = False
+        self.wants_checkpoint = False
         # The paths of stores in which a read found a damaged batch, until the owner collects them.
         self.damaged: set[str] = set()
 
@@ -949,7 +950,7 @@ class SegmentCache:
 
         Any thread may call this.
         """
-        self._give_way = True
+        self._lacks_descriptors = True
         self._close_idle(0)
 
     def _close_idle(self, kept: int) -> None:
@@ -979,8 +980,8 @@ class SegmentCache:
         May close the files of other segments, and blocks if none of those is synced.
         """
         written = self._written
-        if self._give_way:
-            self._make_way()
+        if self._lacks_descriptors:
+            self._halve_room()
         elif files in written:
             written.move_to_end(files)
             return
@@ -990,12 +991,12 @@ class SegmentCache:
             self._close_one()
         written[files] = None
 
-    def _make_way(self) -> None:
+    def _halve_room(self) -> None:
         """Halve the number of open written segments.
 
         Readers need descriptors too, and cannot close the files of this thread.
         """
-        self._give_way = False
+        self._lacks_descriptors = False
         self._room = max(1, len(self._written) // 2)
 
     def _close_one(self) -> None:
@@ -1003,7 +1004,7 @@ class SegmentCache:
             if oldest.is_synced:
                 oldest.close()
                 return
-        self.is_short = True
+        self.wants_checkpoint = True
         oldest = next(iter(self._written))
         oldest.sync_now()
         oldest.close()
@@ -1021,13 +1022,13 @@ class SegmentCache:
             except DescriptorsExhausted:
                 if not self._written:
                     raise
-                self._make_way()
+                self._halve_room()
                 while len(self._written) >= self._room:
                     self._close_one()
 
     def begin_checkpoint(self) -> None:
         """Note that a sync of all written segments begins."""
-        self.is_short = False
+        self.wants_checkpoint = False
         self._room = self._written_max
 
     def forget(self, files: WrittenFiles) -> None:

@@ -284,7 +284,7 @@ class _Pass:
 def _segment(disk: Disk, source: SegmentSource) -> Segment:
     # This cache keeps no files open, so no file stays open if the pass is abandoned.
     segment = Segment(disk, source.directory, source.base_offset, SegmentCache(open_max=0))
-    segment.measure(
+    segment.set_extent(
         Extent(source.batch_count, source.next_offset, source.store_size, 0, source.unindexed_count)
     )
     return segment

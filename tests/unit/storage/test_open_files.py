@@ -143,20 +143,20 @@ def test_unsynced_files_close_only_after_sync() -> None:
     logs = [Log.create(disk, f"/{name}", LIMITS, cache) for name in range(3)]
     for log in logs[:2]:
         append(log)
-    assert not cache.is_short
+    assert not cache.wants_checkpoint
     operations.clear()
     append(logs[2])
     synced = [path for operation, path in operations if operation == "sync"]
     assert [path[:3] for path in synced] == ["/0/"] * 3, "the first log's files had to go"
-    assert cache.is_short
+    assert cache.wants_checkpoint
     cache.begin_checkpoint()
     for log in logs:
         log.begin_sync()()
-    assert not cache.is_short
+    assert not cache.wants_checkpoint
     operations.clear()
     append(logs[0])
     assert not [path for operation, path in operations if operation == "sync"]
-    assert not cache.is_short, "what is synced is closed as it is"
+    assert not cache.wants_checkpoint, "what is synced is closed as it is"
 
 
 def test_files_of_pending_sync_stay_open() -> None:

@@ -73,7 +73,7 @@ def test_parity_b02_close_flushes_exact_contents(
     segment = new_segment(place)
     append(segment, *FRAME)
     before = len(content(place, ".log"))
-    segment.give_back()
+    segment.cut_spare_space()
     segment.close()
     assert before == RESERVE_SIZE_MIN
     assert content(place, ".log") == Block.from_records(FRAME).frames
@@ -93,7 +93,7 @@ def test_overhead_is_8_in_store_and_16_in_index(place: tuple[Disk, str]) -> None
     segment = new_segment(place)
     for number in range(100):
         append(segment, bytes(number))
-    segment.give_back()
+    segment.cut_spare_space()
     assert len(content(place, ".log")) == sum(range(100)) + 8 * 100
     assert len(content(place, ".idx")) == 16 * 100
 
@@ -202,7 +202,7 @@ def test_the_table_finds_the_batch_of_every_offset(place: tuple[Disk, str]) -> N
 def test_legacy_example_is_stored_exactly(place: tuple[Disk, str]) -> None:
     segment = new_segment(place)
     append(segment, *FRAME)
-    segment.give_back()
+    segment.cut_spare_space()
     segment.close()
     assert content(place, ".log") == bytes.fromhex(
         "0500000000000000 68656C6C6F 0800000000000000 776F726C64212121"
