@@ -167,8 +167,9 @@ class StateMachine(State):
         results: list[Result] = []
         for number, command in enumerate(entry.commands):
             if isinstance(command, Append):
-                refused = check_append(self, command)
-                results.append(refused or apply_append(self, command))
+                # The check returns a refusal, or the first result of a duplicate.
+                checked = check_append(self, command)
+                results.append(checked or apply_append(self, command))
                 continue
             if not isinstance(command, Atomic):
                 # Other commands read the logs, which must have the earlier appends.

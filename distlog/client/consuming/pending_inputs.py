@@ -22,12 +22,15 @@ class PendingInputs:
         # For each input, oldest first: the serial of its end, and its first offset.
         self._entries: deque[tuple[int, int]] = deque()
         self._added_count = 0
-        # The inputs that ended before this serial wait for nothing: the program has committed them
-        # itself, or gets them again.
+        # The inputs that ended before this serial no longer hold back a commit.  Either the program
+        # has committed them itself, or the consumer will deliver them again.
         self.released_at = 0
 
     def add(self, serial: int, offset: int, safe_serial: Callable[[], float]) -> None:
-        """Note the end of the input that begins at `offset`, before the position moves past it."""
+        """Note the end of the input that begins at `offset`, before the position moves past it.
+
+        `safe_serial` returns infinity if no result holds any input back.
+        """
         entries = self._entries
         self._added_count += 1
         if self._added_count % PRUNE_COUNT == 0:

@@ -300,25 +300,25 @@ class Backlog:
                 await self.until_decided(serial, since=serial)
 
     async def last_flush(self, flush: Callable[[], Awaitable[None]], oldest_serial: float) -> None:
-        """Await `flush` like `within_limit`.  A cancellation uses up the time of all blocks.
+        """Await `flush` for a limited time.  A cancellation uses up the time of all blocks.
 
         One cancellation within SAME_STOP_S is raised only after the flush.
         """
         now = asyncio.get_running_loop().time
         began_at = now()
         try:
-            await self.within_limit(flush(), oldest_serial)
+            await self.await_within_flush_time(flush(), oldest_serial)
         except asyncio.CancelledError:
             if now() < began_at + SAME_STOP_S:
                 try:
-                    await self.within_limit(flush(), oldest_serial)
+                    await self.await_within_flush_time(flush(), oldest_serial)
                 except asyncio.CancelledError:
                     self._flush_end = now()
             else:
                 self._flush_end = now()
             raise
 
-    async def within_limit(self, flush: Awaitable[None], oldest_serial: float) -> None:
+    async def await_within_flush_time(self, flush: Awaitable[None], oldest_serial: float) -> None:
         """Await `flush` for about LAST_FLUSH_S.
 
         An exception leaves the `with` blocks of producers, consumers and the client in turn.  All
@@ -385,6 +385,7 @@ class BlockSerials:
         if not self._serials:
             self._added.set()
         # A record from the intake may be older than blocks of callers that have waited for room.
+        # The bound method tests `serial < each` without a call in Python.
         later = list(itertools.takewhile(serial.__lt__, reversed(self._serials)))
         self._serials[serial] = None
         for each in reversed(later):

@@ -973,7 +973,7 @@ class Producer:
         self.pipeline.note_interruption()
         async with asyncio.TaskGroup() as tasks:
             delivering = tasks.create_task(self.pipeline.deliver())
-            await self._backlog.within_limit(self._until_idle(), self.oldest_serial)
+            await self._backlog.await_within_flush_time(self._until_idle(), self.oldest_serial)
             delivering.cancel()
         # The flush has started these tasks again, and the ending event loop would not cancel them.
         await self._routing.pause_polling()
