@@ -122,4 +122,7 @@ DORMANT_WINDOWS_LEVEL = 8
 
 # --- This version ---------------------------------------------------------------------------------
 
-HIGHEST_LEVEL = 8
+# The mirror of another distlog stores the time of its promotion, from which its retention counts.
+PROMOTION_TIMES_LEVEL = 9
+
+HIGHEST_LEVEL = 9

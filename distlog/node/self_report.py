@@ -11,7 +11,7 @@ from distlog.errors import DistlogError
 from distlog.node.config import ServeConfig
 from distlog.node.console_port import is_easier_by_default
 from distlog.node.logs import LogMemory
-from distlog.node.mirror_times import mirror_problem, synced_times_ms
+from distlog.node.mirror_times import mirror_problems
 from distlog.node.node import Node
 from distlog.security.tls import Credentials
 from distlog.server.common.gate import Gate
@@ -73,7 +73,7 @@ class Vitals:
             bytes_read=log.reads.served.size,
             object_store_problem=log.archiver.problem or log.reads.remote.problem,
             archive_loss=log.archiver.loss,
-            mirror_problem=mirror_problem(synced_times_ms(log), log.clock.wall_ms()),
+            mirror_problem=mirror_problems(log),
             console_lacks_certificates=is_easier_by_default(self.config) and self.gate.has_users,
         )
         if self.credentials is not None:

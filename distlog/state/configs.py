@@ -53,6 +53,11 @@ PLACEMENT = "distlog.shards"
 MIRROR_SOURCE = "distlog.mirror.source"
 # When a mirror topic was created or last caught up, in milliseconds since the Unix epoch.
 MIRROR_SYNCED = "distlog.mirror.synced.ms"
+# Since when `distlog mirror` has failed to copy something that has no mirror topic, such as a
+# group.  The value is the time, a blank, and a text that names these things.
+MIRROR_BEHIND = "distlog.mirror.behind"
+# When a mirror of another distlog was promoted.  Retention counts older records from this time.
+MIRROR_PROMOTED = "distlog.mirror.promoted.ms"
 LOCAL_RETENTION_SIZE = "local.retention.bytes"
 LOCAL_RETENTION_AGE = "local.retention.ms"
 TIMESTAMP_BEFORE = "message.timestamp.before.max.ms"
@@ -95,6 +100,21 @@ class TimestampLimits(NamedTuple):
 
     before_ms: int = LONG_MAX
     after_ms: int = 1000 * AHEAD_MAX_S
+
+
+class MirrorBehind(NamedTuple):
+    """The value of MIRROR_BEHIND."""
+
+    since_ms: int
+    missing: str
+
+    @classmethod
+    def parse(cls, text: str | None) -> MirrorBehind | None:
+        since, _, missing = (text or "").partition(" ")
+        return cls(int(since), missing) if since.isdecimal() else None
+
+    def __str__(self) -> str:
+        return f"{self.since_ms} {self.missing}"
 
 
 @dataclass(frozen=True)
@@ -150,6 +170,15 @@ class TopicConfigs:
     def mirror_synced_ms(self) -> int | None:
         time_ms = self._number(MIRROR_SYNCED, -1)
         return time_ms if time_ms >= 0 else None
+
+    @cached_property
+    def mirror_behind(self) -> MirrorBehind | None:
+        return MirrorBehind.parse(self._values.get(MIRROR_BEHIND))
+
+    @cached_property
+    def promoted_ms(self) -> int:
+        """The value of MIRROR_PROMOTED; 0 if it is not set."""
+        return self._number(MIRROR_PROMOTED, 0)
 
     @cached_property
     def has_append_time(self) -> bool:

@@ -59,7 +59,7 @@ from distlog.state.commands import (
     TrimFinished,
     TrimTopic,
 )
-from distlog.state.configs import REPLICATION_FACTOR, TRIMS_FINISHED
+from distlog.state.configs import MIRROR_SOURCE, NO_CONFIGS, REPLICATION_FACTOR, TRIMS_FINISHED
 from distlog.state.groups.stored import OUTSIDE, CommittedOffset, StoredGroup, StoredMember
 from distlog.state.groups.timing import KEEP, GroupTiming
 from distlog.state.ids import PARTITION_ID_SHIFT
@@ -96,6 +96,7 @@ LEVELS = {
     "0.5.0": 6,
     "0.6.0": 7,
     "0.7.0": 8,
+    "0.8.0": 9,
 }
 RELEASES = DATA / "releases"
 BEGIN_MS = 1_700_000_000_000
@@ -371,6 +372,20 @@ def write_mirror(writer: Writer, offset: int, record_offsets: list[int]) -> None
         topic["records"].append({"offset": each.offset, "timestamp_ms": each.timestamp_ms, **shown})
 
 
+def write_distlog_mirror(writer: Writer, name: str) -> None:
+    configs = NO_CONFIGS.changed([(MIRROR_SOURCE, "0123456789abcdef/topic")])
+    (created,) = writer.commit(CreateTopic(name, SMALL, settings=MIRROR._replace(configs=configs)))
+    writer.topics[name] = {"topic_id": created.topic_id, "start_offset": 0, "records": []}
+
+
+def write_promotion(writer: Writer, name: str) -> None:
+    """Promote the mirror of another distlog, which stores the time of the promotion."""
+    change = SettingsChange(configs=((MIRROR_SOURCE, None),))
+    writer.commit(SetTopicSettings(writer.topics[name]["topic_id"], change))
+    writer.append(name, [b"after the promotion"])
+    assert writer.node.machine.topic_by_name(name).settings.configs.promoted_ms
+
+
 def write(path: Path, name: str) -> dict[str, Any]:
     """Write the directory with this name; return what it holds."""
     version = name.partition("-")[0]
@@ -421,6 +436,11 @@ def write(path: Path, name: str) -> dict[str, Any]:
     if level >= 8:
         write_shrinking_move(writer)
         write_mirror(writer, 0, [5_000_000_000, 5_000_000_003])
+    if level >= 9:
+        writer.commit(RaiseLevel(9))
+        write_distlog_mirror(writer, "promoted")
+        write_distlog_mirror(writer, "promoted-later")
+        write_promotion(writer, "promoted")
     # Another leader wins, and two uncommitted entries are truncated.
     block = Block.from_records([b"never committed"])
     for _ in range(2):
@@ -448,6 +468,8 @@ def write(path: Path, name: str) -> dict[str, Any]:
         writer.commit(RemoveShard(1))
     if level >= 8:
         write_mirror(writer, 5_000_000_004, [5_000_000_007])
+    if level >= 9:
+        write_promotion(writer, "promoted-later")
     node.close()
     for topic in writer.topics.values():
         start_offset = topic["start_offset"]

@@ -7,6 +7,10 @@ oldest record exceeds the age limit by a tenth.  Otherwise every check would tri
 records.  Each node deletes the trimmed files after a checkpoint, once no reader holds them.
 Retention by age pauses while the leader distrusts its clock (leader_clock.py).
 
+The records that a promoted mirror has copied from another distlog stay for one more period of each
+limit (state/kinds/mirroring.py).  Their age counts from the promotion.  The size limit waits until
+the later records alone exceed it, because the copy may be larger than the source.
+
     tick -> a round is due: list the partitions with limits -> plan a few of these partitions
          -> [worker] find their start offsets -> TrimTopic
 
@@ -31,7 +35,7 @@ from distlog.errors import DistlogError
 from distlog.state.commands import Command, TrimTopic
 from distlog.state.machine import StateMachine
 from distlog.state.results import TopicTrimmed
-from distlog.state.topics import Partition
+from distlog.state.topics import Partition, Topic
 from distlog.storage.log import RetentionPlan
 
 logger = logging.getLogger("distlog.consensus.retention")
@@ -49,6 +53,12 @@ class Planned(NamedTuple):
     plan: RetentionPlan
     # The start of the log that is searched.  A compacted partition has two logs, each with a plan.
     start_offset: int
+    # If this is set, the result of `plan` counts only if it is beyond the result of this plan.
+    threshold: RetentionPlan | None = None
+
+    @property
+    def is_blocking(self) -> bool:
+        return self.plan.blocking or (self.threshold is not None and self.threshold.blocking)
 
 
 class Answered(NamedTuple):
@@ -65,15 +75,21 @@ def plan_partitions(partitions: Sequence[Partition], clock: LeaderClock) -> list
         retention = partition.topic.retention
         if not _is_limited(partition) or partition.start_offset == partition.log.next_offset:
             continue
-        before_ms = clock.cutoff_ms(retention.age_ms) if retention.age_ms else None
+        before_ms = _cutoff_ms(partition.topic, clock)
+        promoted_ms = partition.topic.settings.configs.promoted_ms
         # After a jump of the clock, the cutoff stands still for a while.
         # The records before the cutoff have then used up their slack.
         overdue_ms = clock.wall_ms() - retention.age_ms - retention.age_ms // SLACK_PART
         slack_ms = 0 if before_ms is None else max(0, before_ms - overdue_ms)
         size = retention.size
         for log in reversed(partition.logs):
-            plan = log.plan_retention(size=size, before_ms=before_ms, slack_ms=slack_ms)
+            plain_size = 0 if promoted_ms else size
+            plan = log.plan_retention(size=plain_size, before_ms=before_ms, slack_ms=slack_ms)
             planned.append(Planned(partition.partition_id, plan, log.start_offset))
+            if size and promoted_ms:
+                by_size = log.plan_retention(size=size)
+                copied = log.plan_retention(before_ms=promoted_ms + 1)
+                planned.append(Planned(partition.partition_id, by_size, log.start_offset, copied))
             if size and partition.clean is not None:
                 # The clean log may keep the rest of the size limit.
                 # A segment that is partly compacted does not count towards the limit.
@@ -93,7 +109,8 @@ def remote_trims(partitions: Sequence[Partition], clock: LeaderClock) -> list[An
         retention = partition.topic.retention
         if archive is None or not _is_limited(partition):
             continue
-        before_ms = clock.cutoff_ms(retention.age_ms) if retention.age_ms else None
+        before_ms = _cutoff_ms(partition.topic, clock)
+        promoted_ms = partition.topic.settings.configs.promoted_ms
         size = partition.size
         start_offset = 0
         for each in islice(archive.segments, archive.number_at(partition.log.start_offset)):
@@ -102,9 +119,20 @@ def remote_trims(partitions: Sequence[Partition], clock: LeaderClock) -> list[An
             is_beyond_size = 0 < retention.size <= size
             if not is_old and not is_beyond_size:
                 break
-            start_offset = each.listing.next_offset
+            if is_old or not promoted_ms or each.last_ms > promoted_ms:
+                start_offset = each.listing.next_offset
         answered.append(Answered(partition.partition_id, start_offset))
     return answered
+
+
+def _cutoff_ms(topic: Topic, clock: LeaderClock) -> int | None:
+    """Return the time before which records have expired; None if no record expires now."""
+    age_ms = topic.retention.age_ms
+    before_ms = clock.cutoff_ms(age_ms) if age_ms else None
+    promoted_ms = topic.settings.configs.promoted_ms
+    if before_ms is None or (promoted_ms and before_ms <= promoted_ms):
+        return None
+    return before_ms
 
 
 def _is_limited(partition: Partition) -> bool:
@@ -121,10 +149,11 @@ def answer_plans(planned: Sequence[Planned]) -> list[Answered]:
     Blocks.  A plan that fails does not stop the other plans.
     """
     answered = []
-    for partition_id, plan, before in planned:
+    for partition_id, plan, before, threshold in planned:
         try:
+            least = before if threshold is None else threshold.run()
             start_offset = plan.run()
-            if start_offset > before:
+            if start_offset > least:
                 answered.append(Answered(partition_id, start_offset))
         except DistlogError as error:
             answered.append(Answered(partition_id, error))
@@ -185,7 +214,7 @@ class Trimmer:
             ]
             planned = plan_partitions(partitions, self._clock)
             remote = remote_trims(partitions, self._clock)
-            if any(each.plan.blocking for each in planned):
+            if any(each.is_blocking for each in planned):
                 # A plan holds its segments until it has run, so `stop` must not cancel it.
                 local = await asyncio.shield(self._worker.submit(answer_plans, planned))
             else:

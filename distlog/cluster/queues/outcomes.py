@@ -249,4 +249,4 @@ def _retention_left_ms(partition: Partition, offset: int, now_ms: int) -> int:
     if not age_ms:
         return DELAY_MS_MAX + 1
     written_ms = appended_ms(partition, offset) or now_ms
-    return written_ms + age_ms - now_ms
+    return max(written_ms, partition.topic.settings.configs.promoted_ms) + age_ms - now_ms

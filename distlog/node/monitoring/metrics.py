@@ -633,9 +633,10 @@ CHAPTERS = (
             _gauge(
                 "mirror_synced_timestamp_seconds",
                 "When a mirror topic was last caught up, or else created, as Unix time. It "
-                "advances every ten minutes, and ends with the promotion. Only the leader of "
-                'shard 0 reports it; topic="*": the earliest time of all mirror topics except the '
-                "100 oldest.",
+                "advances every ten minutes, and ends with the promotion. For one topic, it also "
+                "stands still while the command fails to copy groups, schemas or a new topic. Only "
+                'the leader of shard 0 reports it; topic="*": the earliest time of all mirror '
+                "topics except the 100 oldest.",
                 "topic",
             ),
         ),

@@ -17,9 +17,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from enum import IntEnum
 from operator import attrgetter
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from distlog.cluster.replicated_log import ReplicatedLog
 from distlog.errors import InvalidRequest, causes
 from distlog.state.configs import (
     APPEND_TIME,
@@ -32,6 +31,8 @@ from distlog.state.configs import (
     LOCAL_RETENTION_AGE,
     LOCAL_RETENTION_SIZE,
     LONG_MAX,
+    MIRROR_BEHIND,
+    MIRROR_PROMOTED,
     MIRROR_SOURCE,
     MIRROR_SYNCED,
     PLACEMENT,
@@ -60,6 +61,9 @@ from distlog.state.settings import (
     TopicSettings,
 )
 from distlog.state.shards.placement_text import parse_placement
+
+if TYPE_CHECKING:
+    from distlog.cluster.replicated_log import ReplicatedLog
 
 INT_MAX = (1 << 31) - 1
 # Kafka's value for keeping everything, which is 0 in distlog.
@@ -425,6 +429,15 @@ MIRROR_CONFIGS: Mapping[str, Config] = {
         "The topic is a read-only mirror of this source.",
     ),
     MIRROR_SYNCED: Config(MIRROR_SYNCED, _long(0), None, "When the mirror was last caught up."),
+    MIRROR_BEHIND: Config(
+        MIRROR_BEHIND,
+        _matching(ConfigKind.STRING, "[0-9]{1,15} [ -~]{1,500}", "is a time and a short text"),
+        None,
+        "Since when the command has failed to copy the things that the text names.",
+    ),
+    MIRROR_PROMOTED: Config(
+        MIRROR_PROMOTED, _long(0), None, "Retention counts older records from this time."
+    ),
 }
 
 
@@ -483,7 +496,7 @@ def change_of(
             explicit |= config.explicit
     if MIRROR_SOURCE in values and values[MIRROR_SOURCE] is None:
         # A repeated promotion is a change too, so that it waits for the data shards again.
-        texts |= dict.fromkeys(MIRROR_CONFIGS)
+        texts |= dict.fromkeys((MIRROR_SOURCE, MIRROR_SYNCED, MIRROR_BEHIND))
     change = SettingsChange(
         **numbers,
         explicit=explicit,

@@ -7,14 +7,18 @@ Invariants
   neither a refused batch nor a second writer can shift the batches that follow.
 - Only `AppendMirrored` appends to a mirror topic: all other writes pass `check_append`.
 - An ordinary topic never becomes a mirror (`check_mirror_configs`).
+- A promotion deletes no record that a distlog source would keep.  That source counts a record's age
+  from its write, and Kafka's protocol carries only the record's own time.  So the promotion stores
+  its time in `MIRROR_PROMOTED`, and retention takes that as the time of all copied records.
 """
 
 from __future__ import annotations
 
+import re
 import struct
 from dataclasses import dataclass
 
-from distlog.base.levels import MIRRORS_LEVEL
+from distlog.base.levels import MIRRORS_LEVEL, PROMOTION_TIMES_LEVEL
 from distlog.errors import DistlogError, InvalidRequest, OffsetMismatch, causes
 from distlog.records.block import ATTRIBUTE_KAFKA, PREFIX_SIZE, Block
 from distlog.records.kafka.header import (
@@ -24,7 +28,8 @@ from distlog.records.kafka.header import (
     HEADER,
     RECORD_COUNT,
 )
-from distlog.state.configs import MIRROR_SOURCE, MIRROR_SYNCED, TopicConfigs
+from distlog.state.configs import MIRROR_SOURCE, MIRROR_SYNCED, ConfigChanges, TopicConfigs
+from distlog.state.configuration import CLUSTER_ID_LENGTH
 from distlog.state.entry import Command
 from distlog.state.kinds.kind import Codec
 from distlog.state.needs import Need
@@ -32,6 +37,9 @@ from distlog.state.results import Done
 from distlog.state.tables import State
 
 MIRRORS = Need(MIRRORS_LEVEL, "Mirror topics")
+PROMOTION_TIMES = Need(PROMOTION_TIMES_LEVEL, "Promotions that keep old records")
+# distlog's cluster ids are hexadecimal.  Kafka's have 22 characters, and Redpanda's a prefix.
+DISTLOG_SOURCE = re.compile(rf"[0-9a-f]{{{CLUSTER_ID_LENGTH}}}/.*")
 # partition_id, offset, start_offset, and the size of the source.  The source and the block follow.
 APPEND_HEAD = struct.Struct("<QQQH")
 
@@ -105,13 +113,23 @@ def apply(state: State, command: AppendMirrored) -> Done | OffsetMismatch:
 def _row_time_ms(header: tuple[int, ...], entry_ms: int) -> int:
     """Return the time for a batch's row, from which retention and compaction count its age.
 
-    The records keep the age that they have at the source.  The times of rows never fall, so a gap
-    or a record from the future must not raise them for all later batches.
+    The records keep the age that they have in Kafka.  The times of rows never fall, so a gap or a
+    record from the future must not raise them for all later batches.
     """
     if header[ATTRIBUTES] & CONTROL:
         return 0
     greatest_ms = header[GREATEST_TIMESTAMP]
     return greatest_ms if 0 <= greatest_ms <= entry_ms else entry_ms
+
+
+def is_distlog(source: str | None) -> bool:
+    """Tell whether a value of `MIRROR_SOURCE` names a topic of distlog."""
+    return DISTLOG_SOURCE.fullmatch(source or "") is not None
+
+
+def needs_promotion_time(configs: TopicConfigs, changes: ConfigChanges) -> bool:
+    """Tell whether the changes promote the mirror of another distlog."""
+    return (MIRROR_SOURCE, None) in changes and is_distlog(configs.mirror_source)
 
 
 def check_mirror_configs(configs: TopicConfigs, source: str | None) -> InvalidRequest | None:

@@ -214,9 +214,13 @@ def _last_id(state: State) -> int:
     restore_count = state.last_applied_term // TERM_JUMP - state.schemas.generation
     if not restore_count:
         return state.schemas.last_id
+    return state.schemas.last_id + id_jump(restore_count, state.entry_ms)
+
+
+def id_jump(loss_count: int, now_ms: int) -> int:
+    """Return how many ids to skip after this many restores or failovers."""
     # Two restores of one backup differ only in their time, so the time keeps their ids apart.
-    shift = (state.entry_ms // 1000) % ID_JUMP
-    return state.schemas.last_id + ID_JUMP * restore_count + shift
+    return ID_JUMP * loss_count + (now_ms // 1000) % ID_JUMP
 
 
 def register_fields(command: RegisterSchema) -> dict[str, Any]:

@@ -12,6 +12,7 @@ from distlog.base.levels import (
     FINISHED_TRIMS_LEVEL,
     ORPHANS_LEVEL,
     PARTITIONS_LEVEL,
+    PROMOTION_TIMES_LEVEL,
     REPLICATION_FACTORS_LEVEL,
     SEALING_LEVEL,
     SHRINKING_MOVES_LEVEL,
@@ -30,6 +31,7 @@ from distlog.errors import (
 from distlog.state.configs import (
     APPEND_TIME,
     CLEANUP_POLICY,
+    MIRROR_PROMOTED,
     NO_CONFIGS,
     PLACEMENT,
     REPLICATION_FACTOR,
@@ -46,7 +48,12 @@ from distlog.state.entry import Command
 from distlog.state.groups.stored import BYTES_SIZE, FieldReader
 from distlog.state.ids import first_owner_of, placed
 from distlog.state.kinds.kind import Codec
-from distlog.state.kinds.mirroring import MIRRORS, check_mirror_configs
+from distlog.state.kinds.mirroring import (
+    MIRRORS,
+    PROMOTION_TIMES,
+    check_mirror_configs,
+    needs_promotion_time,
+)
 from distlog.state.metadata.changes import announce_deletion, announce_topic
 from distlog.state.metadata.leader_epochs import begin_epochs, end_epochs
 from distlog.state.moves.refusals import check_not_moving, is_moving
@@ -221,6 +228,8 @@ def need_of_add(command: AddPartitions) -> Need:
 
 
 def need_of_create(command: CreateTopic) -> Need:
+    if command.settings.configs.get(MIRROR_PROMOTED) is not None:
+        return PROMOTION_TIMES
     if command.settings.mirror_source is not None:
         return MIRRORS
     if command.shards:
@@ -430,7 +439,16 @@ SET_SETTINGS = Codec(_encode_settings, _decode_settings)
 
 
 def need_of_settings(command: SetTopicSettings) -> Need:
+    if dict(command.change.configs).get(MIRROR_PROMOTED) is not None:
+        return PROMOTION_TIMES
     return _need_of_configs(command.change.configs)
+
+
+def better_for_settings(state: State, command: SetTopicSettings) -> int:
+    topic = state.topic_by_id(command.topic_id)
+    if topic is not None and needs_promotion_time(topic.settings.configs, command.change.configs):
+        return PROMOTION_TIMES_LEVEL
+    return 0
 
 
 def check_settings(state: State, command: SetTopicSettings) -> DistlogError | None:
@@ -463,7 +481,11 @@ def check_settings(state: State, command: SetTopicSettings) -> DistlogError | No
 
 def apply_settings(state: State, command: SetTopicSettings) -> TopicConfigured:
     topic = state.topic_table.by_id[command.topic_id]
-    configuration = command.change.applied_to(topic.configuration)
+    change = command.change
+    has_level = state.level >= PROMOTION_TIMES_LEVEL
+    if has_level and needs_promotion_time(topic.settings.configs, change.configs):
+        change = replace(change, configs=(*change.configs, (MIRROR_PROMOTED, str(state.entry_ms))))
+    configuration = change.applied_to(topic.configuration)
     state.topic_table.configure(topic, configuration)
     announce_topic(state, topic)
     return TopicConfigured(configuration.retention)

@@ -14,7 +14,7 @@ from distlog.offline.stopped_node import survey_directory
 from distlog.records.block import Block
 from distlog.records.partitions import TopicPartition
 from distlog.server.kafka.wire.error_codes import Code
-from distlog.state.configs import MIRROR_SOURCE, TRIMS_FINISHED
+from distlog.state.configs import MIRROR_PROMOTED, MIRROR_SOURCE, TRIMS_FINISHED
 from distlog.storage.segment_files import SegmentLimits
 from tests.compat.kafka_parity.scenarios import TIMEOUT, configured_topic, resource
 from tests.simulation.member_changes import upgrade
@@ -54,13 +54,15 @@ async def create(client, configs=(), shard=1):
     await client.create_topic("copy", shards=[shard], configs=all_configs)
 
 
-async def append(shards, client, records):
+async def append(shards, client, records, source=SOURCE):
     """Append by gRPC, at the partition's leader."""
     (partition,) = (await client.describe_topic("copy")).partitions
     end = partition.high_watermark
     batches = batches_of(records, end, batch_size=200)
     node = routing_of(client).node(MemberName(shards[partition.shard].leader().address))
-    await node.cluster.AppendMirrored(request_of(batches, expected_offset=end, start_offset=START))
+    request = request_of(batches, expected_offset=end, start_offset=START)
+    request.source = source
+    await node.cluster.AppendMirrored(request)
 
 
 async def assert_holds(client, records):
@@ -132,6 +134,30 @@ async def test_deletion_waits_for_the_promotion(shards, *, limit):
         await client.configure_topic("copy", configs={MIRROR_SOURCE: None})
         await asyncio.sleep(SETTLE_S)
         assert len(await records_in(client, "copy")) < len(records)
+
+
+@pytest.mark.parametrize("limit", [("retention.ms", "3600000"), ("retention.bytes", "1")])
+def test_promoted_archive_of_a_distlog_stays(limit):
+    """The records are on a data shard, and most of them only in the object store."""
+
+    async def story(shards):
+        records = source_records(shards.random, 300, START)
+        source = {MIRROR_SOURCE: "0123456789abcdef/topic"}
+        tiering = {"remote.storage.enable": "true", "local.retention.ms": 1}
+        async with any_client(shards) as client:
+            await create(client, source | tiering | dict([limit]))
+            await append(shards, client, records, source[MIRROR_SOURCE])
+            await asyncio.sleep(3 * SETTLE_S)
+            assert shards[1].leader().log.reads.extent(COPY).remote_end > records[150].offset
+            await client.configure_topic("copy", configs={MIRROR_SOURCE: None})
+            await asyncio.sleep(SETTLE_S)
+            await assert_holds(client, records)
+            await client.configure_topic("copy", configs={MIRROR_PROMOTED: None})
+            await asyncio.sleep(SETTLE_S)
+            assert len(await records_in(client, "copy")) < len(records)
+
+    stores = dict.fromkeys(("n1", "s1n1"), FaultyStore())
+    sharded(story, node_count=1, replicated_log=SETTINGS, stores=stores)
 
 
 def test_tiered_mirror_keeps_its_archive():

@@ -19,7 +19,7 @@ from distlog.state.commands import (
     StartQueue,
     WriteDeadLetter,
 )
-from distlog.state.configs import MIRROR_SOURCE, MIRROR_SYNCED, NO_CONFIGS
+from distlog.state.configs import MIRROR_PROMOTED, MIRROR_SOURCE, MIRROR_SYNCED, NO_CONFIGS
 from distlog.state.machine import DEFAULT_LIMITS, FIRST_INDEX
 from distlog.state.results import Done
 from distlog.state.settings import SettingsChange, TopicSettings
@@ -75,6 +75,23 @@ def test_no_topic_gets_a_source_later(replica):
     )
     assert not isinstance(promotion, Exception)
     assert {each.cause for each in refused} == {causes.MIRROR_SOURCE_DIFFERS}
+
+
+@pytest.mark.parametrize(
+    ("level", "source", "expected"),
+    [
+        (9, "0123456789abcdef/topic", "1000"),
+        (8, "0123456789abcdef/topic", None),
+        (9, "MkU3OEVBNTcwNTJENDM2Qk/topic", None),
+    ],
+)
+def test_promotion_of_a_distlog_stores_its_time(level, source, expected):
+    replica = Replica()
+    settings = TopicSettings(configs=NO_CONFIGS.changed([(MIRROR_SOURCE, source)]))
+    replica.apply(RaiseLevel(level), CreateTopic("copy", DEFAULT_LIMITS, settings=settings))
+    replica.apply(setting(MIRROR_ID, (MIRROR_SOURCE, None)), timestamp_ms=1000)
+    replica.apply(setting(MIRROR_ID, (MIRROR_SOURCE, None)), timestamp_ms=2000)
+    assert replica.partition("copy").topic.settings.configs.get(MIRROR_PROMOTED) == expected
 
 
 def test_source_cannot_change(replica):

@@ -6,7 +6,7 @@ import { withCode } from "./parts.js";
 
 const SOURCE = "distlog.mirror.source";
 const SYNCED = "distlog.mirror.synced.ms";
-export const MIRROR_CONFIGS = [SOURCE, SYNCED];
+export const MIRROR_CONFIGS = [SOURCE, SYNCED, "distlog.mirror.behind"];
 
 /** @param {{settings: import("./settings.js").Settings}} topic */
 export const isMirror = (topic) => !!topic.settings.configs?.[SOURCE];
