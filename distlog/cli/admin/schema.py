@@ -186,12 +186,17 @@ async def configure_subject(client: Client, namespace: argparse.Namespace) -> Ac
 async def import_registry(client: Client, namespace: argparse.Namespace) -> ActionResult:
     from distlog.cli.admin.schema_import import SourceRegistry, import_schemas
 
-    login = text_of(namespace.source_login_file).strip() if namespace.source_login_file else ""
-    source = SourceRegistry(namespace.url, login, namespace.timeout)
+    source = SourceRegistry(namespace.url, registry_login(namespace), namespace.timeout)
     result = await import_schemas(client, source)
     versions = count_text(result.imported, "version")
     text = f"imported {versions}; {result.present:,} were here already"
-    return asdict(result), text
+    return asdict(result), "\n".join([*map(printable, result.notes), text])
+
+
+def registry_login(namespace: argparse.Namespace) -> str:
+    """Return the text in --source-login-file, or ""."""
+    path = namespace.source_login_file
+    return text_of(path).strip() if path else ""
 
 
 async def register_or_check(client: Client, namespace: argparse.Namespace) -> ActionResult:

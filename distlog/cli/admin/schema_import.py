@@ -1,6 +1,10 @@
 """Copies the schemas of another registry that has Confluent's API.
 
 The copy keeps the ids, versions, deletion marks and compatibility levels.  It can be repeated.
+
+After a permanent deletion, the source gives a version's number to another schema.  Records may use
+both ids, so the old version stays, and the new one gets the subject's next number here.  Another
+subject would not do: the subject decides who may read an id, and producers look for schemas there.
 """
 
 from __future__ import annotations
@@ -11,6 +15,7 @@ import contextlib
 import http.client
 import urllib.error
 import urllib.request
+from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
@@ -21,13 +26,16 @@ from urllib.parse import quote, unquote, urlsplit
 import msgspec
 
 from distlog.base.https import https_context
-from distlog.client import Client, SchemaReference
+from distlog.client import Client, SchemaReference, SchemaSubject
 from distlog.errors import ConfigurationInvalid, SchemaChangeRefused, SchemaInvalid, SchemaNotFound
 from distlog.schemas.source import AVRO
+from distlog.state.schemas import NUMBER_MAX
 
 ANSWER_SIZE_MAX = 32 << 20
 READER_COUNT = 4
 Number = Annotated[int, msgspec.Meta(gt=0, lt=1 << 31)]
+# A subject and the number of a version at the source -> the number of that version here.
+Numbers = Mapping[tuple[str, int], int]
 
 
 class SourceReference(msgspec.Struct):
@@ -49,6 +57,10 @@ class SourceVersion(msgspec.Struct, rename="camel"):
     rule_set: dict[str, Any] | None = None
     deleted: bool | None = None
 
+    @property
+    def name(self) -> tuple[str, int]:
+        return self.subject, self.version
+
 
 @dataclass(slots=True)
 class ImportResult:
@@ -56,6 +68,8 @@ class ImportResult:
     present: int = 0
     # A text for each version or setting that was not copied.
     problems: list[str] = field(default_factory=list)
+    # A text for each imported version that has another number here.
+    notes: list[str] = field(default_factory=list)
 
 
 class SourceRegistry:
@@ -79,6 +93,8 @@ class SourceRegistry:
         # Any thread may set this flag to end the reading.
         # Otherwise an interrupted command would wait until the whole registry is read.
         self.is_abandoned = False
+        # The id and the hash of the text of each schema that is known to be the same here.
+        self.compared: set[tuple[int, int]] = set()
         if not self._login.isprintable():
             raise ConfigurationInvalid("--source-login-file", "must have one line")
 
@@ -147,7 +163,7 @@ class SourceRegistry:
             names = ["", *subjects]
             levels = dict(zip(names, readers.map(self.level, names), strict=True))
             for versions in readers.map(self.versions, subjects):
-                found |= {(each.subject, each.version): each for each in versions}
+                found |= {each.name: each for each in versions}
         order = TopologicalSorter[tuple[str, int]]()
         previous = ("", 0)
         for name, version in found.items():
@@ -169,32 +185,69 @@ async def _read(source: SourceRegistry) -> tuple[list[SourceVersion], dict[str, 
         raise
 
 
+def _ids_of(subject: SchemaSubject | None) -> dict[int, int]:
+    """Return the id of each version, including the deleted ones."""
+    return {**subject.versions, **subject.deleted_versions} if subject else {}
+
+
+def _numbers_here(versions: list[SourceVersion], here: Mapping[str, SchemaSubject]) -> Numbers:
+    """Return the number that each version has here, or is to get."""
+    by_subject: dict[str, list[SourceVersion]] = {}
+    for each in versions:
+        by_subject.setdefault(each.subject, []).append(each)
+    numbers = {each.name: each.version for each in versions}
+    for subject, theirs in by_subject.items():
+        ids = _ids_of(here.get(subject))
+        if all(ids.get(each.version, each.id) == each.id for each in theirs):
+            continue
+        # An id -> its versions here that match none of the source yet, the oldest last.
+        unmatched: dict[int, list[int]] = {}
+        for number in sorted(ids, reverse=True):
+            unmatched.setdefault(ids[number], []).append(number)
+        highest = max(ids)
+        for each in theirs:
+            if unmatched.get(each.id):
+                numbers[each.name] = unmatched[each.id].pop()
+            else:
+                highest = max(each.version, highest + 1)
+                numbers[each.name] = highest
+    return numbers
+
+
 async def preview_import(client: Client, source: SourceRegistry) -> ImportResult:
     """Return what `import_schemas` would do, as far as that is known without parsing a schema."""
     versions, _ = await _read(source)
-    ids = {
-        (subject.name, version): schema_id
-        for subject in await client.list_schemas()
-        for version, schema_id in {**subject.versions, **subject.deleted_versions}.items()
+    here = {each.name: each for each in await client.list_schemas()}
+    ids = {name: _ids_of(subject) for name, subject in here.items()}
+    numbers = _numbers_here(versions, here)
+    present = {
+        each.name: each.id
+        for each in versions
+        if ids.get(each.subject, {}).get(numbers[each.name]) == each.id
     }
-    source_ids = {(each.subject, each.version): each.id for each in versions}
     # The ids of the schemas that were registered here, and not imported.
-    own_ids = set(ids.values()) - {schema_id for _, schema_id in ids.items() & source_ids.items()}
-    result = ImportResult()
+    own_ids = {each for some in ids.values() for each in some.values()} - set(present.values())
+    result = ImportResult(present=len(present))
     for each in versions:
-        if ids.get((each.subject, each.version)) == each.id:
-            result.present += 1
+        if each.name in present:
             continue
         try:
             _require_supported(each)
         except SchemaInvalid as error:
             result.problems.append(_problem_text(each, str(error)))
             continue
-        if (each.subject, each.version) in ids or each.id in own_ids:
-            result.problems.append(_problem_text(each, "its version or its id is taken here"))
+        if each.id in own_ids:
+            result.problems.append(_problem_text(each, "its id is taken here"))
         else:
-            result.imported += 1
+            _count_import(result, each, numbers[each.name])
     return result
+
+
+def _count_import(result: ImportResult, version: SourceVersion, number: int) -> None:
+    result.imported += 1
+    if number != version.version:
+        reason = "because the subject has other schemas here, which stay readable"
+        result.notes.append(_problem_text(version, f"it is version {number} here, {reason}"))
 
 
 def _problem_text(version: SourceVersion, problem: str) -> str:
@@ -214,39 +267,82 @@ async def import_schemas(client: Client, source: SourceRegistry) -> ImportResult
     copied = []
     for name in sorted(levels.keys() - {"", *(each.subject for each in versions)}):
         result.problems.append(f"{name}: the registry lists this subject, but none of its versions")
+    numbers = _numbers_here(versions, before)
+    ids = {name: _ids_of(subject) for name, subject in before.items()}
+    last_id = max((each.id for each in versions), default=0)
+    # A subject -> its first version with an id that the source cannot have given.
+    first_own = {
+        name: min((number for number in some if some[number] > last_id), default=NUMBER_MAX)
+        for name, some in ids.items()
+    }
+    # The versions that were refused.  Their numbers here may stand for other schemas.
+    refused: set[tuple[str, int]] = set()
     # The mode to restore, for each subject that is in the mode IMPORT now.
     modes: dict[str, str] = {}
     try:
         for each in versions:
             here = before.get(each.subject, defaults)
-            known_ids = here.versions.get(each.version), here.deleted_versions.get(each.version)
-            if each.id in known_ids:
-                result.present += 1
-                if each.version in here.versions:
-                    copied.append(each)
-                if here.mode == "IMPORT" and defaults.mode != "IMPORT":
-                    # An earlier import was killed before it restored the mode.
-                    modes[each.subject] = ""
-                continue
+            placed = _renumbered(each, numbers)
+            if placed.version != each.version:
+                # A schema that was registered here, as after a failover, must stay the latest.
+                placed.deleted = each.deleted or first_own[each.subject] < placed.version
+            is_present = ids.get(each.subject, {}).get(placed.version) == each.id
+            if is_present and here.mode == "IMPORT" and defaults.mode != "IMPORT":
+                # An earlier import was killed before it restored the mode.
+                modes[each.subject] = ""
             try:
-                _require_supported(each)
-                if each.subject not in modes:
-                    modes[each.subject] = (
-                        "" if here.mode in (defaults.mode, "IMPORT") else here.mode
-                    )
-                    await client.configure_schemas(each.subject, mode="IMPORT", force=True)
-                await _register(client, each)
+                if is_present:
+                    await _require_same(client, source, placed)
+                    result.present += 1
+                else:
+                    _require_supported(each)
+                    if any((r.subject, r.version) in refused for r in each.references or ()):
+                        raise SchemaInvalid("it refers to a version that is not copied")
+                    if each.subject not in modes:
+                        is_usual = here.mode in (defaults.mode, "IMPORT")
+                        modes[each.subject] = "" if is_usual else here.mode
+                        await client.configure_schemas(each.subject, mode="IMPORT", force=True)
+                    await _register(client, placed)
+                    source.compared.add((each.id, hash(each.schema)))
+                    _count_import(result, each, placed.version)
             except (SchemaInvalid, SchemaChangeRefused, SchemaNotFound) as error:
+                refused.add(each.name)
                 result.problems.append(_problem_text(each, str(error)))
             else:
-                result.imported += 1
-                copied.append(each)
+                if placed.version not in here.deleted_versions:
+                    copied.append(placed)
         await _copy_marks(client, copied, levels, result)
     finally:
         for subject, mode in modes.items():
             with contextlib.suppress(SchemaChangeRefused):
                 await client.configure_schemas(subject, mode=mode)
     return result
+
+
+def _renumbered(version: SourceVersion, numbers: Numbers) -> SourceVersion:
+    """Return a copy with the numbers that the version and its references have here."""
+    references = [
+        SourceReference(r.name, r.subject, numbers.get((r.subject, r.version), r.version))
+        for r in version.references or ()
+    ]
+    return msgspec.structs.replace(version, version=numbers[version.name], references=references)
+
+
+async def _require_same(client: Client, source: SourceRegistry, version: SourceVersion) -> None:
+    """Check that a version which has its id here also has its schema.
+
+    Two registries that began empty give the same first ids to different schemas.
+    """
+    key = version.id, hash(version.schema)
+    if key in source.compared:
+        return
+    if (await client.get_schema(schema_id=version.id)).text != version.schema:
+        try:
+            # The texts may differ only in their form.  For the same schema, this changes nothing.
+            await _register(client, version)
+        except SchemaChangeRefused:
+            raise SchemaInvalid("another schema has its id here") from None
+    source.compared.add(key)
 
 
 def _require_supported(version: SourceVersion) -> None:

@@ -10,8 +10,15 @@ import urllib.request
 import pytest
 
 from distlog import Client
-from distlog.cli.admin.schema_import import SourceRegistry, import_schemas
+from distlog.cli.admin.schema_import import (
+    SourceReference,
+    SourceRegistry,
+    SourceVersion,
+    import_schemas,
+    preview_import,
+)
 from distlog.errors import SchemaInvalid
+from distlog.mirror.schema_ids import skip_schema_ids
 from tests.support.grpc_server import serve
 from tests.unit.schemas.samples import record
 
@@ -105,3 +112,80 @@ def test_cancelled_import_stops_reading(monkeypatch):
 
     asyncio.run(scenario())
     assert paths == ["/subjects?deleted=true"]
+
+
+class Registry(SourceRegistry):
+    """A source whose versions the test chooses."""
+
+    def __init__(self):
+        super().__init__(URL, "", 30)
+        self.held = []
+
+    def everything(self):
+        return self.held, {"": ""}
+
+
+def with_registry(story):
+    async def body(server):
+        async with Client(f"127.0.0.1:{server.port}") as client:
+            await story(client, Registry())
+
+    serve(body)
+
+
+def test_reused_version_keeps_both_ids():
+    old, new = (json.dumps(record("Part", a=kind)) for kind in ("string", "long"))
+    whole = json.dumps(record("Whole", part="Part"))
+
+    async def story(client, source):
+        source.held = [SourceVersion("part", 1, 1, old)]
+        await import_schemas(client, source)
+        source.held = [
+            SourceVersion("part", 1, 2, new),
+            SourceVersion("part", 2, 3, '"int"', deleted=True),
+            SourceVersion("whole", 1, 4, whole, references=[SourceReference("Part", "part", 1)]),
+        ]
+        plan = await preview_import(client, source)
+        assert await import_schemas(client, source) == plan
+        assert (plan.imported, len(plan.notes), plan.problems) == (3, 2, [])
+        again = await import_schemas(client, source)
+        assert (again.present, again.notes, again.problems) == (3, [], [])
+        part = await client.describe_schemas("part")
+        assert (part.versions, part.deleted_versions) == ({1: 1, 2: 2}, {3: 3})
+        assert [each.schema_id for each in (await client.get_schema("whole")).dependencies] == [2]
+        # After a failover, the producers find their schema, although it fits no older version.
+        assert (await client.register_schema("part", new)).schema_id == 2
+
+    with_registry(story)
+
+
+def test_lost_version_does_not_replace_a_later_own_one():
+    async def story(client, source):
+        source.held = [SourceVersion("s", 1, 1, '"int"')]
+        await import_schemas(client, source)
+        await skip_schema_ids(client, 0)
+        own = await client.register_schema("s", '"long"')
+        source.held.append(SourceVersion("s", 2, 2, '"double"'))
+        assert (await import_schemas(client, source)).problems == []
+        assert (await client.get_schema("s")).schema_id == own.schema_id
+        assert (await client.get_schema(schema_id=2)).text == '"double"'
+
+    with_registry(story)
+
+
+def test_id_with_another_meaning_is_reported():
+    async def story(client, source):
+        await client.register_schema("same", json.dumps(record("R")))
+        await client.register_schema("part", json.dumps(record("Part", a="int")))
+        whole = json.dumps(record("Whole", part="Part"))
+        source.held = [
+            SourceVersion("same", 1, 1, json.dumps(record("R"), indent=1)),
+            SourceVersion("part", 1, 2, json.dumps(record("Part", a="string"))),
+            SourceVersion("whole", 1, 3, whole, references=[SourceReference("Part", "part", 1)]),
+        ]
+        result = await import_schemas(client, source)
+        assert (result.present, result.imported) == (1, 0)
+        assert "another schema has its id here" in result.problems[0]
+        assert "refers to a version that is not copied" in result.problems[1]
+
+    with_registry(story)
