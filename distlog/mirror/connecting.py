@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import os
 import re
 import time
 from collections import deque
@@ -21,7 +22,13 @@ from confluent_kafka.admin import AdminClient
 from distlog.base.addresses import PORT_MAX
 from distlog.base.display import names_text, printable
 from distlog.errors import ConfigurationInvalid, DistlogError
-from distlog.mirror.properties import CONNECTION_KEY, FLAG, USUAL_KEYS
+from distlog.mirror.properties import (
+    CONNECTION_KEY,
+    FLAG,
+    PEM_BEGIN,
+    USUAL_KEYS,
+    inline_pem_problem,
+)
 from distlog.mirror.token_command import TokenCommand
 from distlog.node.config import nearest
 
@@ -64,12 +71,13 @@ VAGUE_CODES = (
 ADVERTISED = re.compile(r"(?:\w+://)?(\S+)/\d+: ")
 NO_ANSWER = f"no answer in time: check the host, port and firewall, or raise {SETUP_TIMEOUT_KEY}"
 NOT_KAFKA = "the port does not speak Kafka's protocol: give a Kafka port, usually 9092"
+LOGIN_REFUSED = "the login was refused"
 TLS_MISSING = f"the port requires TLS: set security.protocol to SSL or SASL_SSL in {FLAG}"
 # Patterns in librdkafka's log, and what they mean before the first answer.  A host may fail
 # differently at each of its addresses, so the later stages of a connection come first.
 DIAGNOSES = {
     r"SASL authentication error: (.*) \(after": (
-        r"the login was refused (\1): check the user, password and sasl.mechanism, or the token"
+        rf"{LOGIN_REFUSED} (\1): check the user, password and sasl.mechanism, or the token"
     ),
     r"supported mechanisms: (\w\S*)": r"the port offers only \1: set sasl.mechanism to one of them",
     r"mechanism handshake failed": (
@@ -149,6 +157,8 @@ class SourceLogin:
             )
         elif problem == NOT_KAFKA and self._speaks_tls():
             problem = TLS_MISSING
+        if problem.startswith(LOGIN_REFUSED):
+            problem += _escape_hint(self._properties, "sasl.username", "sasl.password")
         raise SourceUnusable(self._address, self._redact(problem))
 
     def consumer(self, settings: Mapping[str, object]) -> Consumer:
@@ -184,7 +194,7 @@ class SourceLogin:
         try:
             client = kind(config)
         except KafkaException as error:
-            problem = _property_problem(error.args[0].str())
+            problem = _property_problem(error.args[0].str(), self._properties)
             raise ConfigurationInvalid(FLAG, self._redact(problem)) from None
         # Older versions of the library ask for a token only when they are polled.
         client.poll(0)
@@ -284,19 +294,65 @@ def _diagnose(failures: list[str]) -> str:
     return failures[0] if failures else NO_ANSWER
 
 
-def _property_problem(text: str) -> str:
+def _property_problem(text: str, properties: Mapping[str, str]) -> str:
     """Reword librdkafka's refusal of a property, which may quote the value."""
+    for key, value in properties.items():
+        if PEM_BEGIN in value:
+            return f"{key} {inline_pem_problem(key)}"
     match = re.search(r'property:? "([\w.-]+)"', text)
     if match and text.startswith("No such"):
         return f"librdkafka has no property {match[1]}{nearest(match[1], USUAL_KEYS)}"
     if match:
         return f"{match[1]} has an invalid value"
     if "PKCS#12" in text or "ssl.keystore" in text:
-        return (
-            "ssl.keystore.location must name a PKCS#12 file that ssl.keystore.password opens: "
-            "convert a JKS file with `keytool -importkeystore -deststoretype PKCS12`"
-        )
+        return _keystore_problem(text, properties)
     if match := re.search(r"(ssl\.\w+\.location) failed", text):
-        hint = " with the certificate's key; check ssl.key.password" if "key" in match[1] else ""
-        return f"{match[1]} must name a readable PEM file{hint}"
+        key = match[1]
+        problem = f"{key} must name a readable PEM file"
+        if cause := _file_problem(properties, key):
+            return f"{problem}: {cause}"
+        if key == "ssl.key.location":
+            problem += " with the certificate's key; check ssl.key.password"
+            problem += _escape_hint(properties, "ssl.key.password")
+        return problem
     return re.sub(r"^Failed to create [\w ]+: ", "", text)
+
+
+def _keystore_problem(text: str, properties: Mapping[str, str]) -> str:
+    key = "ssl.keystore.location"
+    password = "ssl.keystore.password"
+    if cause := _file_problem(properties, key):
+        return f"{key} must name a PKCS#12 file: {cause}"
+    if "is mandatory" in text:
+        return f"the PKCS#12 file in {key} needs {password}"
+    if "mac verify failure" in text:
+        return f"{password} does not open the PKCS#12 file{_escape_hint(properties, password)}"
+    if "unsupported" in text:
+        return (
+            f"the PKCS#12 file in {key} has an old cipher, such as RC2: run `openssl pkcs12 "
+            "-legacy -in FILE -nodes -out login.pem`, and name login.pem instead"
+        )
+    return (
+        f"{key} must name a PKCS#12 file: convert a JKS file with `keytool -importkeystore "
+        "-deststoretype PKCS12`"
+    )
+
+
+def _file_problem(properties: Mapping[str, str], key: str) -> str:
+    """Return why the file of a property cannot be opened, or "".  The path may be a secret."""
+    if key not in properties:
+        return ""
+    try:
+        # Opening a named pipe must not wait for its writer.
+        os.close(os.open(properties[key], os.O_RDONLY | os.O_NONBLOCK))
+    except (OSError, ValueError) as error:
+        return f"{getattr(error, 'strerror', error)}{_escape_hint(properties, key)}"
+    return ""
+
+
+def _escape_hint(properties: Mapping[str, str], *keys: str) -> str:
+    """Return the end of an error if one of these values may have an escape of Java, or ""."""
+    for key in keys:
+        if "\\" in properties.get(key, ""):
+            return f"; {key} has a backslash: write the value itself, without Java's escapes"
+    return ""

@@ -43,6 +43,7 @@ USUAL_KEYS = (
     "ssl.certificate.location",
     "ssl.key.location",
 )
+PEM_BEGIN = "-----BEGIN"
 PROPERTY = re.compile(r"([\w.-]*)\s*[=:]?\s*(.*)")
 QUOTED = re.compile(r"""(["']).*\1""")
 JAAS_OPTION = re.compile(r"""\b(\w+)\s*=\s*(?:"((?:\\.|[^"\\])*)"|'((?:\\.|[^'\\])*)'|([^\s;]+))""")
@@ -109,6 +110,8 @@ def _property_lines(text: str) -> Iterator[tuple[int, str, str]]:
 
 def _translate(key: str, value: str, written: dict[str, str]) -> dict[str, str]:
     """Return librdkafka's connection properties for one of the `written` properties."""
+    if PEM_BEGIN in value and "-----END" not in value:
+        raise ValueError(inline_pem_problem(key))
     if not CONNECTION_KEY.fullmatch(key):
         if OTHER_KEY.fullmatch(key):
             return {}
@@ -138,6 +141,15 @@ def _translate(key: str, value: str, written: dict[str, str]) -> dict[str, str]:
                 "replace the line with ssl.ca.location=ca.pem"
             )
     return {key: value}
+
+
+def inline_pem_problem(key: str) -> str:
+    """Return the refusal of a property whose value is a certificate or a key itself."""
+    if "truststore" in key or ".ca." in key:
+        remedy = "ssl.ca.location"
+    else:
+        remedy = "ssl.certificate.location" if "certificate" in key else "ssl.key.location"
+    return f"has inline PEM: save that text as a file, and give its path in {remedy}"
 
 
 def _jaas_login(value: str) -> dict[str, str]:

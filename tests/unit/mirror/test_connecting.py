@@ -26,6 +26,8 @@ from tests.unit.server.kafka.guarded import PASSWORD, guarded
 
 ALICE = {"sasl.mechanism": "PLAIN", "sasl.username": "alice", "sasl.password": PASSWORD}
 # The resolver refuses an empty label without asking a server.
+DATA = Path(__file__).parent / "data"
+PEM = "-----BEGIN CERTIFICATE----- hunter2 -----END CERTIFICATE-----"
 NO_HOST = "a..invalid:9092"
 
 
@@ -121,6 +123,7 @@ async def test_connection_failures_are_told_apart(tmp_path: Path, capfd) -> None
             "does not speak TLS": (plain.address, trusting),
             "untrusted": (tls.address, ALICE),
             "login was refused": (tls.address, {**trusting, "sasl.password": "hunter2"}),
+            "Java's escapes": (tls.address, {**trusting, "sasl.password": r"hunter2\="}),
             "takes no SASL": (plain.address, {**ALICE, "security.protocol": "sasl_plaintext"}),
             f"advertises, '{address_of(closed)}'": (plain.address, {}),
         }
@@ -155,8 +158,11 @@ async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) ->
         ({"broker.address.family": "hunter2"}, None, "family has an invalid value"),
         ({**ALICE, "sasl.mechanism": "hunter2"}, None, "sasl.mechanism to one of"),
         ({**ALICE, "security.protocol": "SSL"}, None, "to SASL_SSL"),
-        ({**ALICE, "ssl.ca.location": "hunter2"}, None, "readable PEM file"),
-        ({**ALICE, "ssl.keystore.location": "hunter2"}, None, "PKCS#12"),
+        ({**ALICE, "ssl.ca.location": "hunter2"}, None, "readable PEM file: No such file"),
+        ({**ALICE, "ssl.ca.location": r"C\:hunter2"}, None, "without Java's escapes"),
+        ({**ALICE, "ssl.keystore.key": PEM}, None, "inline PEM.* in ssl.key.location"),
+        ({**ALICE, "ssl.ca.pem": PEM}, None, "inline PEM.* in ssl.ca.location"),
+        ({**ALICE, "ssl.keystore.location": "hunter2"}, None, "PKCS#12 file: No such file"),
         ({**ALICE, "sasl.mechanism": "OAUTHBEARER"}, None, "needs --source-token-command"),
         (ALICE, "echo hunter2", "to OAUTHBEARER"),
         ({}, "false hunter2", "status 1"),
@@ -167,6 +173,17 @@ def test_wrong_login_is_refused_at_once(properties, command, words: str, capfd) 
         SourceLogin(NO_HOST, properties, command).admin()
     assert "hunter2" not in str(refusal.value)
     assert capfd.readouterr() == ("", "")
+
+
+@pytest.mark.parametrize(
+    ("password", "words"),
+    [("secret", "has an old cipher"), ("hunter2", "does not open"), (r"a\:b", "Java's escapes")],
+)
+def test_keystore_error_names_its_cause(password: str, words: str) -> None:
+    """The file has a certificate under RC2, as Java 8 writes it, and no key."""
+    keystore = {"ssl.keystore.location": str(DATA / "rc2.p12"), "ssl.keystore.password": password}
+    with pytest.raises(ConfigurationInvalid, match=words):
+        SourceLogin(NO_HOST, ALICE | keystore, None).admin()
 
 
 @pytest.mark.parametrize("address", ["", "h:0", "h:65536", "h:hunter2", "kafka://a:hunter2@h:9092"])

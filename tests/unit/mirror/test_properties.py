@@ -104,6 +104,10 @@ def test_java_pem_stores_are_translated(read) -> None:
         ("plugin.library.paths=hunter2", "line 1 has no known property"),
         ("\nssl.truststore.location=hunter2.jks", "line 2 .* `keytool -list -rfc"),
         ('sasl.jaas.config=Module required clientSecret="hunter2";', "--source-token-command"),
+        (
+            "ssl.ca.pem=-----BEGIN CERTIFICATE-----\nhunter2",
+            "line 1 has inline PEM",
+        ),
         (b"\nsasl.password=hunter2\xe4", "line 2 is not UTF-8"),
         pytest.param(TEXT + "#" * FILE_SIZE_MAX, "larger than 64 KiB", id="large"),
     ],
