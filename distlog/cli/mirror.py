@@ -10,14 +10,14 @@ import argparse
 import asyncio
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
 from distlog.base.display import count_text, printable
 from distlog.base.runtime import SystemClock, ThreadWorker
-from distlog.cli.admin.schema import text_of
+from distlog.cli.admin.schema import registry_login
 from distlog.cli.admin.topic import config_pair, placement
 from distlog.cli.common.arguments import add_server_argument
 from distlog.cli.common.connecting import connected
@@ -45,7 +45,7 @@ EXAMPLES = (
     "distlog mirror kafka1:9092 --promote",
     "distlog mirror --failover",
 )
-TIMEOUT_S = 20.0
+NO_SCHEMAS = "schemas are not copied without --schema-registry"
 REGISTRY_TIMEOUT_S = 8.0
 CLOSE_TIMEOUT_S = 2.0
 
@@ -140,7 +140,8 @@ def run(namespace: argparse.Namespace) -> int:
         problem = "needs --schema-registry; the login for the brokers belongs in --source-config"
         raise ConfigurationInvalid("--source-login-file", problem)
     if find_spec("confluent_kafka") is None:
-        problem = "needs the extra `kafka`, which is not installed: pip install confluent-kafka"
+        remedy = "pip install 'confluent-kafka>=2.11,<2.17'"
+        problem = f"needs the extra `kafka`, which is not installed: {remedy}"
         raise InvalidRequest("distlog mirror", problem)
     try:
         return asyncio.run(_with_source(namespace, options, report))
@@ -156,6 +157,7 @@ async def _fail_over(
     namespace: argparse.Namespace, options: MirrorOptions, report: MirrorReport
 ) -> int:
     from distlog.mirror.promotion import fail_over
+    from distlog.mirror.target import TIMEOUT_S
 
     async with connected(namespace, timeout_s=TIMEOUT_S) as client:
         return _failed(await fail_over(client, options, SystemClock(), report))
@@ -171,6 +173,7 @@ async def _with_source(
     from distlog.mirror.reader import SourceReader, consumer_settings
     from distlog.mirror.source import TIMEOUT_S as SOURCE_TIMEOUT_S
     from distlog.mirror.source import KafkaSource
+    from distlog.mirror.target import TIMEOUT_S
 
     properties = read_properties(namespace.source_config) if namespace.source_config else {}
     login = SourceLogin(namespace.source, properties, namespace.source_token_command)
@@ -182,9 +185,12 @@ async def _with_source(
     source = KafkaSource(admin, positions, login.explain, asking, ThreadWorker("mirror-groups"))
     if registry:
         await asking.submit(registry.subjects)
-    consumer = await reading.submit(login.consumer, consumer_settings(properties))
     codec = CODEC_NAMES.index(namespace.compression)
-    reader = SourceReader(consumer, login.explain, reading, codec)
+
+    def new_consumer(changes: Mapping[str, object]) -> object:
+        return login.consumer({**consumer_settings(properties), **changes})
+
+    reader = await reading.submit(SourceReader, new_consumer, login.explain, reading, codec)
     try:
         async with connected(namespace, timeout_s=TIMEOUT_S) as client:
             copy_schemas = partial(_copy_schemas, client, registry, report)
@@ -194,11 +200,13 @@ async def _with_source(
                 return await _preview(mirror, registry)
             async with progress(mirror.status):
                 if namespace.promote:
+                    if registry is None:
+                        report.say(NO_SCHEMAS)
                     return await _promote(mirror)
                 await mirror.run()
                 return 0
     finally:
-        await asyncio.wait([reading.submit(consumer.close)], timeout=CLOSE_TIMEOUT_S)
+        await asyncio.wait([reader.close(), source.close()], timeout=CLOSE_TIMEOUT_S)
 
 
 async def _preview(mirror: Mirror, registry: SourceRegistry | None) -> int:
@@ -209,9 +217,11 @@ async def _preview(mirror: Mirror, registry: SourceRegistry | None) -> int:
     if registry:
         result = await preview_import(mirror.client, registry)
         mirror.report.say(f"schemas: {count_text(result.imported, 'new version')}")
+        for note in result.notes:
+            mirror.report.say(f"schema {note}")
         obstacles += map(_schema_problem, result.problems)
     else:
-        mirror.report.say("schemas are not copied without --schema-registry")
+        mirror.report.say(NO_SCHEMAS)
     for obstacle in obstacles:
         mirror.report.say(f"obstacle: {obstacle}")
     mirror.report.say(f"{count_text(len(obstacles), 'obstacle')}; nothing was changed")
@@ -235,7 +245,7 @@ def _registry_of(namespace: argparse.Namespace) -> SourceRegistry | None:
 
     if not namespace.schema_registry:
         return None
-    login = text_of(namespace.source_login_file).strip() if namespace.source_login_file else ""
+    login = registry_login(namespace)
     return SourceRegistry(namespace.schema_registry, login, REGISTRY_TIMEOUT_S)
 
 
@@ -249,6 +259,8 @@ async def _copy_schemas(
     result = await import_schemas(client, registry)
     if result.imported:
         report.say(f"schemas: imported {count_text(result.imported, 'version')}")
+    for note in result.notes:
+        report.say(f"schema {note}")
     return [_schema_problem(each) for each in result.problems]
 
 

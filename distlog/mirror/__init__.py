@@ -10,13 +10,18 @@ messages call "here".
     preview.py     --dry-run
     promotion.py   --promote and --failover
     obstacles.py   decides whether a topic can be copied
-    positions.py   reads the offsets of the source's groups
+    omissions.py   names the topics and settings that are not copied
+    settings.py    translates a topic's settings
+    witnesses.py   confirms a topic that has no id, by its last record
+    schema_ids.py  skips the ids that a failover may have lost
+    native.py      calls librdkafka's C API: positions.py for groups, topic_ids.py for topics
     connecting.py  logs in at the source
 
 Invariants:
 
 - An offset holds the source's committed record, or none.  librdkafka skips a damaged batch after
   it has reported it, so any error discards what was read of that topic.
+- Before each append, the source confirms the topic's id, or else the last copied record.
 - The target has the only state.  After an error or a restart, the copy asks for the target's ends,
   and compares the last records.  Each append names the end that it expects.
 - The copy lowers no group's offset, and writes nothing to the source.

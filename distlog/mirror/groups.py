@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -61,6 +62,8 @@ class GroupCopier:
         self.copies: dict[str, GroupCopy] = {}
         # The positions at the source for which the operator has heard a group's state.
         self._announced: dict[str, Positions] = {}
+        # The groups that have gone back at the source, for as long as they are further here.
+        self.rewound: set[str] = set()
 
     async def copy(self, *, is_thorough: bool = False) -> SourceGroups:
         """Copy all groups once.  Return the source's groups, with the failures of both sides.
@@ -71,6 +74,7 @@ class GroupCopier:
             return SourceGroups({}, [])
         found = await self._source.groups(self._options, is_thorough=is_thorough)
         copies = {}
+        rewound = set()
 
         async def copy_group(name: str) -> None:
             group = found.groups[name]
@@ -86,11 +90,17 @@ class GroupCopier:
                 remedy = "--groups can leave it out"
                 found.failures.append(f"group {name!r} is not copied ({remedy}): {error}")
             else:
+                if self._has_gone_back(name, group, copies[name]):
+                    rewound.add(name)
+                    self._report.warn(_rewound_text(name, copies[name]))
                 if earlier and earlier.there == copies[name].there and not group.has_members:
                     self._announce(name, copies[name])
 
         await for_each(sorted(found.groups), copy_group)
         self.copies = copies
+        # A group whose round has failed is still further here.
+        unknown = self.rewound - copies.keys() if found.failures else set()
+        self.rewound = rewound | unknown
         for name in list(self._announced):
             if name not in found.groups or found.groups[name].has_members:
                 del self._announced[name]
@@ -125,6 +135,16 @@ class GroupCopier:
                 raise
         return GroupCopy(there, wanted, here | changes, now)
 
+    def _has_gone_back(self, name: str, group: SourceGroup, copy: GroupCopy) -> bool:
+        """Tell whether a group is further here because of the source, and not by moving here."""
+        if not _topics_further_here(copy):
+            return False
+        if group.has_members or name in self.rewound:
+            return True
+        earlier = self.copies[name].there if name in self.copies else {}
+        shared = {each: earlier[each] for each in earlier.keys() & copy.there.keys()}
+        return bool(further_topics(shared, copy.there))
+
     def _announce(self, name: str, copy: GroupCopy) -> None:
         """Say once that a group which has stopped at the source has arrived."""
         has_arrived = copy.there and not further_topics(copy.there, copy.here)
@@ -146,16 +166,35 @@ def further_topics(positions: Positions, others: Positions) -> list[str]:
     return sorted({partition.topic for partition in further})
 
 
+def _topics_further_here(copy: GroupCopy) -> list[str]:
+    shared = {each: copy.here[each] for each in copy.wanted if each in copy.here}
+    return further_topics(shared, copy.there)
+
+
 def further_text(name: str, copy: GroupCopy) -> str | None:
     """Return a line if the group is further here than at the source."""
-    shared = {each: copy.here[each] for each in copy.wanted if each in copy.here}
-    topics = further_topics(shared, copy.there)
+    topics = _topics_further_here(copy)
     if not topics:
         return None
     return (
         f"group {name!r} is further here in {names_text(topics)}: unless it has moved here, "
-        "it was reset at the source, and needs `distlog group reset`"
+        f"it was reset at the source: {_reset_text(name, topics)}"
     )
+
+
+def _rewound_text(name: str, copy: GroupCopy) -> str:
+    topics = _topics_further_here(copy)
+    return (
+        f"group {name!r} has gone back at the source in {names_text(topics)}, and would skip "
+        f"records here: {_reset_text(name, topics)}"
+    )
+
+
+def _reset_text(name: str, topics: list[str]) -> str:
+    """Return the remedy.  The copy never lowers an offset, but it raises one to the source's."""
+    command = f"distlog group reset {shlex.quote(name)} --topic {topics[0]} --to earliest"
+    others = ", also for the other topics" if len(topics) > 1 else ""
+    return f"run `{command}` here{others}, and a running mirror moves it to the source's offsets"
 
 
 def readers_by_topic(groups: SourceGroups) -> dict[str, list[str]]:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import re
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
-from distlog.base.display import count_text, duration_text, size_text
+from distlog.base.display import count_text, duration_text, names_text, size_text
 from distlog.base.runtime import Clock
 from distlog.base.shard_roles import CONTROLLER
 from distlog.client import Client
@@ -56,6 +57,8 @@ class Mirror:
         self.groups = GroupCopier(client, source, self.topics, options, clock, report)
         # The parts whose latest round had a problem: "topics", "groups" or "schemas".
         self._failing: set[str] = set()
+        # The finished rounds of "groups" and of "schemas".
+        self._round_counts: Counter[str] = Counter()
 
     async def check_clusters(self) -> None:
         """Refuse a source that is the target.  Our remedies would advise deleting its topics."""
@@ -97,6 +100,9 @@ class Mirror:
                 continue
             self._failing.discard("topics")
             self._warn_of_topics()
+            # An earlier run's problem may last.  The first round of groups finds no topic copied.
+            if self._round_counts["groups"] > 1 and self._round_counts["schemas"]:
+                await self.topics.note_missing(self._missing_text())
             await self.topics.copy(FOLLOW_INTERVAL_S)
             self._warn_of_topics()
             if not has_caught_up and self.topics.copies and self.topics.is_caught_up:
@@ -108,6 +114,16 @@ class Mirror:
             self.report.warn(problem_text(name, error))
         if not self.topics.copies and not self.topics.problems:
             self.report.warn(NO_TOPICS)
+
+    def _missing_text(self) -> str:
+        """Name what a failover would lack, apart from the records of mirror topics."""
+        parts = [f"some {subject}" for subject in sorted(self._failing)]
+        if names := self.topics.uncreated():
+            parts.append(f"the topics {names_text(names)}")
+        if names := sorted(self.groups.rewound):
+            parts.append(f"the reset of the groups {names_text(names)}")
+        # The setting holds only ASCII.
+        return ", ".join(parts).encode("ascii", "replace").decode()
 
     async def _follow_groups(self) -> None:
         async def copy_groups() -> list[str]:
@@ -126,6 +142,7 @@ class Mirror:
                 problems = await copy()
             except FAILURES as error:
                 problems = [f"the {subject} are not copied: {error}"]
+            self._round_counts[subject] += 1
             self._failing.discard(subject)
             for problem in problems:
                 self._failing.add(subject)

@@ -7,8 +7,15 @@ from collections.abc import Iterable
 from distlog.base.display import duration_text
 from distlog.client import TopicRange
 from distlog.client.values import DEFAULT_TOPIC
-from distlog.mirror.values import MirrorOptions, SourceTopic, SourceTopics
-from distlog.state.configs import COMPACT, MIRROR_SOURCE, MIRROR_SYNCED
+from distlog.mirror.settings import tombstone_retention_ms
+from distlog.mirror.values import (
+    NO_TOPIC_ID,
+    MirrorOptions,
+    SourceTopic,
+    SourceTopics,
+    has_topic_id,
+)
+from distlog.state.configs import MIRROR_SOURCE, MIRROR_SYNCED
 
 # A compacted topic may be behind for this long, however briefly the source keeps its tombstones.
 BEHIND_MIN_MS = 3_600_000
@@ -16,6 +23,11 @@ COPY_AGAIN = "delete the topic here to copy it again, or keep it with --failover
 LEAVE_OUT = "trim the source beyond that record, or leave the topic out with --topics; then restart"
 NO_TOPICS = "the source shows no selected topic: check --topics, and the rights of its login"
 UPGRADE = "this cluster has no mirror topics yet: upgrade all its nodes"
+# After a failover this topic has the only copy of the new records, so never advise its deletion.
+NO_MIRROR = (
+    "it exists here, and is no mirror, so programs may be writing to it: after a failover, stop "
+    "this command; otherwise leave the topic out with --topics"
+)
 NOT_SHOWN = (
     "the source no longer shows it: check the login's rights, delete the topic here, or keep it "
     "with --failover --topics NAME"
@@ -55,8 +67,8 @@ def obstacle_of(source: SourceTopic, here: TopicRange, now_ms: int) -> str | Non
     if source.name == DEFAULT_TOPIC:
         return "every cluster has its own topic of this name: leave it out with --topics"
     if MIRROR_SOURCE not in here.configs:
-        return "it exists here, and is no mirror: leave it out with --topics, or delete it here"
-    if here.configs[MIRROR_SOURCE] != source.source_id:
+        return NO_MIRROR
+    if not _may_be_same(here.configs[MIRROR_SOURCE], source.source_id):
         return f"it mirrors another cluster, or a deleted topic of this name: {COPY_AGAIN}"
     ends = ends_of(here)
     for number, (ours, theirs) in enumerate(zip(ends, source.ends, strict=False)):
@@ -65,9 +77,17 @@ def obstacle_of(source: SourceTopic, here: TopicRange, now_ms: int) -> str | Non
             return f"the source has lost records, for {problem}: {COPY_AGAIN}"
     if len(ends) > len(source.ends):
         return f"it has {len(ends)} partitions here, and {len(source.ends)} there: {COPY_AGAIN}"
-    if COMPACT in source.configs.get("cleanup.policy", "") and ends != source.ends:
+    if ends != source.ends:
         behind_ms = now_ms - int(here.configs.get(MIRROR_SYNCED, 0))
-        if behind_ms > max(int(source.configs.get("delete.retention.ms", 0)), BEHIND_MIN_MS):
+        if behind_ms > max(tombstone_retention_ms(source.configs), BEHIND_MIN_MS):
             problem = f"it was last caught up {duration_text(behind_ms)} ago"
             return f"{problem}, so the source may have removed tombstones since: {COPY_AGAIN}"
     return None
+
+
+def _may_be_same(source_id: str, other_id: str) -> bool:
+    """Compare two source ids.  An upgrade of Kafka gives ids to the topics that had none."""
+    if has_topic_id(source_id) and has_topic_id(other_id):
+        return source_id == other_id
+    # A topic's id has 22 characters, of which any can be a slash.
+    return source_id[: -len(NO_TOPIC_ID)] == other_id[: -len(NO_TOPIC_ID)]

@@ -21,6 +21,8 @@ from distlog.errors import (
 from distlog.mirror import obstacles, target
 from distlog.mirror.groups import NO_GROUPS, readers_by_topic, readers_text
 from distlog.mirror.mirror import Mirror
+from distlog.mirror.omissions import omission_lines, settings_text
+from distlog.mirror.settings import lower_limits, settings_of
 from distlog.mirror.values import MirrorOptions, SourceGroups, SourceTopic
 from distlog.server.common.topic_configs import ClusterFacts, change_of
 from distlog.state.groups.stored import check_group_name
@@ -49,9 +51,11 @@ async def preview(mirror: Mirror) -> list[str]:
     for name in await mirror.source.unreadable([topic.name for topic in topics]):
         problems[name] = "the source refuses access: give its login Read on the topic"
     for topic in topics:
-        mirror.report.say(_topic_text(topic, readers.get(topic.name)))
+        _describe(mirror, topic, readers.get(topic.name))
         if problem := await _topic_obstacle(mirror, topic, here.get(topic.name), facts):
             problems[topic.name] = problem
+    for line in omission_lines(topics, there.left_out, options):
+        mirror.report.say(line)
     if others := sorted(name for name, group in groups.groups.items() if not group.positions):
         kinds = "queues, share groups and other groups without offsets"
         mirror.report.say(f"{kinds} are not copied: {names_text(others)}")
@@ -78,13 +82,17 @@ async def _older_nodes(client: Client) -> list[str]:
     return older
 
 
-def _topic_text(topic: SourceTopic, readers: list[str] | None) -> str:
+def _describe(mirror: Mirror, topic: SourceTopic, readers: list[str] | None) -> None:
     partitions = count_text(len(topic.ends), "partition")
     offsets = count_text(sum(topic.ends) - sum(topic.starts), "offset")
-    text = f"topic {topic.name}: {partitions}, {offsets}; {readers_text(readers)}"
-    if topic.other_configs:
-        text += f"; settings that are not copied: {', '.join(topic.other_configs)}"
-    return text
+    left_out = settings_text(topic, mirror.options)
+    settings = settings_of(topic.configs, mirror.options.configs)
+    for text in (
+        f"{partitions}, {offsets}; {readers_text(readers)}{left_out}",
+        *settings.notes,
+        *lower_limits(topic.configs, settings.own, mirror.client.record_size_max),
+    ):
+        mirror.report.say(f"topic {topic.name}: {text}")
 
 
 async def _topic_obstacle(
@@ -92,10 +100,11 @@ async def _topic_obstacle(
 ) -> str | None:
     if here and (obstacle := obstacles.obstacle_of(topic, here, mirror.clock.wall_ms())):
         return obstacle
+    settings = settings_of(topic.configs, mirror.options.configs)
     try:
-        change_of({**topic.configs, **mirror.options.configs}, facts.defaults.configuration, facts)
+        change_of(settings.followed | settings.own, facts.defaults.configuration, facts)
     except InvalidRequest as error:
-        return f"{error}; --set gives new topics their own settings"
+        return f"{error}; check --set"
     try:
         # A node checks the caller's rights before it looks at the topic, the batches or the offset.
         with suppress(InvalidRequest, TopicNotFound):

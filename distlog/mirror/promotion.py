@@ -13,11 +13,14 @@ from distlog.mirror import obstacles, target
 from distlog.mirror.concurrency import for_each
 from distlog.mirror.groups import NO_GROUPS, further_text, readers_by_topic, readers_text
 from distlog.mirror.mirror import FOLLOW_INTERVAL_S, REPORT_INTERVAL_S, Mirror
+from distlog.mirror.omissions import omission_lines, settings_text
 from distlog.mirror.report import MirrorReport
+from distlog.mirror.schema_ids import skip_schema_ids
 from distlog.mirror.topics import problem_text
 from distlog.mirror.values import MirrorOptions, SourceGroups, TopicStopped
 from distlog.records.partitions import TopicPartition
-from distlog.state.configs import DELETE, MIRROR_SOURCE, MIRROR_SYNCED
+from distlog.state.configs import DELETE, MIRROR_PROMOTED, MIRROR_SOURCE, MIRROR_SYNCED
+from distlog.state.kinds.mirroring import is_distlog
 
 # The source must stand still for this long.
 QUIET_S = 5.0
@@ -25,6 +28,8 @@ QUIET_S = 5.0
 STALL_S = 30.0
 # A group's backlog is estimated from its offsets.  Its records may be this much above the average.
 BACKLOG_MARGIN = 2
+# The change of settings that promotes a topic.
+PROMOTION: dict[str, int | None] = {MIRROR_SOURCE: None, MIRROR_SYNCED: None}
 
 
 class PromotionRefused(Exception):
@@ -58,6 +63,7 @@ class Promotion:
         await self._survey()
         if not self._topics.copies and not self._problems():
             _refuse([] if self._topics.problems else [obstacles.NO_TOPICS])
+            self._list_omissions()
             self._report.say("all topics are promoted already")
             return []
         before = await mirror.groups.copy(is_thorough=True)
@@ -69,14 +75,16 @@ class Promotion:
         groups = await mirror.groups.copy(is_thorough=True)
         _refuse([*groups.failures, *self._moving_groups(before, groups)])
         _refuse(await self._endangered_groups())
-        topics = [self._topics.here[name] for name in self._topics.copies]
+        topics = [self._topics.here[name] for name in sorted(self._topics.copies)]
         _refuse(await _leave_expired_gaps(mirror.client, topics, self._clock.wall_ms()))
         # These steps took time, in which a producer may have returned.
         await self._survey()
         if not self._is_complete():
             _refuse(self._unfinished())
         self._list_groups(groups)
-        return await _release(mirror.client, sorted(self._topics.copies), self._report)
+        self._list_omissions()
+        topics = [self._topics.here[name] for name in sorted(self._topics.copies)]
+        return await _release(mirror.client, topics, self._clock, self._report)
 
     # --- Topics ---
 
@@ -157,6 +165,7 @@ class Promotion:
         """Return a reason for each group that would lose records once the retention applies.
 
         Kafka deletes only whole segments, so it keeps records for longer than the target does.
+        The records of a distlog source stay for another period, and are in no danger.
         """
         reasons = []
 
@@ -164,6 +173,8 @@ class Promotion:
             copy = self._mirror.groups.copies[group]
             for name in {partition.topic for partition in copy.wanted}:
                 topic = self._topics.here[name]
+                if is_distlog(topic.configs.get(MIRROR_SOURCE)):
+                    continue
                 for each in topic.partitions:
                     position = copy.here.get(TopicPartition(name, each.partition))
                     offset = max(int(each.start_offset), position.offset if position else 0)
@@ -197,13 +208,19 @@ class Promotion:
 
     def _list_groups(self, groups: SourceGroups) -> None:
         readers = readers_by_topic(groups)
-        for name in sorted(self._topics.copies):
-            self._report.say(f"topic {name}: {readers_text(readers.get(name))}")
+        for name, topic in sorted(self._topics.copies.items()):
+            left_out = settings_text(topic.source, self._mirror.options)
+            self._report.say(f"topic {name}: {readers_text(readers.get(name))}{left_out}")
         for name, copy in sorted(self._mirror.groups.copies.items()):
             if text := further_text(name, copy):
                 self._report.say(text)
             if copy.wanted and groups.groups[name].has_members:
                 self._report.warn(f"group {name!r} still has members at the source: stop them")
+
+    def _list_omissions(self) -> None:
+        sources = [copy.source for copy in self._topics.copies.values()]
+        for line in omission_lines(sources, self._topics.left_out, self._mirror.options):
+            self._report.say(line)
 
 
 async def fail_over(
@@ -213,7 +230,7 @@ async def fail_over(
 
     def is_selected(name: str) -> bool:
         # An earlier run may have selected internal topics too.
-        return options.topics is None or options.selects_topic(name)
+        return options.topics is None or options.topics.fullmatch(name) is not None
 
     listed, unavailable = await list_available(client)
     mirrors = [each for each in listed if MIRROR_SOURCE in each.configs and is_selected(each.name)]
@@ -223,12 +240,26 @@ async def fail_over(
         if synced := topic.configs.get(MIRROR_SYNCED):
             time = time_text(int(synced))
             report.say(f"topic {topic.name}: created or last noted as caught up at {time}")
+    # Programs may register schemas as soon as they can write.
+    await _skip_schema_ids(client, clock, report)
     for problem in await _leave_expired_gaps(client, mirrors, clock.wall_ms()):
         report.warn(problem)
-    failures = await _release(client, [topic.name for topic in mirrors], report)
+    failures = await _release(client, mirrors, clock, report)
     for name in filter(is_selected, unavailable):
         failures.append(f"topic {name} may still be a mirror: one of its shards is down")
     return failures
+
+
+async def _skip_schema_ids(client: Client, clock: Clock, report: MirrorReport) -> None:
+    try:
+        last_id = await skip_schema_ids(client, clock.wall_ms())
+    except DistlogError as error:
+        report.warn(
+            "new schemas may get ids that the source has given to others, so register none until "
+            f"another --failover has skipped these ids: {error}"
+        )
+    else:
+        report.say(f"schemas: new ones get ids above {last_id}")
 
 
 async def _leave_expired_gaps(
@@ -282,19 +313,59 @@ async def _lasting_offset(
     return offset if is_young else gap_end
 
 
-async def _release(client: Client, names: Sequence[str], report: MirrorReport) -> list[str]:
+async def _release(
+    client: Client, topics: Sequence[TopicRange], clock: Clock, report: MirrorReport
+) -> list[str]:
     """Remove the configs of mirror topics, and print their ends.  Return the failures."""
     failures = []
+    # Whether the cluster has failed to store the time of a promotion, which can take TIMEOUT_S.
+    lacks_level = False
 
-    async def release(name: str) -> None:
+    async def promote(topic: TopicRange) -> None:
+        nonlocal lacks_level
+        limits = _limits_of(topic) if is_distlog(topic.configs[MIRROR_SOURCE]) else {}
+        if limits and not lacks_level and await _promote_with_time(client, topic.name, clock):
+            return
+        await client.configure_topic(topic.name, configs=PROMOTION | dict.fromkeys(limits, -1))
+        if limits:
+            lacks_level = True
+            flags = " ".join(f"--set {name}={value}" for name, value in limits.items())
+            report.warn(
+                f"topic {topic.name} now keeps everything, because a node is down or older than "
+                "0.8.0, and could delete records that the source would keep: after one retention "
+                f"period, run `distlog topic configure {topic.name} {flags}`"
+            )
+
+    async def release(topic: TopicRange) -> None:
+        name = topic.name
         try:
-            await client.configure_topic(name, configs={MIRROR_SOURCE: None, MIRROR_SYNCED: None})
+            await promote(topic)
             ends = obstacles.ends_of(await client.describe_topic(name))
         except DistlogError as error:
             failures.append(f"topic {name} may still be a mirror: {error}")
         else:
             report.say(f"topic {name}: writable; its partitions end at {' '.join(map(str, ends))}")
 
-    await for_each(names, release)
-    report.say(f"promoted {count_text(len(names) - len(failures), 'topic')}")
+    await for_each(topics, release)
+    report.say(f"promoted {count_text(len(topics) - len(failures), 'topic')}")
     return failures
+
+
+async def _promote_with_time(client: Client, name: str, clock: Clock) -> bool:
+    """Promote a topic only if all nodes will keep its old records.  Tell whether that has worked.
+
+    The setting makes the cluster check its level.  The leader replaces the value by its own time.
+    """
+    try:
+        await client.configure_topic(name, configs=PROMOTION | {MIRROR_PROMOTED: clock.wall_ms()})
+    except DistlogError:
+        # An old leader does not know the setting, and a wait for an absent node can time out.
+        return MIRROR_PROMOTED in (await client.describe_topic(name)).configs
+    return True
+
+
+def _limits_of(topic: TopicRange) -> dict[str, int]:
+    """Return the settings by which the retention deletes records of a topic."""
+    limits = {"retention.ms": topic.retention_age_ms, "retention.bytes": topic.retention_size}
+    is_deleting = DELETE in topic.cleanup_policy
+    return {name: value for name, value in limits.items() if value and is_deleting}

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+import asyncio
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from itertools import groupby
 from operator import itemgetter, methodcaller
 from typing import Any
@@ -21,6 +23,7 @@ from distlog.mirror.values import (
     TopicErrors,
     TopicStopped,
 )
+from distlog.mirror.witnesses import WITNESS_SETTINGS, Witnesses
 from distlog.records.kafka.control import NO_TIME
 from distlog.records.kafka.encoding import encode_fields
 from distlog.records.kafka.sparse import SparseBatches
@@ -68,9 +71,16 @@ def consumer_settings(properties: Mapping[str, str]) -> dict[str, object]:
 class SourceReader:
     """Reads the assigned partitions.  Only its worker touches the consumer and the packers."""
 
-    def __init__(self, consumer: Any, explain: Explain, worker: Worker, codec: int) -> None:
-        """Take a consumer with `consumer_settings`."""
-        self._consumer = consumer
+    def __init__(
+        self,
+        new_consumer: Callable[[Mapping[str, object]], Any],
+        explain: Explain,
+        worker: Worker,
+        codec: int,
+    ) -> None:
+        """Create a consumer.  `new_consumer` takes the changes to `consumer_settings`."""
+        self._consumer = new_consumer({})
+        self._witnesses = Witnesses(partial(new_consumer, WITNESS_SETTINGS), explain, _fingerprint)
         self._explain = explain
         self._worker = worker
         self._codec = codec
@@ -90,11 +100,20 @@ class SourceReader:
             assigned.append(kafka.TopicPartition(topic, number, offset))
         self._consumer.incremental_assign(assigned)
 
+    async def watch(
+        self, topic: str, points: Mapping[int, ResumePoint], *, is_compacted: bool
+    ) -> None:
+        """Confirm each read of an assigned topic by its last record, because it has no id."""
+        copied = [(TopicPartition(topic, n), each.last) for n, each in points.items() if each.last]
+        watch = partial(self._witnesses.watch, topic, copied, is_compacted=is_compacted)
+        await self._worker.submit(watch)
+
     async def unassign(self, topic: str) -> None:
         """Stop reading a topic.  The library discards the records that it has fetched ahead."""
         await self._worker.submit(self._unassign, topic)
 
     def _unassign(self, topic: str) -> None:
+        self._witnesses.topics.pop(topic, None)
         if numbers := self._packers.pop(topic, None):
             self._consumer.incremental_unassign([kafka.TopicPartition(topic, n) for n in numbers])
 
@@ -116,6 +135,8 @@ class SourceReader:
                     parts[part.partition] = part
             if is_drained or size >= READ_SIZE:
                 break
+        changed = {part.partition.topic for part in parts.values() if part.batches}
+        errors |= self._witnesses.confirm(changed - errors.keys())
         intact = [part for part in parts.values() if part.partition.topic not in errors]
         return Reading(intact, errors, is_drained)
 
@@ -129,8 +150,11 @@ class SourceReader:
         return size
 
     def _pack(self) -> Iterator[ReadBatches]:
-        for packers in self._packers.values():
-            for packer in packers.values():
+        for topic, packers in self._packers.items():
+            is_watched = topic in self._witnesses.topics
+            for number, packer in packers.items():
+                if is_watched and (ends := packer.first_and_last()):
+                    self._witnesses.note(TopicPartition(topic, number), *ends)
                 if packer.has_news:
                     yield packer.pack(self._codec)
 
@@ -162,6 +186,24 @@ class SourceReader:
             failure = failure_of(error, self._explain)
             errors[topic] = SourceFailed(f"partition {message.partition()}: {failure}")
         return 0
+
+    def close(self) -> asyncio.Future[None]:
+        return self._worker.submit(self._close)
+
+    def _close(self) -> None:
+        self._consumer.close()
+        self._witnesses.close()
+
+
+def _fingerprint(message: Any) -> Fingerprint:
+    """Return the fingerprint of a record.  Raises TopicStopped."""
+    packer = PartitionPacker(
+        TopicPartition(message.topic(), message.partition()), ResumePoint(0, 0, None)
+    )
+    packer.add(message)
+    ends = packer.first_and_last()
+    assert ends is not None, "the packer has one record"
+    return ends[0]
 
 
 class PartitionPacker:
@@ -209,6 +251,12 @@ class PartitionPacker:
 
     def _record_text(self, offset: int) -> str:
         return f"the record at offset {offset} of partition {self._partition.partition}"
+
+    def first_and_last(self) -> tuple[Fingerprint, Fingerprint] | None:
+        """Return the fingerprints of the first and the last record that wait for `pack`."""
+        if not self._records:
+            return None
+        return Fingerprint.of(*self._records[0][1:]), Fingerprint.of(*self._records[-1][1:])
 
     def reach_end(self, offset: int) -> None:
         """Note that the source has no further record before this offset."""

@@ -15,8 +15,9 @@ from confluent_kafka import admin
 from distlog.base.display import names_text
 from distlog.base.runtime import Worker
 from distlog.mirror.positions import PositionReader
+from distlog.mirror.settings import COPIED_CONFIGS, copied_configs
+from distlog.mirror.topic_ids import read_topic_ids
 from distlog.mirror.values import (
-    COPIED_CONFIGS,
     MirrorOptions,
     SourceFailed,
     SourceGroup,
@@ -79,7 +80,8 @@ class KafkaSource:
             # Polling also delivers the log, which has the cause of a timeout.
             self._client.poll(0)
         self._cluster_id = cluster.cluster_id or ""
-        found = SourceTopics(self._cluster_id, {}, {})
+        left_out = [name for name in sorted(cluster.topics) if not options.selects_topic(name)]
+        found = SourceTopics(self._cluster_id, {}, {}, left_out)
         counts = {}
         for name in filter(options.selects_topic, sorted(cluster.topics)):
             partitions = cluster.topics[name].partitions.values()
@@ -90,20 +92,24 @@ class KafkaSource:
                 found.failures[name] = "a partition has no leader at the source"
         if not counts:
             return found
-        descriptions = self._describe(counts)
+        ids = read_topic_ids(self._client, counts, TIMEOUT_S)
         starts = self._list_offsets(counts, admin.OffsetSpec.earliest(), UNCOMMITTED)
         ends = self._list_offsets(counts, admin.OffsetSpec.latest(), UNCOMMITTED)
         resources = [admin.ConfigResource("topic", name) for name in counts]
         configs = self._client.describe_configs(resources, request_timeout=TIMEOUT_S)
         for name, resource in zip(counts, resources, strict=True):
             try:
+                topic_id = ids[name]
+                if isinstance(topic_id, kafka.KafkaError):
+                    raise kafka.KafkaException(topic_id)
                 entries = configs[resource].result().values()
+                reported = {each.name: each.value for each in entries if each.value is not None}
                 found.topics[name] = SourceTopic(
                     name,
-                    self._source_id(descriptions[name].result()),
+                    self._source_id(topic_id),
                     starts=_offsets_of(starts[name]),
                     ends=_offsets_of(ends[name]),
-                    configs={each.name: each.value for each in entries if _is_copied(each)},
+                    configs=copied_configs(reported),
                     other_configs=sorted(each.name for each in entries if _is_left_out(each)),
                 )
             except kafka.KafkaException as error:
@@ -112,19 +118,26 @@ class KafkaSource:
 
     async def source_ids(self, names: Collection[str]) -> dict[str, str]:
         """Return the present `SourceTopic.source_id` of those topics that the source describes."""
-        descriptions = self._describe(names)
-        found = {}
-        for name, future in descriptions.items():
-            try:
-                found[name] = self._source_id(await self._result(future))
-            except SourceFailed:
-                continue
-        return found
+        if not names:
+            return {}
+        try:
+            reading = self._topic_worker.submit(read_topic_ids, self._client, names, TIMEOUT_S)
+            ids = await self._result(reading)
+        except SourceFailed:
+            return {}
+        return {name: self._source_id(each) for name, each in ids.items() if isinstance(each, str)}
 
     async def unreadable(self, names: Collection[str]) -> list[str]:
         """Return the topics that the login may not read, if the source tells."""
+        if not names:
+            return []
         found = []
-        for name, future in self._describe(names, include_authorized_operations=True).items():
+        descriptions = self._client.describe_topics(
+            kafka.TopicCollection(list(names)),
+            request_timeout=TIMEOUT_S,
+            include_authorized_operations=True,
+        )
+        for name, future in descriptions.items():
             allowed = (await self._result(future)).authorized_operations
             if allowed and admin.AclOperation.READ not in allowed:
                 found.append(name)
@@ -141,14 +154,8 @@ class KafkaSource:
                 found.append(topic.name)
         return found
 
-    def _describe(self, names: Collection[str], **options: bool) -> Mapping[str, Any]:
-        if not names:
-            return {}
-        topics = kafka.TopicCollection(list(names))
-        return self._client.describe_topics(topics, request_timeout=TIMEOUT_S, **options)
-
-    def _source_id(self, description: Any) -> str:
-        return f"{self._cluster_id}/{description.topic_id}"
+    def _source_id(self, topic_id: str) -> str:
+        return f"{self._cluster_id}/{topic_id}"
 
     def _list_offsets(
         self, counts: Mapping[str, int], which: admin.OffsetSpec, level: kafka.IsolationLevel
@@ -197,6 +204,9 @@ class KafkaSource:
         with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
             return [str(each.id) for each in self._client.list_groups(timeout=TIMEOUT_S)]
 
+    def close(self) -> asyncio.Future[None]:
+        return self._group_worker.submit(self._positions.close)
+
     # --- Waiting ---
 
     async def _result(self, future: asyncio.Future[Result] | ClientFuture[Result]) -> Result:
@@ -215,10 +225,6 @@ def _offsets_of(futures: list[Any]) -> list[int]:
         # A missing end must not look like a truncated log.
         raise kafka.KafkaException(kafka.KafkaError(kafka.KafkaError.OFFSET_NOT_AVAILABLE))
     return offsets
-
-
-def _is_copied(entry: Any) -> bool:
-    return entry.name in COPIED_CONFIGS and entry.value is not None
 
 
 def _is_left_out(entry: Any) -> bool:

@@ -3,7 +3,7 @@
 `survey` and `copy` take turns, so no append is in flight while a survey asks for the target's ends.
 
     survey:  describe both sides -> create or change each topic -> assign its new partitions
-    copy:    read -> confirm the topics' ids -> append, while the next read runs
+    copy:    read -> confirm the topics' ids or last records -> append, while the next read runs
 
 An error drops only its topic.  The next survey takes the topic up again, unless it has stopped.
 """
@@ -11,9 +11,9 @@ An error drops only its topic.  The next survey takes the topic up again, unless
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -25,6 +25,13 @@ from distlog.errors import InvalidRequest, causes
 from distlog.mirror import obstacles, target
 from distlog.mirror.concurrency import for_each, together
 from distlog.mirror.report import MirrorReport
+from distlog.mirror.settings import (
+    COPIED_CONFIGS,
+    MirrorSettings,
+    is_compacted,
+    settings_of,
+    tombstone_retention_ms,
+)
 from distlog.mirror.values import (
     FAILURES,
     MirrorOptions,
@@ -33,9 +40,10 @@ from distlog.mirror.values import (
     SourceFailed,
     SourceTopic,
     TopicStopped,
+    has_topic_id,
 )
 from distlog.records.partitions import TopicPartition
-from distlog.state.configs import MIRROR_SOURCE, MIRROR_SYNCED
+from distlog.state.configs import MIRROR_BEHIND, MIRROR_SOURCE, MIRROR_SYNCED, MirrorBehind
 
 if TYPE_CHECKING:
     from distlog.mirror.reader import SourceReader
@@ -44,6 +52,8 @@ if TYPE_CHECKING:
 # After a read that found no further records, the next ones gather for this long.
 GATHER_S = 0.1
 SYNCED_INTERVAL_MS = 600_000
+# A copy that keeps up is caught up at least this often.
+STEADY_INTERVAL_MS = 15_000
 
 
 class Goal(NamedTuple):
@@ -57,9 +67,14 @@ class Goal(NamedTuple):
 class TopicCopy:
     """A topic that is being copied."""
 
+    # The topic in the latest survey, but with the source id that the target has stored.
     source: SourceTopic
-    # The settings that the target has, in the source's spelling.
+    # The settings that the target has, or has refused.
     configs: dict[str, str]
+    # Whether its id confirms the topic.  Otherwise the reader confirms its last record.
+    has_id: bool
+    # The notes on its settings that were printed.
+    notes: Sequence[str] = ()
     # The number of partitions that the reader reads.
     assigned_count: int = 0
     # The target's end of each partition whose last record was compared.
@@ -97,11 +112,14 @@ class TopicCopier:
         # Both sides in the latest survey, by name.
         self.here: dict[str, TopicRange] = {}
         self.there: dict[str, SourceTopic] = {}
+        self.left_out: Sequence[str] = ()
         self.copies: dict[str, TopicCopy] = {}
         # Why each of the other selected topics is not being copied.
         self.problems: dict[str, Exception] = {}
         # The target's topic id -> why that topic has stopped.  A later survey may miss the reason.
         self._stops: dict[int, str] = {}
+        # The target's topic id -> the last goal that the topic has reached in this run.
+        self._reached: dict[int, Goal] = {}
         # The bytes of the batches that the target has acknowledged.
         self.copied_size = 0
         self.surveyed_at = clock.monotonic()
@@ -146,6 +164,11 @@ class TopicCopier:
                 await self._drop(name)
         self.here = here
         self.there = found.topics
+        self.left_out = found.left_out
+        if not unavailable:
+            ids = {topic.topic_id for topic in listed}
+            self._stops = {key: text for key, text in self._stops.items() if key in ids}
+            self._reached = {key: goal for key, goal in self._reached.items() if key in ids}
         self.problems = problems
         self.surveyed_at = self._clock.monotonic()
 
@@ -165,26 +188,46 @@ class TopicCopier:
 
     async def _follow(self, source: SourceTopic, now_ms: int) -> None:
         name = source.name
-        if name not in self.here:
-            await self._create(source, now_ms)
+        settings = settings_of(source.configs, self._options.configs)
+        is_new = name not in self.here
+        if is_new:
+            await self._create(source, settings, now_ms)
         here = self.here[name]
-        obstacle = self._stops.get(here.topic_id) or obstacles.obstacle_of(source, here, now_ms)
-        if obstacle:
+        stored_id = here.configs.get(MIRROR_SOURCE, "")
+        # The remedy of an earlier stop would be wrong for a topic that was promoted since.
+        earlier_stop = self._stops.get(here.topic_id) if stored_id else None
+        if obstacle := earlier_stop or obstacles.obstacle_of(source, here, now_ms):
             raise TopicStopped(obstacle)
-        copy = self.copies.setdefault(name, TopicCopy(source, _configs_of(here)))
-        copy.source = source
+        self._warn_of_tombstones(source, here, now_ms)
+        has_id = has_topic_id(stored_id) and has_topic_id(source.source_id)
+        copy = self.copies.setdefault(name, TopicCopy(source, _configs_of(here), has_id))
+        copy.source = replace(source, source_id=stored_id)
         copy.goal = copy.goal or Goal(now_ms, source.ends)
-        await self._configure(copy)
-        await self._assign(copy)
+        await self._configure(copy, settings)
+        await self._assign(copy, is_new=is_new)
         await self._trim(copy)
 
-    async def _create(self, source: SourceTopic, now_ms: int) -> None:
+    def _warn_of_tombstones(self, source: SourceTopic, here: TopicRange, now_ms: int) -> None:
+        """Warn if a pause was longer than the source keeps tombstones, but too short for a stop."""
+        stored = Goal(int(here.configs.get(MIRROR_SYNCED, 0)), obstacles.ends_of(here))
+        reached = self._reached.get(here.topic_id, stored)
+        limit_ms = tombstone_retention_ms(source.configs)
+        if source.name in self.copies:
+            limit_ms = max(limit_ms, STEADY_INTERVAL_MS)
+        if reached.ends != source.ends and now_ms - reached.time_ms > limit_ms:
+            self._report.warn(
+                f"topic {source.name} was behind for longer than its delete.retention.ms, so it "
+                "may keep keys that the source has deleted: raise that setting at the source, and "
+                "to be sure, copy the topic again before a promotion"
+            )
+
+    async def _create(self, source: SourceTopic, settings: MirrorSettings, now_ms: int) -> None:
         marks = {MIRROR_SOURCE: source.source_id, MIRROR_SYNCED: str(now_ms)}
         try:
             await self._client.create_topic(
                 source.name,
                 partition_count=len(source.ends),
-                configs={**source.configs, **self._options.configs, **marks},
+                configs=settings.followed | settings.own | marks,
                 shards=self._options.shards,
                 exist_ok=True,
             )
@@ -196,40 +239,66 @@ class TopicCopier:
         partitions = count_text(len(source.ends), "partition")
         self._report.say(f"topic {source.name}: created with {partitions}")
 
-    async def _configure(self, copy: TopicCopy) -> None:
+    async def _configure(self, copy: TopicCopy, settings: MirrorSettings) -> None:
         """Follow the source's settings, and its number of partitions."""
         name = copy.source.name
         count = len(copy.source.ends)
         grows = count > len(self.here[name].partitions)
-        changes = {
-            key: value
-            for key, value in copy.source.configs.items()
-            if key not in self._options.configs and copy.configs.get(key) != value
-        }
+        changes = dict(sorted(settings.followed.items() - copy.configs.items()))
+        for note in settings.notes:
+            if note not in copy.notes:
+                self._report.say(f"topic {name}: {note}")
+        copy.notes = settings.notes
         if grows:
             await self._client.add_partitions(name, partition_count=count, force=True)
             self._report.say(f"topic {name}: grown to {count} partitions")
         if changes:
-            await self._set(copy.source, changes)
+            await self._change(copy.source, changes)
             copy.configs |= changes
-            pairs = ", ".join(f"{key}={value}" for key, value in changes.items())
-            self._report.say(f"topic {name}: set {pairs}, as at the source")
         if grows or changes:
             self.here[name] = await self._client.describe_topic(name)
 
-    async def _set(self, source: SourceTopic, configs: dict[str, str]) -> None:
+    async def _change(self, source: SourceTopic, changes: dict[str, str]) -> None:
+        """Change settings.  The topic may be unable to have one, as a tiered one cannot compact."""
+        refusal = await self._refusal(source, changes)
+        if refusal is None:
+            pairs = ", ".join(f"{key}={value}" for key, value in changes.items())
+            self._report.say(f"topic {source.name}: set {pairs}, as at the source")
+        elif len(changes) > 1:
+            for key, value in changes.items():
+                await self._change(source, {key: value})
+        else:
+            ((key, value),) = changes.items()
+            keeping = COPIED_CONFIGS[key]
+            is_kept = await self._refusal(source, {key: keeping})
+            outcome = "it stays as it is" if is_kept else f"it is {keeping!r}"
+            self._report.warn(
+                f"topic {source.name} cannot have {key}={value} here, so {outcome}: {refusal}"
+            )
+
+    async def _refusal(self, source: SourceTopic, configs: dict[str, str]) -> InvalidRequest | None:
+        """Change settings, or return why the topic cannot have them."""
+        try:
+            await self._set(source, configs)
+        except InvalidRequest as error:
+            if error.cause == causes.MIRROR_SOURCE_DIFFERS:
+                raise
+            return error
+        return None
+
+    async def _set(self, source: SourceTopic, configs: Mapping[str, str | None]) -> None:
         # With the source's id, the target refuses the change if the topic was promoted meanwhile.
         configs = {**configs, MIRROR_SOURCE: source.source_id}
         await self._client.configure_topic(source.name, configs=configs)
 
-    async def _assign(self, copy: TopicCopy) -> None:
+    async def _assign(self, copy: TopicCopy, *, is_new: bool) -> None:
         name = copy.source.name
         ranges = self.here[name].partitions
         points = {}
         for number in range(copy.assigned_count, len(copy.source.ends)):
             end = int(ranges[number].high_watermark)
             source_start = copy.source.starts[number]
-            if 0 < end < source_start:
+            if end < source_start and not is_new:
                 self._report.warn(
                     f"topic {name}: the source deleted the offsets {end} to {source_start - 1} of "
                     f"partition {number} before they were copied"
@@ -241,6 +310,10 @@ class TopicCopier:
         if points:
             await self._reader.assign(name, points)
             copy.assigned_count += len(points)
+            if not copy.has_id:
+                await self._reader.watch(
+                    name, points, is_compacted=is_compacted(copy.source.configs)
+                )
 
     async def _trim(self, copy: TopicCopy) -> None:
         """Follow the source's starts, which otherwise arrive only with new records."""
@@ -269,7 +342,8 @@ class TopicCopier:
         for name, error in reading.errors.items():
             await self._fail(name, error)
         # The library reads on in a new topic that has the name of a deleted one.
-        names = sorted({part.partition.topic for part in reading.parts})
+        read = {part.partition.topic for part in reading.parts}
+        names = sorted(name for name in read & self.copies.keys() if self.copies[name].has_id)
         source_ids = await self._source.source_ids(names)
         for name in names:
             if name in self.copies and source_ids.get(name) != self.copies[name].source.source_id:
@@ -289,11 +363,34 @@ class TopicCopier:
         if copy.goal is None or not copy.has_reached(copy.goal.ends):
             return
         time_ms = copy.goal.time_ms
+        self._reached[self.here[copy.source.name].topic_id] = copy.goal
         copy.goal = None
         if abs(time_ms - copy.synced_ms) >= SYNCED_INTERVAL_MS:
             async with self._guarding(copy.source.name):
                 await self._set(copy.source, {MIRROR_SYNCED: str(time_ms)})
                 copy.synced_ms = time_ms
+
+    # --- Monitoring ---
+
+    def uncreated(self) -> list[str]:
+        """Return the selected topics that have no mirror topic, and so no time that could age."""
+        mirrors = {name for name, topic in self.here.items() if MIRROR_SOURCE in topic.configs}
+        return sorted(self.problems.keys() - mirrors)
+
+    async def note_missing(self, missing: str) -> None:
+        """Tell the target what else is not being copied; "" if nothing.  One topic has the note."""
+        notes = {
+            name: MirrorBehind.parse(self.here[name].configs.get(MIRROR_BEHIND))
+            for name in self.here.keys() & self.there.keys()
+        }
+        since_ms = min([self._clock.wall_ms(), *(each.since_ms for each in notes.values() if each)])
+        wanted = MirrorBehind(since_ms, missing) if missing else None
+        for name, copy in sorted(self.copies.items()):
+            if notes[name] != wanted:
+                # The next survey tries again.  A leader of 0.7.0 lacks this setting.
+                with suppress(*FAILURES):
+                    await self._set(copy.source, {MIRROR_BEHIND: str(wanted) if wanted else None})
+            wanted = None
 
     # --- Errors ---
 

@@ -11,20 +11,10 @@ from typing import NamedTuple
 from distlog.errors import DistlogError
 from distlog.records.partitions import TopicPartition
 
-# The settings that a mirror topic takes from its source.  The others describe Kafka's files.
-COPIED_CONFIGS = (
-    "cleanup.policy",
-    "delete.retention.ms",
-    "max.compaction.lag.ms",
-    "max.message.bytes",
-    "message.timestamp.after.max.ms",
-    "message.timestamp.before.max.ms",
-    "message.timestamp.type",
-    "min.cleanable.dirty.ratio",
-    "min.compaction.lag.ms",
-    "retention.bytes",
-    "retention.ms",
-)
+# These topics hold the state of Kafka's coordinators, which distlog keeps elsewhere.
+KAFKAS_TOPICS = ("__consumer_offsets", "__transaction_state", "__share_group_state")
+# Brokers before Kafka 2.8 give this id to all topics.
+NO_TOPIC_ID = "A" * 22
 
 
 class SourceFailed(Exception):
@@ -54,6 +44,8 @@ class MirrorOptions:
     def selects_topic(self, name: str) -> bool:
         if self.topics is None:
             return not name.startswith("_")
+        if name in KAFKAS_TOPICS:
+            return self.topics.pattern == name
         return self.topics.fullmatch(name) is not None
 
     def selects_group(self, name: str) -> bool:
@@ -74,10 +66,15 @@ class SourceTopic:
     # The start offset and the high watermark of each partition.
     starts: Sequence[int]
     ends: Sequence[int]
-    # The values of COPIED_CONFIGS, with the brokers' defaults.
+    # The settings to copy, with the brokers' defaults, and in the source's spelling.
     configs: Mapping[str, str]
     # The names of the topic's other explicit settings.
     other_configs: Sequence[str] = ()
+
+
+def has_topic_id(source_id: str) -> bool:
+    """Tell whether a `SourceTopic.source_id` tells a topic from a later one of the same name."""
+    return not source_id.endswith(f"/{NO_TOPIC_ID}")
 
 
 class SourceTopics(NamedTuple):
@@ -87,6 +84,8 @@ class SourceTopics(NamedTuple):
     topics: dict[str, SourceTopic]
     # Topic name -> why the source did not describe the topic.
     failures: dict[str, str]
+    # The names of the topics that are not selected.
+    left_out: Sequence[str] = ()
 
 
 class GroupPosition(NamedTuple):

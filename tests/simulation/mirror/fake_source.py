@@ -13,10 +13,12 @@ from confluent_kafka import TIMESTAMP_CREATE_TIME, KafkaError
 
 from distlog.client import NULL
 from distlog.mirror.mirror import Mirror
-from distlog.mirror.promotion import Promotion
+from distlog.mirror.promotion import Promotion, fail_over
 from distlog.mirror.reader import SourceReader
 from distlog.mirror.report import MirrorReport
+from distlog.mirror.settings import copied_configs
 from distlog.mirror.values import (
+    NO_TOPIC_ID,
     GroupPosition,
     MirrorOptions,
     SourceFailed,
@@ -33,6 +35,7 @@ from tests.support.simulated_cluster import SimulatedCluster
 from tests.support.virtual_loop import VirtualClock, VirtualLoop
 
 TIME_MS = 1_700_000_000_000
+DISTLOG_ID = "0123456789abcdef"
 
 
 class Stored(NamedTuple):
@@ -63,7 +66,7 @@ class FakeLog:
 
 
 class FakeTopic(NamedTuple):
-    source_id: str
+    topic_id: str
     logs: list[FakeLog]
     configs: dict[str, str]
 
@@ -77,11 +80,15 @@ class FakeSource:
         self.active_groups = set()
         self.transacting = set()
         self.is_down = False
+        self.cluster_id = "kafka"
+        self.has_topic_ids = True
+        # Runs once, after the next fetch that finds a record.
+        self.after_fetch = None
         self._ids = count()
 
     def create(self, name, partition_count=1, configs=()):
         logs = [FakeLog() for _ in range(partition_count)]
-        self.by_name[name] = FakeTopic(f"kafka/{next(self._ids)}", logs, dict(configs))
+        self.by_name[name] = FakeTopic(f"{next(self._ids):022}", logs, dict(configs))
         return logs[0]
 
     def commit(self, group, topic, offset, metadata="", partition=0):
@@ -96,15 +103,21 @@ class FakeSource:
     async def topics(self, options):
         await self._answer()
         found = {}
-        for name, (source_id, logs, configs) in self.by_name.items():
+        for name, (_, logs, configs) in self.by_name.items():
             if options.selects_topic(name):
                 starts = [log.start for log in logs]
                 ends = [log.end for log in logs]
-                found[name] = SourceTopic(name, source_id, starts, ends, dict(configs))
-        return SourceTopics("kafka", found, {})
+                copied = copied_configs(configs)
+                others = sorted(configs.keys() - copied.keys())
+                found[name] = SourceTopic(name, self._source_id(name), starts, ends, copied, others)
+        return SourceTopics(self.cluster_id, found, {}, sorted(self.by_name.keys() - found.keys()))
+
+    def _source_id(self, name):
+        topic_id = self.by_name[name].topic_id if self.has_topic_ids else NO_TOPIC_ID
+        return f"{self.cluster_id}/{topic_id}"
 
     async def source_ids(self, names):
-        return {name: self.by_name[name].source_id for name in names if name in self.by_name}
+        return {name: self._source_id(name) for name in names if name in self.by_name}
 
     async def unreadable(self, names):
         return []
@@ -153,7 +166,19 @@ class FakeConsumer:
     def consume(self, count, timeout_s):
         if self._source.is_down:
             return []
-        return [message for each in self._offsets if (message := self._next(each))]
+        messages = [message for each in self._offsets if (message := self._next(each))]
+        if messages and self._source.after_fetch:
+            self._source.after_fetch()
+            self._source.after_fetch = None
+        return messages
+
+    def poll(self, timeout_s):
+        messages = () if self._source.is_down else map(self._next, self._offsets)
+        return next(filter(None, messages), None)
+
+    def get_watermark_offsets(self, partition, timeout_s):
+        log = self._source.by_name[partition.topic].logs[partition.partition]
+        return log.start, log.end
 
     def _next(self, partition):
         offset = self._offsets[partition]
@@ -192,8 +217,11 @@ class Sites:
         async def copy_schemas():
             return self.schema_problems
 
+        def new_consumer(_settings):
+            return FakeConsumer(self.source)
+
         patterns = [None if each is None else re.compile(each) for each in (topics, groups)]
-        reader = SourceReader(FakeConsumer(self.source), KafkaError.name, InlineWorker(), NONE)
+        reader = SourceReader(new_consumer, KafkaError.name, InlineWorker(), NONE)
         report = MirrorReport(self.clock, self.lines.append, self.lines.append)
         chosen = MirrorOptions(*patterns, **options)
         return Mirror(self.client, self.source, reader, copy_schemas, chosen, self.clock, report)
@@ -214,6 +242,11 @@ class Sites:
 
     async def promote(self, **options):
         assert await Promotion(self.mirror(**options)).run() == []
+
+    async def fail_over(self, **options):
+        mirror = self.mirror(**options)
+        failures = await fail_over(self.client, mirror.options, self.clock, mirror.report)
+        assert not failures, failures
 
     def count(self, text):
         return sum(text in line for line in self.lines)

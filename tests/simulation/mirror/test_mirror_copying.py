@@ -52,6 +52,8 @@ def test_copy_is_equal_after_faults(seed):
     random = Random(seed)
 
     async def story(sites):
+        sites.source.has_topic_ids = seed % 4 in (0, 3)
+
         async def write():
             for _ in range(200):
                 change_source(sites.source, random)
@@ -261,11 +263,12 @@ async def test_dry_run_names_each_obstacle(sites):
     sites.source.commit("g", "fine", 1)
     sites.source.commit("bell\a", "fine", 1)
     found = await preview(sites.mirror(shards="3"))
-    beginnings = ["topic default", "topic odd", "topic taken", "the cluster", "--shards", "group"]
+    beginnings = ["topic default", "topic taken", "the cluster", "--shards", "group"]
     assert all(map(str.startswith, found, beginnings)), found
     assert len(found) == len(beginnings)
     assert sites.lines[0] == r"topic fine: 1 partition, 1 offset; read by 'bell\x07', 'g'"
-    assert not sites.count("_internal")
+    assert sites.count("topic odd: cleanup.policy=shred has no equivalent")
+    assert not sites.count("topic _internal")
     assert [each.name for each in await sites.client.list_topics()] == ["default", "taken"]
 
 

@@ -6,7 +6,7 @@ from ctypes import c_int, c_ssize_t, c_void_p
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
-from distlog.mirror.positions import _library
+from distlog.mirror.native import library
 from distlog.mirror.reader import PartitionPacker
 from distlog.mirror.values import ResumePoint, TopicStopped
 from distlog.records import partitions
@@ -21,7 +21,7 @@ HEADER = 9
 
 def produce_with_header(producer, name):
     """Write by the C API, because the Python one takes only text as a header's name."""
-    produce = _library()["rd_kafka_producev"]
+    produce = library()["rd_kafka_producev"]
     produce.argtypes = [c_void_p]
     produce.restype = c_int
     handle = c_void_p.from_address(id(producer) + object.__basicsize__)

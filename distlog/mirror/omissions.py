@@ -1,0 +1,33 @@
+"""Names the topics and settings that are not copied, for the plan and for the promotion."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from distlog.mirror.values import KAFKAS_TOPICS, MirrorOptions, SourceTopic
+
+ADD_SETTINGS = (
+    "--set NAME=VALUE adds a setting to new topics, and `distlog topic configure --set` to "
+    "existing ones"
+)
+
+
+def settings_text(topic: SourceTopic, options: MirrorOptions) -> str:
+    """Return the end of a topic's line: its settings that are left out, or ""."""
+    names = [name for name in topic.other_configs if name not in options.configs]
+    return f"; settings that are not copied: {', '.join(names)}" if names else ""
+
+
+def omission_lines(
+    topics: Iterable[SourceTopic], left_out: Collection[str], options: MirrorOptions
+) -> list[str]:
+    """Return the lines that follow those of the selected `topics`."""
+    lines = []
+    if any(settings_text(topic, options) for topic in topics):
+        lines.append(ADD_SETTINGS)
+    if names := [name for name in left_out if name not in KAFKAS_TOPICS]:
+        lines.append(f"topics that are left out (--topics '.*' adds them): {', '.join(names)}")
+    if names := [name for name in left_out if name in KAFKAS_TOPICS]:
+        remedy = "--topics with exactly one name adds it"
+        lines.append(f"Kafka's own topics are left out ({remedy}): {', '.join(names)}")
+    return lines

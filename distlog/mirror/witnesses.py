@@ -1,0 +1,131 @@
+"""Confirms that new records belong to the copied topic, for a source without topic ids.
+
+librdkafka reads on in a new topic that has the name of a deleted one.  So after each read, a second
+consumer fetches a *witness* again: the last record that was read of that topic before.  If the
+source still has the witness, it has not replaced the topic.  A witness that the source has trimmed
+or compacted proves nothing, and the copy goes on.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from typing import Any
+
+import confluent_kafka as kafka
+
+from distlog.mirror.obstacles import COPY_AGAIN
+from distlog.mirror.source import TIMEOUT_S, Explain, failure_of
+from distlog.mirror.values import Fingerprint, SourceFailed, TopicErrors, TopicStopped
+from distlog.records.partitions import TopicPartition
+
+# These settings differ from the reader's.  Only the first record of each fetch is needed, at once.
+WITNESS_SETTINGS = {"fetch.wait.max.ms": 10, "fetch.queue.backoff.ms": 10}
+# A check gives up after this many events that answer none of its questions.
+STRAY_COUNT_MAX = 10
+Witness = tuple[TopicPartition, Fingerprint]
+
+
+@dataclass(slots=True)
+class WatchedTopic:
+    is_compacted: bool
+    # The witness from before the present read.
+    confirmed: Witness | None = None
+    # The first record of each partition in the present read, and the last record of all.
+    firsts: dict[TopicPartition, Fingerprint] = field(default_factory=dict)
+    last: Witness | None = None
+
+
+class Witnesses:
+    """The witnesses of the topics without ids.  It blocks, and only one thread may use it."""
+
+    def __init__(
+        self,
+        new_consumer: Callable[[], Any],
+        explain: Explain,
+        fingerprint_of: Callable[[Any], Fingerprint],
+    ) -> None:
+        self._new_consumer = new_consumer
+        self._explain = explain
+        self._fingerprint_of = fingerprint_of
+        self.topics: dict[str, WatchedTopic] = {}
+        # None until the first check, which most sources never need.
+        self._consumer: Any = None
+
+    def watch(self, topic: str, copied: Iterable[Witness], *, is_compacted: bool) -> None:
+        """Begin to confirm a topic, whose partitions end with these records at the target."""
+        latest = max(copied, key=lambda each: each[1].timestamp_ms, default=None)
+        self.topics.setdefault(topic, WatchedTopic(is_compacted, latest))
+
+    def note(self, partition: TopicPartition, first: Fingerprint, last: Fingerprint) -> None:
+        """Note records of the present read."""
+        topic = self.topics[partition.topic]
+        topic.firsts.setdefault(partition, first)
+        topic.last = partition, last
+
+    def confirm(self, names: Iterable[str]) -> TopicErrors:
+        """End a read that has found offsets of these topics.  Return the unconfirmed topics."""
+        asked: dict[TopicPartition, Fingerprint] = {}
+        for topic in filter(None, map(self.topics.get, names)):
+            # Even the first read can have records of two topics.
+            asked.update([topic.confirmed] if topic.confirmed else topic.firsts)
+            topic.confirmed = topic.last or topic.confirmed
+            topic.firsts = {}
+        if asked and self._consumer is None:
+            self._consumer = self._new_consumer()
+        # Polling renews the token, and drops the errors about the consumer's own unused group.
+        while self._consumer is not None and self._consumer.poll(0) is not None:
+            pass
+        return self._fetch(asked) if asked else {}
+
+    def _fetch(self, asked: dict[TopicPartition, Fingerprint]) -> TopicErrors:
+        errors: TopicErrors = {}
+        places = [kafka.TopicPartition(*each, asked[each].offset) for each in asked]
+        self._consumer.incremental_assign(places)
+        for _ in range(len(asked) + STRAY_COUNT_MAX):
+            message = self._consumer.poll(TIMEOUT_S) if asked else None
+            if message is None:
+                break
+            partition = TopicPartition(message.topic(), message.partition())
+            if witness := asked.pop(partition, None):
+                self._consumer.incremental_unassign([kafka.TopicPartition(*partition)])
+                try:
+                    self._compare(partition, witness, message)
+                except (SourceFailed, TopicStopped) as error:
+                    errors[partition.topic] = error
+        for partition in asked:
+            self._consumer.incremental_unassign([kafka.TopicPartition(*partition)])
+            unconfirmed = SourceFailed("the source did not confirm the last copied record")
+            errors.setdefault(partition.topic, unconfirmed)
+        return errors
+
+    def _compare(self, partition: TopicPartition, witness: Fingerprint, message: Any) -> None:
+        """Check the first event from the witness's offset on.  Raises the values of TopicErrors."""
+        error = message.error()
+        if error is not None and error.code() == kafka.KafkaError._AUTO_OFFSET_RESET:
+            is_plausible = self._start_of(partition) > witness.offset
+        elif error is not None and error.code() != kafka.KafkaError._PARTITION_EOF:
+            raise failure_of(error, self._explain)
+        elif message.offset() > witness.offset:
+            is_plausible = self.topics[partition.topic].is_compacted
+        else:
+            is_plausible = error is None and self._fingerprint_of(message) == witness
+        if not is_plausible:
+            record = f"the record at offset {witness.offset} of partition {partition.partition}"
+            problem = f"the source has created it again, or has lost records, for {record} differs"
+            raise TopicStopped(f"{problem}: {COPY_AGAIN}")
+
+    def _start_of(self, partition: TopicPartition) -> int:
+        try:
+            offsets = self._consumer.get_watermark_offsets(
+                kafka.TopicPartition(*partition), TIMEOUT_S
+            )
+        except kafka.KafkaException as error:
+            raise failure_of(error.args[0], self._explain) from None
+        if offsets is None:
+            raise SourceFailed("the source did not name the start of a partition")
+        return int(offsets[0])
+
+    def close(self) -> None:
+        if self._consumer is not None:
+            self._consumer.close()
