@@ -186,7 +186,7 @@ def _rewound_text(name: str, copy: GroupCopy) -> str:
     topics = _topics_further_here(copy)
     return (
         f"group {name!r} has gone back at the source in {names_text(topics)}, and would skip "
-        f"records here: {_reset_text(name, topics)}"
+        f"records here: unless it has moved here, {_reset_text(name, topics)}"
     )
 
 

@@ -19,7 +19,14 @@ from distlog.mirror.schema_ids import skip_schema_ids
 from distlog.mirror.topics import problem_text
 from distlog.mirror.values import MirrorOptions, SourceGroups, TopicStopped
 from distlog.records.partitions import TopicPartition
-from distlog.state.configs import DELETE, MIRROR_PROMOTED, MIRROR_SOURCE, MIRROR_SYNCED
+from distlog.state.configs import (
+    DELETE,
+    MIRROR_BEHIND,
+    MIRROR_PROMOTED,
+    MIRROR_SOURCE,
+    MIRROR_SYNCED,
+    MirrorBehind,
+)
 from distlog.state.kinds.mirroring import is_distlog
 
 # The source must stand still for this long.
@@ -240,6 +247,8 @@ async def fail_over(
         if synced := topic.configs.get(MIRROR_SYNCED):
             time = time_text(int(synced))
             report.say(f"topic {topic.name}: created or last noted as caught up at {time}")
+        if behind := MirrorBehind.parse(topic.configs.get(MIRROR_BEHIND)):
+            report.say(f"not copied since {time_text(behind.since_ms)}: {behind.missing}")
     # Programs may register schemas as soon as they can write.
     await _skip_schema_ids(client, clock, report)
     for problem in await _leave_expired_gaps(client, mirrors, clock.wall_ms()):
@@ -360,7 +369,8 @@ async def _promote_with_time(client: Client, name: str, clock: Clock) -> bool:
         await client.configure_topic(name, configs=PROMOTION | {MIRROR_PROMOTED: clock.wall_ms()})
     except DistlogError:
         # An old leader does not know the setting, and a wait for an absent node can time out.
-        return MIRROR_PROMOTED in (await client.describe_topic(name)).configs
+        configs = (await client.describe_topic(name)).configs
+        return MIRROR_PROMOTED in configs and MIRROR_SOURCE not in configs
     return True
 
 

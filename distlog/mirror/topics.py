@@ -270,8 +270,8 @@ class TopicCopier:
         else:
             ((key, value),) = changes.items()
             keeping = COPIED_CONFIGS[key]
-            is_kept = await self._refusal(source, {key: keeping})
-            outcome = "it stays as it is" if is_kept else f"it is {keeping!r}"
+            is_refused = await self._refusal(source, {key: keeping})
+            outcome = "it stays as it is" if is_refused else f"it is {keeping!r}"
             self._report.warn(
                 f"topic {source.name} cannot have {key}={value} here, so {outcome}: {refusal}"
             )

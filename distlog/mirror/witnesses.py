@@ -14,6 +14,7 @@ from typing import Any
 
 import confluent_kafka as kafka
 
+from distlog.errors import ConfigurationInvalid
 from distlog.mirror.obstacles import COPY_AGAIN
 from distlog.mirror.source import TIMEOUT_S, Explain, failure_of
 from distlog.mirror.values import Fingerprint, SourceFailed, TopicErrors, TopicStopped
@@ -72,7 +73,11 @@ class Witnesses:
             topic.confirmed = topic.last or topic.confirmed
             topic.firsts = {}
         if asked and self._consumer is None:
-            self._consumer = self._new_consumer()
+            try:
+                self._consumer = self._new_consumer()
+            except ConfigurationInvalid as error:
+                # A certificate's file may be gone since the command has started.
+                return {each.topic: SourceFailed(str(error)) for each in asked}
         # Polling renews the token, and drops the errors about the consumer's own unused group.
         while self._consumer is not None and self._consumer.poll(0) is not None:
             pass
@@ -102,16 +107,22 @@ class Witnesses:
     def _compare(self, partition: TopicPartition, witness: Fingerprint, message: Any) -> None:
         """Check the first event from the witness's offset on.  Raises the values of TopicErrors."""
         error = message.error()
+        record = f"the record at offset {witness.offset} of partition {partition.partition}"
+        # A new leader may not serve the record yet.  The next survey compares the ends.
+        too_short = SourceFailed(f"the source ends before {record}")
         if error is not None and error.code() == kafka.KafkaError._AUTO_OFFSET_RESET:
-            is_plausible = self._start_of(partition) > witness.offset
-        elif error is not None and error.code() != kafka.KafkaError._PARTITION_EOF:
+            if self._start_of(partition) <= witness.offset:
+                raise too_short
+            return
+        if error is not None and error.code() != kafka.KafkaError._PARTITION_EOF:
             raise failure_of(error, self._explain)
-        elif message.offset() > witness.offset:
+        if message.offset() > witness.offset:
             is_plausible = self.topics[partition.topic].is_compacted
+        elif error is not None:
+            raise too_short
         else:
-            is_plausible = error is None and self._fingerprint_of(message) == witness
+            is_plausible = self._fingerprint_of(message) == witness
         if not is_plausible:
-            record = f"the record at offset {witness.offset} of partition {partition.partition}"
             problem = f"the source has created it again, or has lost records, for {record} differs"
             raise TopicStopped(f"{problem}: {COPY_AGAIN}")
 

@@ -105,6 +105,17 @@ async def test_nodes_hear_what_stays_behind(sites, *, missing):
 
 
 @run_by(simulated)
+async def test_failover_names_what_stayed_behind(sites):
+    sites.source.create("t")
+    sites.schema_problems.append("schema 7 has rules")
+    await sites.run(16)
+    await sites.fail_over()
+    (line,) = [each for each in sites.lines if each.startswith("not copied since")]
+    assert line.endswith(": some schemas")
+    assert MIRROR_BEHIND not in (await sites.client.describe_topic("t")).configs
+
+
+@run_by(simulated)
 async def test_short_pause_warns_of_tombstones(sites):
     brief = {"cleanup.policy": "compact", "delete.retention.ms": "1000"}
     logs = [

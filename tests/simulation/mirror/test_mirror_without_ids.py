@@ -48,6 +48,19 @@ async def test_first_read_mixes_no_topics(sites):
     assert sites.count("topic t has stopped: the source has created it again") == 1
 
 
+@run_by(simulated)
+async def test_lagging_leader_only_interrupts(sites):
+    sites.source.has_topic_ids = False
+    log = sites.source.create("t")
+    log.append(b"a")
+    sites.source.after_fetch = lambda: log.cut(0, 0)
+    asyncio.get_running_loop().call_later(1, log.append, b"a")
+    await sites.run(11)
+    await sites.assert_equal("t")
+    assert sites.count("topic t is interrupted") == 1
+    assert not sites.count("has stopped")
+
+
 @pytest.mark.parametrize("removal", ["trim", "compaction"])
 @run_by(simulated)
 async def test_removed_witness_stops_nothing(sites, *, removal):
