@@ -13,7 +13,7 @@
       topics                topics, their partitions and their files
       settings, configs     the settings of a topic
       producers             deduplicates the appends of idempotent producers
-      kafka_producers       the same for Kafka clients
+      kafka_producers       the same for Kafka clients; `window_rows` keeps the order of its rows
       groups                consumer groups
       queues                the settings of queues, and their unfinished records
       transactions          Kafka's transactions: their ids, ranges and staged offsets

@@ -28,7 +28,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
-from itertools import islice
+from itertools import chain, islice
 from random import Random
 
 from distlog.errors import (
@@ -41,6 +41,7 @@ from distlog.errors import (
 )
 from distlog.records.partitions import TopicPartition
 from distlog.state.entry import KAFKA_SEQUENCE_COUNT, ProducerStamp
+from distlog.state.window_rows import KEY, WindowRows, last_used_ms
 
 # How many batches a window remembers.
 # This limits a producer's in-flight requests per log; Kafka clients have the same limit.
@@ -65,10 +66,6 @@ EXPIRED_AT_ONCE_COUNT = 16
 # A window is *expiring* this long before its time is over: one day.  The leader then raises the
 # cluster level.  The margin covers the time between a proposal and its entry.
 EXPIRING_MS = 24 * 3600 * 1000
-# {producer_id, log_id}, packed as bytes.
-# Clients choose the producer id, and could pick integers whose hashes collide.
-# The hash of bytes is unpredictable.
-KEY = struct.Struct("<QQ")
 # Kafka's ids are signed numbers of 64 bits.  distlog's own producers have ids far below 2^62.
 ID_BITS = 63
 # Marks the log_id of an orphan, whose other bits are a hash of the partition's name.
@@ -103,8 +100,8 @@ class KafkaProducerTable:
 
     def __init__(self, limits: KafkaProducerLimits = LIMITS) -> None:
         self._limits = limits
-        # KEY -> row.  Invariants: the order is that of last use; at most window_count_max rows.
-        self._rows: dict[bytes, bytes] = {}
+        # Invariant: there are at most window_count_max rows.
+        self._rows = WindowRows({})
         # True from cluster level 8 on: idle windows become dormant, and do not expire.
         self.keeps_idle = False
 
@@ -114,9 +111,7 @@ class KafkaProducerTable:
     ) -> KafkaProducerTable:
         """Rebuild a table from the rows that `capture` returned."""
         table = cls(limits)
-        for row in rows:
-            producer_id, _, _, _, log_id, _ = ROW_START.unpack_from(row)
-            table._rows[KEY.pack(producer_id, log_id)] = row
+        table._rows = WindowRows(_by_key(rows))
         return table
 
     @property
@@ -129,7 +124,7 @@ class KafkaProducerTable:
 
     def capture(self) -> list[bytes]:
         """Return a snapshot of the immutable rows, the least recently used first."""
-        return list(self._rows.values())
+        return self._rows.values()
 
     def active(self, now_ms: int) -> list[bytes]:
         """Return the rows of `capture` that are not dormant."""
@@ -146,13 +141,13 @@ class KafkaProducerTable:
         return self.keeps_idle and self._is_idle(row, now_ms)
 
     def _is_idle(self, row: bytes, now_ms: int) -> bool:
-        return now_ms - _last_used_ms(row) > self._limits.idle_ms_max
+        return now_ms - last_used_ms(row) > self._limits.idle_ms_max
 
     def may_expire_others(self, producer_id: int, log_id: int, now_ms: int) -> bool:
         """Tell whether an append would add a window while another window is expiring."""
-        if not self._rows or KEY.pack(producer_id, log_id) in self._rows:
+        if not self._rows or self._rows.get(KEY.pack(producer_id, log_id)):
             return False
-        oldest = next(iter(self._rows.values()))
+        _, oldest = next(self._rows.items())
         return self._is_idle(oldest, now_ms + EXPIRING_MS)
 
     def check(
@@ -238,8 +233,8 @@ class KafkaProducerTable:
         limit = self._limits.window_count_max
         surplus = len(self._rows) + count - limit
         if surplus > 0:
-            last = next(islice(self._rows.values(), surplus - 1, None), None)
-            if last is None or now_ms - _last_used_ms(last) <= self._limits.retry_ms_max:
+            _, last = next(islice(self._rows.items(), surplus - 1, None), (None, None))
+            if last is None or now_ms - last_used_ms(last) <= self._limits.retry_ms_max:
                 return Overloaded("windows of Kafka producers", limit)
         return None
 
@@ -269,13 +264,13 @@ class KafkaProducerTable:
         `check` must have returned None for the append.
         """
         key = KEY.pack(stamp.producer_id, log_id)
-        row = self._rows.pop(key, None)
+        row = self._rows.pop(key)
         batches = NO_BATCHES
         if row is None:
             if orphan := self.orphan(stamp, name):
                 batches = _batches_before(orphan, stamp, record_count) or NO_BATCHES
             if name is not None:
-                self._rows.pop(KEY.pack(stamp.producer_id, _orphan_id(name)), None)
+                self._rows.pop(KEY.pack(stamp.producer_id, _orphan_id(name)))
             self._make_room(now_ms)
         elif _epoch(row) == stamp.epoch:
             begins_anew = stamp.sequence == 0 and self._is_dormant(row, now_ms)
@@ -286,23 +281,25 @@ class KafkaProducerTable:
         )
         # The new batch pushes out the oldest one.
         new_batch = BATCH.pack(stamp.sequence, record_count, base_offset)
-        self._rows[key] = b"".join((start, batches[BATCH.size :], new_batch))
+        self._rows.append(key, b"".join((start, batches[BATCH.size :], new_batch)))
 
     def drop_above(self, producer_id: int, epoch: int, log_id: int, name: TopicPartition) -> None:
         """Drop a producer's window or orphan in a partition, if its epoch is above `epoch`."""
         for each in (log_id, _orphan_id(name)):
             key = KEY.pack(producer_id, each)
-            if key in self._rows and _epoch(self._rows[key]) > epoch:
-                del self._rows[key]
+            row = self._rows.get(key)
+            if row and _epoch(row) > epoch:
+                self._rows.pop(key)
 
     def deleted(self, names: Mapping[int, TopicPartition], *, now_ms: int) -> None:
         """Turn the windows of deleted partitions into orphans.
 
         `names` maps the ids of the deleted partitions to their names.
         """
+        orphan_ids = {log_id: _orphan_id(name) for log_id, name in names.items()}
         dormant = []
         for log_id, row in self._take(names):
-            orphan_id = _orphan_id(names[log_id])
+            orphan_id = orphan_ids[log_id]
             producer_id, used_ms, epoch, _, _, next_sequence = ROW_START.unpack_from(row)
             # Dormant windows may fill the table.  As recent orphans, they would keep new ones out.
             is_dormant = self._is_dormant(row, now_ms)
@@ -312,16 +309,18 @@ class KafkaProducerTable:
             if is_dormant:
                 dormant.append(orphan)
             else:
-                self._rows[KEY.pack(producer_id, orphan_id)] = orphan
+                self._rows.append(KEY.pack(producer_id, orphan_id), orphan)
         self.add_windows(dormant)
 
     def _take(self, log_ids: Iterable[int]) -> list[tuple[int, bytes]]:
         """Remove all windows of these logs, and return each with its log id."""
-        # The second half of a key is the log id.
-        half = KEY.size // 2
-        by_suffix = {KEY.pack(0, log_id)[half:]: log_id for log_id in log_ids}
-        keys = [each for each in self._rows if each[half:] in by_suffix]
-        return [(by_suffix[key[half:]], self._rows.pop(key)) for key in keys]
+        taken = []
+        for key in self._rows.keys_of(log_ids):
+            _, log_id = KEY.unpack(key)
+            row = self._rows.pop(key)
+            assert row is not None
+            taken.append((log_id, row))
+        return taken
 
     def take_windows(self, names: Mapping[int, TopicPartition]) -> dict[int, list[bytes]]:
         """Remove the windows and the orphans of partitions, and return them by partition id."""
@@ -334,30 +333,41 @@ class KafkaProducerTable:
     def has_room_for(self, rows: Sequence[bytes], now_ms: int) -> bool:
         """Tell whether `add_windows` would evict no window that a retry may need."""
         since_ms = now_ms - self._limits.retry_ms_max
-        recent = [row for row in (*self._rows.values(), *rows) if _last_used_ms(row) >= since_ms]
-        return len(recent) <= self._limits.window_count_max
+        surplus = max(0, len(self._rows) + len(rows) - self._limits.window_count_max)
+        all_rows = chain(rows, (row for _, row in self._rows.items()))
+        old = (row for row in all_rows if last_used_ms(row) < since_ms)
+        return len(list(islice(old, surplus))) == surplus
 
     def add_windows(self, rows: Sequence[bytes]) -> None:
         """Add rows of `take_windows`, and evict the least recently used ones beyond the limit."""
         if rows:
-            merged = self._rows | self.restore(rows)._rows
-            by_use = sorted(merged.items(), key=lambda item: _last_used_ms(item[1]))
-            self._rows = dict(by_use[-self._limits.window_count_max :])
+            self._rows.insert_by_time(_by_key(rows))
+            surplus = max(0, len(self._rows) - self._limits.window_count_max)
+            for key, _ in list(islice(self._rows.items(), surplus)):
+                self._rows.pop(key)
 
     def _make_room(self, now_ms: int) -> None:
         """Drop some expired windows, and the least recently used one if the table is still full."""
         surplus = len(self._rows) + 1 - self._limits.window_count_max
-        for key in list(islice(self._rows, EXPIRED_AT_ONCE_COUNT)):
-            is_expired = not self.keeps_idle and self._is_idle(self._rows[key], now_ms)
+        for key, row in list(islice(self._rows.items(), EXPIRED_AT_ONCE_COUNT)):
+            is_expired = not self.keeps_idle and self._is_idle(row, now_ms)
             if not is_expired and surplus <= 0:
                 break
-            del self._rows[key]
+            self._rows.pop(key)
             surplus -= 1
 
 
 def is_kafka_row(row: bytes) -> bool:
     """Tell whether a row of a checkpoint is a window of this table: no other row has this size."""
     return len(row) == ROW_SIZE
+
+
+def _by_key(rows: Iterable[bytes]) -> dict[bytes, bytes]:
+    by_key = {}
+    for row in rows:
+        producer_id, _, _, _, log_id, _ = ROW_START.unpack_from(row)
+        by_key[KEY.pack(producer_id, log_id)] = row
+    return by_key
 
 
 def _orphan_id(name: TopicPartition) -> int:
@@ -404,11 +414,6 @@ def _batches_before(row: bytes, stamp: ProducerStamp, record_count: int) -> byte
 def _epoch(row: bytes) -> int:
     _, _, epoch, _, _, _ = ROW_START.unpack_from(row)
     return int(epoch)
-
-
-def _last_used_ms(row: bytes) -> int:
-    _, last_used_ms, _, _, _, _ = ROW_START.unpack_from(row)
-    return int(last_used_ms)
 
 
 def _is_possible(stamp: ProducerStamp) -> bool:
