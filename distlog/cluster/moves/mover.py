@@ -7,6 +7,7 @@ A cutover first waits for jobs, and then for transactions.  These are the longes
     new transactions    admitted                  held back          held back
 
 The operator sees the first two columns as "quiescing", and can prolong both with --wait.
+Only the work of a healthy source, with a healthy target, prolongs a wait beyond 10 s.
 """
 
 from __future__ import annotations
@@ -19,12 +20,12 @@ from dataclasses import dataclass
 from distlog.base.runtime import Clock
 from distlog.cluster.maintenance.job import Job
 from distlog.cluster.moves.copier import CopyProgress
-from distlog.cluster.moves.reports import REPORT, Question, Report
+from distlog.cluster.moves.reports import REPORT, REPORT_WAIT_S, Question, Report
 from distlog.cluster.moves.steps import RETRY_DELAY_S, obstacle_of
 from distlog.cluster.replica.attachment import Attachment
 from distlog.cluster.shards.shards import Shards
 from distlog.cluster.writes import Writes
-from distlog.errors import DistlogError
+from distlog.errors import DistlogError, InvalidRequest
 from distlog.records.kafka.header import leader_epoch
 from distlog.state.commands import ChangeMove
 from distlog.state.moves.transitions import advanced
@@ -57,7 +58,7 @@ class Observation:
     move: Move
     began_at: float
     # When the phase began, the copy last came closer to the end than ever, or the source last
-    # reported work that the phase waits for.
+    # reported work that the phase waits for while the target was healthy.
     advanced_at: float
     progress: CopyProgress
     least_remaining_size: float = math.inf
@@ -149,12 +150,16 @@ class Mover:
                     seen.jobs_paused_at = self._clock.monotonic()
                     seen.advanced_at = seen.jobs_paused_at
                     return await self._await_jobs(seen, seen.jobs_paused_at)
+            case MovePhase.QUIESCING if move.failure_count >= FAILURE_COUNT_MAX:
+                return advanced(move, MovePhase.WAITING)
             case MovePhase.QUIESCING if not self._may_wait(seen, _quiescing_end(seen)):
                 return _failed(move, seen.obstacle)
             case MovePhase.SEALED if elapsed_s >= CUTOVER_PHASE_MAX_S:
                 return _failed(move, seen.obstacle)
             case MovePhase.QUIESCING:
                 is_ready = await self._ask(seen, move.source) and await self._ask(seen, move.target)
+                if seen.awaited:
+                    await self._prolong(seen)
                 return advanced(move, MovePhase.SEALED) if is_ready else None
             case MovePhase.SEALED:
                 return await self._commit(seen)
@@ -169,11 +174,30 @@ class Mover:
         move = seen.move
         wait_s = max(JOB_WAIT_S, wait_ms_of(move) / 1000)
         # The jobs get the rest of their wait while QUIESCING.
-        if not move.reruns_jobs and self._may_wait(seen, paused_at + wait_s - CUTOVER_PHASE_MAX_S):
-            await self._ask(seen, move.source)
-            if seen.awaited:
-                return None
+        end_at = paused_at + wait_s - CUTOVER_PHASE_MAX_S
+        if move.reruns_jobs:
+            return advanced(move, MovePhase.QUIESCING)
+        if not self._may_wait(seen, math.inf):
+            return _failed(move, seen.obstacle)
+        has_waited = bool(seen.obstacle)
+        await self._ask(seen, move.source)
+        if seen.awaited or has_waited:
+            # QUIESCING would give a target that has failed meanwhile another 10 s.
+            await self._prolong(seen)
+        if seen.awaited and self._clock.monotonic() < end_at:
+            return None
         return advanced(move, MovePhase.QUIESCING)
+
+    async def _prolong(self, seen: Observation) -> None:
+        """Let the wait for the source's work go on.  Raises DistlogError if the target fails."""
+        left_s = seen.advanced_at + CUTOVER_PHASE_MAX_S - self._clock.monotonic()
+        # A target that hangs must not delay the end of the wait.
+        timeout_s = min(REPORT_TIMEOUT_S, max(left_s, 2 * REPORT_WAIT_S))
+        question = Question(seen.move.move_id, seen.move.step)
+        report = await self._shards.links.call(seen.move.target, REPORT, question, timeout_s)
+        if report.progress.problem:
+            raise InvalidRequest("move", report.progress.problem)
+        seen.advanced_at = self._clock.monotonic()
 
     def _may_wait(self, seen: Observation, end_at: float) -> bool:
         """Tell whether a wait goes on.  Any obstacle but the awaited work ends a long one early."""
@@ -199,8 +223,6 @@ class Mover:
         report = await self._shards.links.call(shard, REPORT, question, REPORT_TIMEOUT_S)
         seen.obstacle = report.obstacle
         seen.awaited = report.awaited
-        if report.awaited:
-            seen.advanced_at = self._clock.monotonic()
         if shard == seen.move.target:
             self._note(seen, report.progress)
         return None if report.obstacle else report
@@ -229,7 +251,13 @@ def _quiescing_end(seen: Observation) -> float:
 
 def _failed(move: Move, obstacle: str) -> Move:
     count = move.failure_count + 1
-    phase = MovePhase.COPYING if count < FAILURE_COUNT_MAX else MovePhase.WAITING
+    if count < FAILURE_COUNT_MAX:
+        phase = MovePhase.COPYING
+    elif move.phase is MovePhase.COPYING:
+        # Released versions refuse WAITING after COPYING, so the move passes through this phase.
+        phase = MovePhase.QUIESCING
+    else:
+        phase = MovePhase.WAITING
     return advanced(move, phase, failure_count=count, problem=obstacle)
 
 

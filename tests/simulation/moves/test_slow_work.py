@@ -118,6 +118,59 @@ async def test_long_wait_covers_no_outage(shards, *, phase):
     assert (move.phase, move.failure_count) == (MovePhase.COPYING, 1)
 
 
+@pytest.mark.parametrize(
+    ("wait_ms", "outage_at_s"), [(LONG_WAIT_MS, 15), (0, 5), (0, 15), (0, 25)], ids=str
+)
+@two_shards
+async def test_dead_target_ends_the_pause_of_jobs(shards, *, wait_ms, outage_at_s):
+    await create_with_jobs(shards, 0, b"slow", b"next")
+    async with client_of(shards[0]) as client, worker_of(client) as jobs:
+        await anext(jobs)
+        await moving.start(shards, "t", to=1, wait_ms=wait_ms)
+        await moving.pause_jobs(shards)
+        assert await jobs.take(1, timeout_s=outage_at_s) == []
+        shards[1].kill_all()
+        assert await jobs.take(1, timeout_s=11)
+        status = moving.status(shards)
+        assert (status.phase, status.move.failure_count) == (MovePhase.COPYING, 1)
+        # In the last 10 s, the wait for the job ends first.
+        assert ("shard 1" if outage_at_s < 20 else "reserved job") in status.problem
+
+
+@pytest.mark.parametrize("is_cut_off", [False, True])
+@two_shards
+async def test_dead_target_ends_the_wait_for_a_transaction(shards, *, is_cut_off):
+    await create(shards, (0,), "t")
+    producer = Producer(Kafka(shards), 1)
+    await producer.open()
+    assert not await producer.add(0)
+    assert not await producer.send(0, b"a", shard=0)
+    await moving.start(shards, "t", to=1, wait_ms=LONG_WAIT_MS)
+    await asyncio.sleep(15)
+    check_healthy(shards, "the transaction 'x' is open")
+    if is_cut_off:
+        shards.cut(0, 1)
+    else:
+        shards[1].kill_all()
+    await asyncio.sleep(11.5)
+    assert not state_of(shards[0]).moves.quiesced_ids
+
+
+@two_shards
+async def test_third_outage_of_the_target_makes_the_move_wait(shards):
+    await create_with_jobs(shards, 0, b"slow")
+    async with client_of(shards[0]) as client, worker_of(client) as jobs:
+        await anext(jobs)
+        await moving.start(shards, "t", to=1, wait_ms=LONG_WAIT_MS)
+        for _ in range(3):
+            await moving.pause_jobs(shards)
+            shards[1].kill_all()
+            await asyncio.sleep(11)
+            await shards.restart_all()
+        move = moving.last_move(shards[0])
+        assert (move.phase, move.failure_count) == (MovePhase.WAITING, 3)
+
+
 @pytest.mark.parametrize("is_cancelled", [False, True])
 @two_shards
 async def test_pause_ends_with_the_move_or_the_controller(shards, *, is_cancelled):
