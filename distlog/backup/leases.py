@@ -22,7 +22,13 @@ from collections.abc import Callable, Iterator
 
 from distlog.backup.manifest import LEASES
 from distlog.backup.repository import Repository
-from distlog.base.object_store.interface import MISSING, UNAVAILABLE, is_damage
+from distlog.base.object_store.interface import (
+    CREDENTIALS,
+    MISSING,
+    UNAVAILABLE,
+    DeletionRefused,
+    is_damage,
+)
 from distlog.errors import ObjectStoreFailed
 
 BACKUP = "backup"
@@ -124,7 +130,17 @@ class Lease:
         """Renew the lease if that is due.  Raises ObjectStoreFailed if it may have expired."""
         # The store calls this method while it waits, even while it waits for the renewal itself.
         if self._now() - self._renewed_at >= RENEWAL_S and not self._is_writing:
-            self._write()
+            try:
+                self._write()
+            except ObjectStoreFailed as error:
+                if error.cause != CREDENTIALS:
+                    raise
+                problem = (
+                    f"cannot renew the lease: a {self._kind} replaces that object every "
+                    f"{RENEWAL_S} s, which an immutable container or bucket forbids: "
+                    f"{error.problem}"
+                )
+                raise ObjectStoreFailed(error.url, error.cause, problem) from None
 
     def _write(self) -> None:
         now = self._now()
@@ -187,11 +203,14 @@ class Lease:
         left_s = renewed_at + LEASE_S - self._now()
         if left_s <= 0:
             if self._kind == PRUNE:
-                self._store.delete(key)
+                # An expired lease that the store keeps does no harm.
+                with contextlib.suppress(DeletionRefused):
+                    self._store.delete(key)
         elif kind != self._kind:
             problem = (
                 f"a {HOLDERS[kind]} of this cluster is running: try again after it. "
-                f"If it was killed, its lease {key} expires in {left_s:.0f} s"
+                f"If it was killed, or the store is immutable, its lease {key} expires in "
+                f"{left_s:.0f} s"
             )
             raise Busy(self._store.url, UNAVAILABLE, problem)
 

@@ -5,6 +5,7 @@
 
 The decision rests on one listing of the store.
 If that listing leaves out objects, the check fails, or fewer objects are deleted.
+An object that cannot be deleted keeps no other.  But a manifest that stays keeps all its objects.
 
 Only complete backups count towards the number to keep.  In addition, an incomplete backup stays
 while it is among the `keep` newest of all backups, or has the last copy of a shard that is absent.
@@ -26,7 +27,7 @@ from distlog.backup.manifest import (
     state_key,
 )
 from distlog.backup.repository import Repository, first_unlisted, segment_objects
-from distlog.base.object_store.interface import is_damage
+from distlog.base.object_store.interface import Deletions, is_damage
 from distlog.errors import FormatUnsupported, ObjectStoreFailed
 from distlog.storage.segment_object import SEGMENT_NAME
 
@@ -119,16 +120,31 @@ def _prune_cluster(
         renew()
         needed |= _checked_keys(repository, name, found[name], sizes)
     pruned.kept += kept
+    deletions = Deletions(delete)
+    stayed = []
     for name in [name for name in names if name not in newest]:
         renew()
-        delete(manifest_key(name))
-        pruned.removed.append(name)
+        if deletions.delete(manifest_key(name)):
+            pruned.removed.append(name)
+        else:
+            stayed.append(name)
+    pruned.kept += stayed
+    for name in stayed:
+        renew()
+        try:
+            needed.update(_object_sizes(repository, found[name]))
+        except ObjectStoreFailed as error:
+            if not is_damage(error):
+                raise
+            # The objects of this backup are unknown, so all must stay.
+            needed.update(sizes)
     for key, size in sizes.items():
         if key not in needed and OWN_OBJECT.fullmatch(key, len(objects_prefix(cluster_id))):
             renew()
-            delete(key)
-            pruned.object_count += 1
-            pruned.freed_size += size
+            if deletions.delete(key):
+                pruned.object_count += 1
+                pruned.freed_size += size
+    deletions.check()
     return kept
 
 
@@ -149,17 +165,7 @@ def _checked_keys(
     Raises ObjectStoreFailed unless `sizes` lists every object with its right size.
     """
     try:
-        if isinstance(backup, ObjectStoreFailed):
-            raise backup
-        cluster_id = backup.cluster_id
-        wanted: dict[str, int] = {}
-        for shard in backup.shards:
-            segments = repository.segments(backup, shard.number)
-            remains = repository.remains(backup, shard.number, segments)
-            wanted |= segment_objects(cluster_id, segments, remains)
-            for digest in (shard.checkpoint, shard.segments, shard.damaged):
-                if digest:
-                    wanted[state_key(cluster_id, digest)] = digest.size
+        wanted = _object_sizes(repository, backup)
         if error := first_unlisted(repository.store, wanted, sizes):
             raise error
     except ObjectStoreFailed as error:
@@ -171,6 +177,22 @@ def _checked_keys(
         )
         raise ObjectStoreFailed(error.url, error.cause, problem) from None
     return set(wanted)
+
+
+def _object_sizes(repository: Repository, backup: Manifest | ObjectStoreFailed) -> dict[str, int]:
+    """Return the size of each object of a backup, by its key.  Raises ObjectStoreFailed."""
+    if isinstance(backup, ObjectStoreFailed):
+        raise backup
+    cluster_id = backup.cluster_id
+    sizes: dict[str, int] = {}
+    for shard in backup.shards:
+        segments = repository.segments(backup, shard.number)
+        remains = repository.remains(backup, shard.number, segments)
+        sizes |= segment_objects(cluster_id, segments, remains)
+        for digest in (shard.checkpoint, shard.segments, shard.damaged):
+            if digest:
+                sizes[state_key(cluster_id, digest)] = digest.size
+    return sizes
 
 
 def _nothing(*_: object) -> None:

@@ -54,6 +54,12 @@ FINAL_CODES = {
         CREDENTIALS,
         "the blob {key} is immutable: use a container without an immutability policy",
     ),
+    "BlobImmutableDueToLegalHold": (
+        CREDENTIALS,
+        "the blob {key} is immutable: clear its legal hold, or that of the container",
+    ),
+    "SnapshotsPresent": (UNAVAILABLE, "the blob {key} has snapshots: delete them"),
+    "LeaseIdMissing": (UNAVAILABLE, "another program has a lease on the blob {key}: break it"),
     "ContainerNotFound": (
         NO_BUCKET,
         "the container {bucket} does not exist: create it, or correct the URL",

@@ -14,7 +14,9 @@ from distlog.base.object_store.interface import (
     CREDENTIALS,
     DAMAGED,
     MISSING,
+    NO_BUCKET,
     UNAVAILABLE,
+    DeletionRefused,
     missing_object,
     short_object,
 )
@@ -26,6 +28,15 @@ ERROR_CODE = re.compile(r"<Code>([A-Za-z][A-Za-z0-9.]{0,59})</Code>")
 STATUS = re.compile(r"status code: ([0-9]{3})[^:\n]*: (\n\nDebug source:)?")
 # obstore deletes from Azure through a batch, whose parts have a reason and a status, but no code.
 BATCH_STATUS = re.compile(r"Bulk delete request failed (.*)\(code: ([0-9]{3})\)")
+# Azure's codes, by a phrase of that reason.
+BATCH_CODES = {
+    "has snapshots": "SnapshotsPresent",
+    "lease on the blob": "LeaseIdMissing",
+    "legal hold": "BlobImmutableDueToLegalHold",
+    "immutable due to a policy": "BlobImmutableDueToPolicy",
+}
+# The statuses with which a server says that the state of an object forbids a request.
+CONFLICTS = (409, 412)
 TOKEN_REQUEST = re.compile(
     r"token (request|response|file)|AssumeRoleWithWebIdentity response"
     # For S3, only the address shows a request for a token.  obstore hides the address of STS.
@@ -63,6 +74,8 @@ class RequestFailed(Exception):
         self.may_pass = False
         # Whether no table explains the failure.
         self.is_unknown = False
+        # Whether the store itself has answered, and a retry cannot help.
+        self._is_refusal = False
         self._is_invalid_listing = "invalid list response" in text
         response = STATUS.search(text)
         own_words = text[: response.start()] if response else text
@@ -78,6 +91,7 @@ class RequestFailed(Exception):
             self.cause = DAMAGED
         else:
             self._judge_response()
+            self._is_refusal = not self.may_pass and self.cause != NO_BUCKET
 
     def _judge_token_request(self) -> None:
         """Blame the service that issues tokens.  Its status says nothing about the bucket."""
@@ -138,6 +152,8 @@ class RequestFailed(Exception):
         provider = self._provider
         if action == "list" and self._blames_endpoint(bucket, access.endpoint):
             problem = f"it cannot list its objects: {endpoint_advice(bucket, access.endpoint)}"
+        elif action == "delete" and self.is_unknown and self.status in CONFLICTS:
+            problem = "the server keeps the object: look for a lock, a lease or a hold on it"
         else:
             _, no_bucket = provider.final_codes[provider.missing_bucket_code]
             problem = (self.problem or no_bucket).format(
@@ -153,7 +169,8 @@ class RequestFailed(Exception):
         if self.is_answered:
             details = [str(each) for each in (self.status, self.code) if each]
             problem += f" ({' '.join(details)})"
-        return ObjectStoreFailed(bucket.url, self.cause if self.problem else UNAVAILABLE, problem)
+        kind = DeletionRefused if action == "delete" and self._is_refusal else ObjectStoreFailed
+        return kind(bucket.url, self.cause if self.problem else UNAVAILABLE, problem)
 
     def _blames_endpoint(self, bucket: Bucket, endpoint: str) -> bool:
         """Tell whether the server seems to have taken a listing for the download of an object."""
@@ -169,8 +186,9 @@ def _status_and_code(text: str, provider: Provider) -> tuple[int, str]:
         status = int(part[2])
         if "container does not exist" in reason:
             return status, provider.missing_bucket_code
-        is_missing = status == 404 and reason.startswith("for key ")
-        return status, provider.missing_object_code if is_missing else ""
+        if status == 404 and reason.startswith("for key "):
+            return status, provider.missing_object_code
+        return status, next((code for phrase, code in BATCH_CODES.items() if phrase in reason), "")
     response = STATUS.search(text)
     code = ERROR_CODE.search(text)
     return int(response[1]) if response else 0, code[1] if code else ""

@@ -13,6 +13,7 @@ from distlog.base.object_store.interface import (
     KEY,
     NO_BUCKET,
     UNAVAILABLE,
+    DeletionRefused,
     ObjectInfo,
     checked_key,
     missing_object,
@@ -26,6 +27,8 @@ PARTIAL = ".partial-"
 RACES_MAX = 3
 # On a network mount, closing a file can fail, too.  `Disk` does not translate that.
 DISK_ERRORS = (DiskFailed, DescriptorsExhausted, StorageFull, OSError)
+# How a file system keeps one file: by its owner, by an attribute, or as a mount point.
+REFUSALS = (errno.EACCES, errno.EPERM, errno.EBUSY)
 READ_ONLY = (
     "the directory is read-only for this process: under systemd, add it to ReadWritePaths= of the "
     "unit, because of ProtectSystem=strict; otherwise mount it for writing"
@@ -127,7 +130,12 @@ class DirectoryStore:
         with self._translated():
             path = self._path(key)
             directory = path.rpartition("/")[0]
-            self._unless_absent(path, self._disk.remove)
+            try:
+                self._unless_absent(path, self._disk.remove)
+            except DiskFailed as error:
+                if getattr(error.__cause__, "errno", 0) not in REFUSALS:
+                    raise
+                raise DeletionRefused(self.url, UNAVAILABLE, str(error)) from error
             self._unless_absent(directory, self._disk.sync_directory)
         if "/" in key:
             # This fails unless the directory is empty.

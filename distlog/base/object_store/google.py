@@ -52,6 +52,11 @@ FINAL_CODES = {
         "the service account lacks the permission {permission}: grant it the role Storage Object "
         "User, and check the bucket's retention policy",
     ),
+    "RetentionPolicyNotMet": (
+        CREDENTIALS,
+        "the object {key} is immutable: use a bucket without a retention policy",
+    ),
+    "ObjectUnderActiveHold": (CREDENTIALS, "the object {key} is immutable: release its hold"),
     "AccountProblem": (CREDENTIALS, NO_BILLING),
     "UserProjectAccountProblem": (CREDENTIALS, NO_BILLING),
     "NoSuchBucket": S3.final_codes["NoSuchBucket"],

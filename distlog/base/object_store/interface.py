@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
+from distlog.base.display import count_text
 from distlog.errors import DistlogError, ObjectStoreFailed
 
 # No part of a key begins with a dot, so no key leads out of a directory.
@@ -15,6 +16,8 @@ KEY = re.compile(r"[\w-][\w.=-]{0,199}(/[\w-][\w.=-]{0,199}){0,15}", re.ASCII)
 RANGE_SIZE = 4 << 20
 PAUSE_MIN_S = 0.5
 PAUSE_MAX_S = 10.0
+# After this many deletions in a row without a verdict, the store counts as unavailable.
+FAILED_DELETIONS_MAX = 3
 
 # The values of `ObjectStoreFailed.cause`.
 CREDENTIALS = "credentials"
@@ -22,6 +25,10 @@ NO_BUCKET = "no_bucket"
 MISSING = "missing"
 DAMAGED = "damaged"
 UNAVAILABLE = "unavailable"
+
+
+class DeletionRefused(ObjectStoreFailed):
+    """The store works, but keeps one object.  It may still delete others."""
 
 
 class ObjectInfo(NamedTuple):
@@ -104,7 +111,46 @@ class ObjectStore(Protocol):
         """
 
     def delete(self, key: str) -> None:
-        """Delete an object, if it exists."""
+        """Delete an object, if it exists.  Raises DeletionRefused if the store keeps it."""
+
+
+class Deletions:
+    """Deletes objects one by one, so that an object which must stay keeps no other."""
+
+    def __init__(self, delete: Callable[[str], None]) -> None:
+        self._delete = delete
+        # The first key that could not be deleted, with its error.
+        self._first: tuple[str, ObjectStoreFailed] | None = None
+        self._kept_count = 0
+        # The last deletions that have failed without a refusal.
+        self._failed_count = 0
+
+    def delete(self, key: str) -> bool:
+        """Delete an object, and tell whether that has worked.  Blocks.
+
+        Raises ObjectStoreFailed if the whole store fails.
+        """
+        try:
+            self._delete(key)
+        except ObjectStoreFailed as error:
+            is_refusal = isinstance(error, DeletionRefused)
+            self._failed_count = 0 if is_refusal else self._failed_count + 1
+            if self._failed_count >= FAILED_DELETIONS_MAX:
+                raise
+            self._first = self._first or (key, error)
+            self._kept_count += 1
+            return False
+        self._failed_count = 0
+        return True
+
+    def check(self) -> None:
+        """Raise ObjectStoreFailed if an object has stayed.  The error names the first one."""
+        if self._first is not None:
+            key, error = self._first
+            others = self._kept_count - 1
+            more = f" and {count_text(others, 'other object')}" if others else ""
+            problem = f"cannot delete {key}{more}: {error.problem}"
+            raise ObjectStoreFailed(error.url, error.cause, problem)
 
 
 def read_chunks(store: ObjectStore, key: str, size: int, position: int = 0) -> Iterator[bytes]:

@@ -36,6 +36,7 @@ from distlog.base.object_store.interface import (
     KEY,
     UNAVAILABLE,
     Chunks,
+    Deletions,
     ObjectStore,
     is_damage,
     missing_object,
@@ -510,10 +511,12 @@ class Archiver:
     # --- Sweeps ----------------------------------------------------------------------------------
 
     async def _run_sweep(self, store: ObjectStore, cluster_id: str, horizon: Horizon) -> None:
+        deletions = Deletions(store.delete)
         try:
             for key in await self.workers.submit(garbage_of, store, cluster_id, horizon):
-                await self.workers.submit(store.delete, key)
-                self.deleted_count += 1
+                if await self.workers.submit(deletions.delete, key):
+                    self.deleted_count += 1
+            deletions.check()
         except ObjectStoreFailed as error:
             self._sweep_problem = self._failed(error)
         else:

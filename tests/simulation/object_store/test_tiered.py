@@ -13,6 +13,7 @@ from random import Random
 import pytest
 
 from distlog.api.log.v1 import log_pb2
+from distlog.base.object_store.interface import DeletionRefused
 from distlog.cluster.maintenance import archiver
 from distlog.cluster.reads.remote_reads import Downloading
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
@@ -173,6 +174,32 @@ def test_schedule_finds_a_sweep_that_deletes_too_much(monkeypatch: pytest.Monkey
     )
     with pytest.raises(AssertionError, match="a needed object is missing"):
         run_schedule(1)
+
+
+def test_object_that_stays_keeps_no_other() -> None:
+    store = FaultyStore()
+
+    async def story(cluster: SimulatedCluster) -> None:
+        log = await created(cluster)
+        await put(log, *range(20))
+        await asyncio.sleep(SETTLE_S)
+        assert len(keys(store)) > 4
+        held = sorted(keys(store))[:4]
+
+        def refuse(operation: str, key: str) -> None:
+            if operation == "delete" and key in held:
+                raise DeletionRefused(store.url, "unavailable", "it has a lease")
+
+        store.hook = refuse
+        await log.admin.delete_topic("events")
+        await asyncio.sleep(SETTLE_S)
+        assert sorted(keys(store)) == held
+        assert f"{held[0]} and 3 other objects: it has a lease" in log.archiver.problem
+        store.hook = None
+        await asyncio.sleep(SETTLE_S)
+        assert (len(keys(store)), log.archiver.problem) == (0, "")
+
+    simulated(story, store)
 
 
 def test_searches_retention_and_deletion_reach_the_archive() -> None:

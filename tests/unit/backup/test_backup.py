@@ -25,7 +25,7 @@ import distlog
 from distlog.api.log.v1 import log_pb2
 from distlog.backup import leases, node_choice
 from distlog.backup import upload as upload_module
-from distlog.backup.leases import BACKUP, HELD_S, LEASE_S, PRUNE, Busy, Lease
+from distlog.backup.leases import BACKUP, HELD_S, LEASE_S, PRUNE, RENEWAL_S, Busy, Lease
 from distlog.backup.manifest import (
     Manifest,
     encode_manifest,
@@ -40,7 +40,7 @@ from distlog.backup.restore import Target, restore
 from distlog.backup.upload import Upload
 from distlog.base.disk import RealDisk
 from distlog.base.object_store import interface
-from distlog.base.object_store.interface import UNAVAILABLE, ObjectStore
+from distlog.base.object_store.interface import UNAVAILABLE, DeletionRefused, ObjectStore
 from distlog.cli.backup import restore_command
 from distlog.cli.backup.command import open_repository
 from distlog.cli.main import main
@@ -503,6 +503,61 @@ def test_prune_deletes_only_what_no_backup_needs(
     assert main([*command, "0"]) == 2
     assert main([*command, "0", "--cluster", manifest.cluster_id]) == 0
     assert objects_of(store).keys() == set(foreign)
+
+
+def holding(repository, held):
+    """Return the repository in a store that refuses to delete one key."""
+    store = FaultyStore(repository.store)
+
+    def refuse(operation, key):
+        if (operation, key) == ("delete", held):
+            raise DeletionRefused(store.url, UNAVAILABLE, "it has a hold")
+
+    store.hook = refuse
+    return Repository(store)
+
+
+def test_held_object_keeps_no_other(repository):
+    held = segment_keys(repository)[0]
+    cluster_id = newest(repository).cluster_id
+    pruned = prune(holding(repository, held), 0, cluster_id=cluster_id, now=time.time)
+    assert list(objects_of(repository.store)) == [held]
+    assert pruned.problems[0].endswith(f"cannot delete {held}: it has a hold")
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_held_manifest_keeps_its_objects(repository, is_damaged):
+    older, newer = backups_of(repository).values()
+    held = manifest_key(newer.name)
+    if is_damaged:
+        flip(repository.store, held, 0)
+    pruned = prune(holding(repository, held), 0, cluster_id=newer.cluster_id, now=time.time)
+    assert (pruned.removed, pruned.kept) == ([older.name], [newer.name])
+    assert held in pruned.problems[0]
+    # The segment of `gone`, and the older checkpoint and list.
+    assert pruned.object_count == (0 if is_damaged else 3)
+    assert repository.problems(newer, ignore) == []
+
+
+def test_held_lease_stops_no_prune(repository):
+    held = f"backups/leases/{newest(repository).cluster_id}-backup-{'0' * 16}"
+    repository.store.put(held, [b"0" * 12])
+    pruned = prune(holding(repository, held), 1, now=time.time)
+    assert (len(pruned.removed), pruned.problems) == (1, [])
+
+
+def test_refused_renewal_names_immutability():
+    store = FaultyStore()
+    now = [1e9]
+
+    def refuse(_operation, _key):
+        raise ObjectStoreFailed(store.url, "credentials", "403 AccessDenied")
+
+    with Lease(Repository(store), "a" * 16, BACKUP, lambda: now[0]).held() as lease:
+        store.hook = refuse
+        now[0] += RENEWAL_S
+        with pytest.raises(ObjectStoreFailed, match=r"renew the lease.*immutable.*AccessDenied"):
+            lease.renew()
 
 
 def test_other_clusters_are_separate(

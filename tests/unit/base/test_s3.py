@@ -11,7 +11,7 @@ import pytest
 from distlog.base.disk import RealDisk
 from distlog.base.object_store import bucket, interface
 from distlog.base.object_store.bucket import PART_SIZE, SMALL_SIZE, BucketStore
-from distlog.base.object_store.interface import Chunks, Patience, read_chunks
+from distlog.base.object_store.interface import Chunks, Deletions, Patience, read_chunks
 from distlog.base.object_store.s3 import S3
 from distlog.base.object_store.urls import access_to, open_store, parse_url
 from distlog.cli.backup.command import open_repository
@@ -45,6 +45,30 @@ def test_chunks_may_come_from_the_same_library():
         assert server.objects["new"] == 2 * LARGE
         store.delete("old")
         assert list(server.objects) == ["new"]
+
+
+@pytest.mark.parametrize(
+    ("failure", "failing", "left"),
+    [
+        ((403, "AccessDenied"), "abcd", "abcd"),
+        ((500, "InternalError"), "abd", "abd"),
+        ((500, "InternalError"), "abc", "abcde"),
+    ],
+    ids=["locked objects", "single failures", "outage"],
+)
+def test_deletions_end_only_in_an_outage(failure, failing, left):
+    with S3Double(lambda request: request.key in failing and refusal(*failure)) as server:
+        server.objects = dict.fromkeys("abcde", b"")
+        deletions = Deletions(store_with(server.url).delete)
+
+        def delete_all():
+            for key in "abcde":
+                deletions.delete(key)
+            deletions.check()
+
+        with pytest.raises(ObjectStoreFailed, match=failure[1]):
+            delete_all()
+        assert list(server.objects) == list(left)
 
 
 def test_failed_chunks_leave_no_upload():

@@ -13,6 +13,7 @@ from distlog.base.object_store.azure import KEY_VARIABLE, TOKEN_VARIABLE
 from distlog.base.object_store.bucket_errors import RequestFailed
 from distlog.base.object_store.endpoints import corrected_url
 from distlog.base.object_store.google import FILE_VARIABLE, GCLOUD_LOGIN
+from distlog.base.object_store.interface import DeletionRefused
 from distlog.base.object_store.provider import MACHINE, Access, Bucket
 from distlog.base.object_store.urls import PROVIDERS, access_to, open_store, parse_url
 from distlog.errors import ConfigurationInvalid, InvalidRequest, ObjectStoreFailed
@@ -210,6 +211,25 @@ def test_failed_token_request_is_no_answer_of_the_bucket(scheme, request_text):
 )
 def test_status_in_a_batch(ending, cause):
     assert error_of("az", f"Bulk delete request failed {ending}", "delete").cause == cause
+
+
+@pytest.mark.parametrize(
+    ("reason", "status", "words"),
+    [
+        ("This operation is not permitted because the blob has snapshots.", 409, "k has snapshots"),
+        ("There is currently a lease on the blob and no lease ID", 412, "a lease on the blob k"),
+        ("the blob is immutable due to one or more legal holds.", 409, "clear its legal hold"),
+        ("the blob is immutable due to a policy.", 409, "BlobImmutableDueToPolicy"),
+        (SECRET, 409, "look for a lock"),
+    ],
+)
+def test_kept_blob_names_the_reason(reason, status, words):
+    text = f"Bulk delete request failed for key k: {reason} (code: {status})"
+    error = error_of("az", text, "delete")
+    assert isinstance(error, DeletionRefused)
+    assert words in error.problem
+    assert "endpoint" not in error.problem
+    assert SECRET not in error.problem
 
 
 @pytest.mark.parametrize("scheme", PROVIDERS)
