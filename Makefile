@@ -264,6 +264,7 @@ bench: $(VENV)/installed-dev ## run all benchmarks, and write the tables of docs
 	python -m benchmarks.nodes.overhead $(BENCH)
 	python -m benchmarks.storage $(BENCH)
 	python -m benchmarks.storage.history $(BENCH)
+	python -m benchmarks.storage.many_partitions $(BENCH)
 	python -m benchmarks.storage.journal_disk $(BENCH)
 	python -m benchmarks.storage.compaction $(BENCH)
 	python -m benchmarks.nodes.pauses $(BENCH)

@@ -22,19 +22,19 @@ class Version:
         """
         self._directory = directory
         self._source = ROOT if commit is None else _unpack(commit, directory / "release")
+        # Without cached bytecode, each start would compile the source again.
+        self.variables = variables(self._source) | {"PYTHONDONTWRITEBYTECODE": ""}
 
     @contextlib.contextmanager
     def cluster(self, settings: Sequence[str] = ()) -> Iterator[BenchCluster]:
         """Run three new nodes.  Afterwards their processes and files are gone."""
-        # Without cached bytecode, each start would compile the source again.
-        environment = variables(self._source) | {"PYTHONDONTWRITEBYTECODE": ""}
         has_console = (self._source / "distlog/server/http/console.py").exists()
         protocols = ("peer", "kafka", "http", *(("console",) if has_console else ()))
         with running_cluster(
             self._directory,
             settings=settings,
-            variables=environment,
-            load_variables=environment,
+            variables=self.variables,
+            load_variables=self.variables,
             protocols=protocols,
         ) as cluster:
             try:

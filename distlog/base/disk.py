@@ -20,9 +20,10 @@ import os
 import resource
 import stat
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
 
+from distlog.base.threads import run_in_threads
 from distlog.errors import (
     DataDirectoryInUse,
     DescriptorsExhausted,
@@ -59,6 +60,10 @@ CHUNK_SIZE = 1 << 20
 WRITE_BACK_SIZE = 2 << 20
 # A node logs a sync that waits longer, and `distlog doctor` reports it.
 SYNC_WAIT_MAX_S = 5.0
+# The most actions that `run_together` runs at the same time.  Cloud volumes take as many writes.
+TOGETHER_COUNT_MAX = 32
+# These actions take at most 1/TOGETHER_PART of the process's descriptors, with one each.
+TOGETHER_PART = 32
 # The flag of msync(2) and the result of a failed mmap(2), on Linux.
 MS_SYNC = 4
 MAP_FAILED = -1
@@ -201,6 +206,13 @@ class Disk(Protocol):
     def sync_directory(self, path: str) -> None:
         """Make the names in a directory durable.  Blocks."""
 
+    def run_together(self, actions: Sequence[Callable[[], None]]) -> None:
+        """Run independent actions in any order, and let their syncs overlap.  Blocks.
+
+        An action may run on another thread, and may open one file at a time.  After a failure no
+        further action begins, and the call raises when no action is running.
+        """
+
     def drop_cache(self, path: str) -> None:
         """Drop a durable file from the page cache, because it will not be read soon.
 
@@ -229,12 +241,18 @@ class Disk(Protocol):
 class RealDisk:
     """The machine's file system."""
 
+    # Changes with each finished sync, step of a sync, and removal: a slow disk is no hanging disk.
+    step_count = 0
+
+    def _count_step(self) -> None:
+        self.step_count += 1
+
     def open(self, path: str, *, create: bool = False, writable: bool = True) -> RealFile:
         flags = (os.O_RDWR if writable or create else os.O_RDONLY) | os.O_CLOEXEC
         if create:
             flags |= os.O_CREAT | os.O_EXCL
         try:
-            return RealFile(path, os.open(path, flags, 0o640))
+            return RealFile(path, os.open(path, flags, 0o640), self._count_step)
         except OSError as error:
             raise _refusal("open", path, error) from error
 
@@ -296,6 +314,7 @@ class RealDisk:
                 os.unlink(path)
         except OSError as error:
             raise _refusal("remove", path, error) from error
+        self._count_step()
 
     def sync_directory(self, path: str) -> None:
         try:
@@ -308,6 +327,10 @@ class RealDisk:
             raise _failure("sync directory", path, error) from error
         finally:
             os.close(descriptor)
+        self._count_step()
+
+    def run_together(self, actions: Sequence[Callable[[], None]]) -> None:
+        run_in_threads(actions, min(TOGETHER_COUNT_MAX, self.open_max() // TOGETHER_PART))
 
     def drop_cache(self, path: str) -> None:
         if hasattr(os, "posix_fadvise"):
@@ -359,8 +382,9 @@ class RealDisk:
 class RealFile:
     """A file descriptor."""
 
-    def __init__(self, path: str, descriptor: int) -> None:
+    def __init__(self, path: str, descriptor: int, count_step: Callable[[], None]) -> None:
         self.path = path
+        self._count_step = count_step
         self._descriptor = descriptor
 
     def size(self) -> int:
@@ -439,9 +463,14 @@ class RealFile:
         return max(before, size)
 
     def _allocate(self, before: int, size: int) -> None:
+        # Where the file system cannot allocate, as on ext3, glibc writes again each block of the
+        # range that ends with a zero.  So the range has the old bytes only if they have holes.
+        start = before if self.allocated() >= before else 0
+        if size <= start:
+            return
         try:
             if hasattr(os, "posix_fallocate"):
-                os.posix_fallocate(self._descriptor, 0, size)
+                os.posix_fallocate(self._descriptor, start, size - start)
                 return
         except OSError as error:
             if error.errno != errno.EOPNOTSUPP:
@@ -469,7 +498,7 @@ class RealFile:
         starts = range(position - position % mmap.PAGESIZE, end - WRITE_BACK_SIZE, WRITE_BACK_SIZE)
         if not starts:
             return
-        error_number = _sync_steps(self._descriptor, starts)
+        error_number = _sync_steps(self._descriptor, starts, self._count_step)
         if error_number:
             # The kernel reports a failed write only once, so the later `sync` would succeed.
             raise sync_failure(self.path, OSError(error_number, os.strerror(error_number)))
@@ -483,6 +512,7 @@ class RealFile:
         except OSError as error:
             # A lack of space is a failure here too, since earlier writes may be lost.
             raise sync_failure(self.path, error) from error
+        self._count_step()
 
     def descriptor(self) -> int:
         return self._descriptor
@@ -537,7 +567,7 @@ def _mode(path: str, *, follows_links: bool) -> int | None:
         raise _refusal("look up", path, error) from error
 
 
-def _sync_steps(descriptor: int, starts: range) -> int:
+def _sync_steps(descriptor: int, starts: range, count_step: Callable[[], None]) -> int:
     """Sync a file step by step, if the system can.  Return the error number of a failed step, or 0.
 
     Only msync(2) syncs a part of a file.  sync_file_range(2) leaves the steps in the device's
@@ -560,6 +590,7 @@ def _sync_steps(descriptor: int, starts: range) -> int:
             error_number = _msync(library, address + start, starts.step)
             if error_number:
                 return error_number
+            count_step()
         return 0
     finally:
         library.munmap(ctypes.c_ssize_t(address), size)

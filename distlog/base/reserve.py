@@ -439,6 +439,7 @@ class ReservedDisk:
         self.remove = disk.remove
         self.free_space = disk.free_space
         self.open_max = disk.open_max
+        self.run_together = disk.run_together
         self.real_path = disk.real_path
         self.inodes = disk.inodes
 

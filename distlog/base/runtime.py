@@ -19,7 +19,6 @@ import socket
 import sys
 import threading
 import time
-from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple, Protocol, TypeVar
@@ -27,7 +26,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 from distlog.base.addresses import is_wildcard
 from distlog.base.disk import DiskFile
 from distlog.base.kernel_sync import KernelSync
-from distlog.errors import DescriptorsExhausted, StorageFull
+from distlog.base.threads import run_in_threads
 
 Result = TypeVar("Result")
 
@@ -125,7 +124,7 @@ class ThreadWorker:
     def submit_all(
         self, actions: Sequence[Callable[[], None]], thread_count: int
     ) -> asyncio.Future[None]:
-        return self.submit(_run_in_threads, deque(actions), thread_count)
+        return self.submit(run_in_threads, actions, thread_count)
 
     def sync(self, file: DiskFile) -> asyncio.Future[None]:
         if self._unsettled_count == 0:
@@ -160,38 +159,6 @@ class ThreadWorker:
     ) -> None:
         self._unsettled_count -= 1
         _settle(future, result, error)
-
-
-def _run_in_threads(actions: deque[Callable[[], None]], thread_count: int) -> None:
-    """Share the actions between this thread and new ones, which end with the call."""
-    errors: list[BaseException] = []
-
-    def work() -> None:
-        while not errors:
-            try:
-                action = actions.popleft()
-            except IndexError:
-                return
-            try:
-                action()
-            except BaseException as error:
-                errors.append(error)
-
-    threads = []
-    # At the system's limit of threads, fewer threads do the work.
-    with contextlib.suppress(RuntimeError):
-        for _ in range(min(thread_count, len(actions)) - 1):
-            thread = threading.Thread(target=work, daemon=True)
-            thread.start()
-            threads.append(thread)
-    work()
-    for thread in threads:
-        thread.join()
-    for error in errors:
-        if not isinstance(error, (StorageFull, DescriptorsExhausted)):
-            raise error
-    if errors:
-        raise errors[0]
 
 
 def _job_queue() -> queue.SimpleQueue[Any]:

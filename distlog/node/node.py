@@ -416,6 +416,11 @@ class Node:
         for note in recovered.notes:
             logger.info("recovery note=%s", note)
         settings = self.settings
+        machine = recovered.state_machine
+        machine.level_raised.append(lambda: _log_level(machine.level))
+        if self.replica is not None and machine.level > self.replica.state_machine.level:
+            # A snapshot has brought the level.
+            _log_level(machine.level)
         self.replica = Replica(
             node_id=settings.node_id,
             directory_id=self._directory.directory_id,
@@ -532,6 +537,10 @@ class Node:
     def _swap_state(self, replica: Replica, copied: TransferredSnapshot) -> tuple[bool, Recovered]:
         """Close the old state and open the snapshot.  Blocks."""
         assert self.files is not None
+        logs = replica.state_machine.logs()
+        for log_id in sorted(logs.keys() & copied.listings.keys()):
+            # The snapshot may use a log's active segment, whose files must then end with its data.
+            logs[log_id].cut_spare_space()
         replica.state_machine.close()
         replica.journal.close()
         is_done = True
@@ -655,6 +664,14 @@ class Node:
                 "know"
             )
             self.peers.refuse(node_id, PeerRefused(peer=node_id, problem=problem))
+
+
+def _log_level(level: int) -> None:
+    logger.info(
+        "the cluster level has risen, and there is no way back to a version that lacks it: see "
+        "docs/operate/versions.md cluster_level=%d",
+        level,
+    )
 
 
 def _nothing() -> None:

@@ -44,7 +44,7 @@ from distlog.state.shards.records import Ownership, PutOwnership
 from distlog.state.shards.table import decode_stored
 from distlog.state.tombstones import NO_TOMBSTONES, Tombstones, decode_tombstones, encode_tombstones
 from distlog.storage.log import Log, remove_log
-from distlog.storage.log_mark import MarkFile
+from distlog.storage.log_mark import LogMark, MarkFile
 from distlog.storage.retention import KEEP_ALL, Retention
 from distlog.storage.segment import SegmentCache
 from distlog.storage.segment_files import SegmentLimits
@@ -293,17 +293,27 @@ class Topics:
             if LOG_NAME.fullmatch(name) and int(name) not in kept:
                 remove_log(self._disk, f"{self._path}/{name}")
         self._times.remove_orphans()
+        cuts: list[Callable[[], None]] = []
+
+        def open_log(log_id: int, limits: SegmentLimits, mark: LogMark) -> Log:
+            path = self._log_path(log_id)
+            return Log.open_at(self._disk, path, limits, mark, self._cache, cuts.append)
+
         for number, image in enumerate(images):
             report_progress(f"{number} of {len(images)} partitions are opened")
-            self._restore(image)
+            self._restore(image, open_log)
         hidden_images = checkpoint.hidden_logs if checkpoint else ()
         for log_id, partition_id, role, mark in hidden_images:
             partition = self.partitions[partition_id]
-            path = self._log_path(log_id)
-            log = Log.open_at(self._disk, path, partition.topic.limits, mark, self._cache)
+            log = open_log(log_id, partition.topic.limits, mark)
             self._add_hidden(HiddenLog(log_id, partition, role, log))
+        self._disk.run_together(cuts)
 
-    def _restore(self, image: PartitionImage | ForeignImage) -> None:
+    def _restore(
+        self,
+        image: PartitionImage | ForeignImage,
+        open_log: Callable[[int, SegmentLimits, LogMark], Log],
+    ) -> None:
         name, number = image.name
         if number == 0:
             self._add_topic(Topic(image.partition_id, name, image.limits, image.retention))
@@ -311,8 +321,7 @@ class Topics:
             self._add_foreign(self.by_name[name], image.partition_id)
             return
         if image.has_files:
-            path = self._log_path(image.log_id)
-            log = Log.open_at(self._disk, path, image.limits, image.mark, self._cache)
+            log = open_log(image.log_id, image.limits, image.mark)
         else:
             log = self._log_without_files(image.log_id, image.limits)
         partition = self._add_partition(self.by_name[name], image.partition_id, image.log_id, log)
@@ -840,8 +849,11 @@ class Topics:
         Entries after the last checkpoint are applied again at the next start.
         """
         logs = sorted(self.logs.values(), key=lambda log: log.spare_size, reverse=True)
-        for number, log in enumerate(logs):
-            log.close(gives_back=number < GIVING_BACK_MAX)
+        for log in logs[:GIVING_BACK_MAX]:
+            log.cut_spare_space()
+        self._disk.run_together([self.logs[log_id].begin_sync() for log_id in self._dirty])
+        for log in logs:
+            log.close(gives_back=False)
         for deleted in self._deleted:
             deleted.log.discard()
         self._times.write()

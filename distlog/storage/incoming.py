@@ -9,11 +9,14 @@
 Staged segments do not belong to a certain transfer.  Segments with the same base offset have the
 same bytes on all nodes at all times, so a later transfer from any peer can use them.  A crash may
 leave any part of `parts`.  A file gets a name in `topics` only when all its bytes are durable.
+These names are durable only after `sync_names`: until then a power cut costs another copy.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping
+from collections.abc import Container, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 
 from distlog.base.disk import Disk, DiskFile, Octets, rewrite
 from distlog.errors import CorruptBatch, StorageFull
@@ -38,6 +41,8 @@ from distlog.storage.segment_files import (
 )
 
 COPY_SIZE = 1 << 20
+# The files of a *small* segment have at most this many bytes.  Its syncs cost more than its bytes.
+SMALL_SIZE_MAX = 256 << 10
 
 
 class Incoming:
@@ -113,7 +118,7 @@ class Incoming:
             raise StorageFull(path=self.path)
         directory = self.part_path(partition_id)
         base_offset = listing.base_offset
-        self.disk.make_directory(directory)
+        self.disk.make_directory(directory, durable=False)
         part = SegmentPart(self, partition_id, listing)
         part.write_table(table)
         table_path = segment_path(directory, base_offset, TABLE)
@@ -137,27 +142,55 @@ class Incoming:
 
         Raises CorruptBatch, and then the segment is removed.
         """
+        self._sync([part])
+        return self._stage(part)
+
+    def finish_all(self, parts: Sequence[SegmentPart]) -> dict[SegmentPart, int]:
+        """Like `finish`, but the segments share their waits for the disk.
+
+        The result lacks the damaged segments.
+        """
+        self._sync(parts)
+        latest = {}
+        for part in parts:
+            with suppress(CorruptBatch):
+                latest[part] = self._stage(part)
+        return latest
+
+    def _sync(self, parts: Sequence[SegmentPart]) -> None:
         try:
-            part.sync()
+            self.disk.run_together(
+                [partial(part.sync, suffix) for part in parts for suffix in SUFFIXES]
+            )
         finally:
-            part.close()
-        fault, scanned = scan_segment(self.disk, self.part_path(part.partition_id), part.listing)
-        if fault is not None:
-            remove_segment(self.disk, self.part_path(part.partition_id), part.listing.base_offset)
-            raise CorruptBatch(fault.path, fault.position, fault.problem)
+            for part in parts:
+                part.close()
+
+    def _stage(self, part: SegmentPart) -> int:
         source = self.part_path(part.partition_id)
+        fault, scanned = scan_segment(self.disk, source, part.listing)
+        if fault is not None:
+            remove_segment(self.disk, source, part.listing.base_offset)
+            raise CorruptBatch(fault.path, fault.position, fault.problem)
         target = self.staged_path(part.partition_id)
-        self.disk.make_directory(target)
-        # The names in `parts` need not be durable, since the files' data is durable.
+        self.disk.make_directory(target, durable=False)
         for suffix in SUFFIXES:
             old_path, new_path = [
                 segment_path(path, part.listing.base_offset, suffix) for path in (source, target)
             ]
             self.disk.rename(old_path, new_path)
             # A snapshot may be larger than the page cache, and must not push other data out.
-            self.disk.drop_cache(new_path)
-        self.disk.sync_directory(target)
+            # But the installation would read thousands of small segments back in series.
+            if not is_small(part.listing):
+                self.disk.drop_cache(new_path)
         return scanned.latest_ms
+
+    def sync_names(self) -> None:
+        """Make the names of all staged segments durable."""
+        path = f"{self.path}/topics"
+        if self.disk.exists(path):
+            names = self.disk.list_directory(path)
+            sync_directories(self.disk, [path, *(f"{path}/{name}" for name in names)])
 
     def take_place(self, partition_id: int, listing: SegmentListing) -> bool:
         """Replace a damaged segment of the node's own log with the staged copy.
@@ -250,11 +283,10 @@ class SegmentPart:
         """
         self._file(suffix).write_at(position, [data])
 
-    def sync(self) -> None:
-        for suffix in SUFFIXES:
-            file = self._file(suffix)
-            file.write_back(0, file.size())
-            file.sync()
+    def sync(self, suffix: str) -> None:
+        file = self._file(suffix)
+        file.write_back(0, file.size())
+        file.sync()
 
     def close(self) -> None:
         for file in self._files.values():
@@ -272,6 +304,15 @@ class SegmentPart:
             file = disk.open(path, create=not disk.exists(path))
             self._files[suffix] = file
         return file
+
+
+def is_small(listing: SegmentListing) -> bool:
+    return sum(listing.sizes) <= SMALL_SIZE_MAX
+
+
+def sync_directories(disk: Disk, paths: Sequence[str]) -> None:
+    """Make the names in many directories durable, in any order.  Blocks."""
+    disk.run_together([partial(disk.sync_directory, path) for path in paths])
 
 
 def check_listing(listing: list[SegmentListing], mark: LogMark) -> str:

@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from operator import attrgetter
+from operator import attrgetter, call
 
 from distlog.base.disk import Disk
 from distlog.errors import DataDirectoryUnusable, OffsetOutOfRange
@@ -188,32 +188,39 @@ class Log:
         limits: SegmentLimits,
         mark: LogMark,
         cache: SegmentCache | None = None,
+        schedule: Callable[[Callable[[], None]], None] = call,
     ) -> Log:
         """Open a log at a checkpoint's mark, and cut off everything after it.
 
         A sealed segment that is missing or cut short is set aside (`has_set_aside`), and reads of
         it are refused until `replace`.
         Raises CorruptBatch if the segment of the mark is not intact up to it.
+
+        Args:
+            schedule: Gets the work that may wait for the disk, so that many logs can share their
+                waits.  Any thread may do that work, but it must end before the log is used.
         """
         cache = SegmentCache() if cache is None else cache
         marks = MarkFile.open(disk, path) or MarkFile.create(disk, path)
-
-        def before_cut(cuts: bool) -> None:
-            # The log's own mark must not lie beyond the cut: a later start would take the cut for
-            # damage.
-            if marks.mark != mark:
-                marks.write(mark)
-            elif cuts:
-                marks.confirm()
-
-        recovered = Recovery(disk, path, limits, cache).cut_to(mark, before_cut)
+        recovered = Recovery(disk, path, limits, cache).cut_to(mark)
         if marks.problem:
             recovered.notes.append(marks.problem)
-        if recovered.names_changed:
-            # A crash must not bring removed segments back beside their replacements.
-            disk.sync_directory(path)
-            recovered.names_changed = False
-        return cls._recovered(disk, path, limits, cache, recovered, marks)
+        tail = recovered.tail
+        names_changed = recovered.names_changed
+        recovered.names_changed = False
+        log = cls._recovered(disk, path, limits, cache, recovered, marks)
+
+        def settle() -> None:
+            marks.settle_at(mark, before_cut=tail is not None)
+            if tail is not None:
+                tail.remove()
+            if names_changed:
+                # A crash must not bring removed segments back beside their replacements.
+                disk.sync_directory(path)
+
+        if tail is not None or names_changed or marks.mark != mark:
+            schedule(settle)
+        return log
 
     @classmethod
     def _recovered(
@@ -691,6 +698,11 @@ class Log:
         """Bytes that are reserved for the next appends."""
         return 0 if self._active is None else self._active.files.spare_size
 
+    def cut_spare_space(self) -> None:
+        """Cut the reserved space off the files."""
+        if self._active is not None:
+            self._active.cut_spare_space()
+
     def close(self, *, gives_back: bool = True) -> None:
         """Give back reserved space, sync, and close the files.  Blocks.
 
@@ -698,9 +710,9 @@ class Log:
             gives_back: If False, the space stays reserved, and a synced log does not wait for the
                 disk.  That matters for thousands of logs.
         """
+        if gives_back:
+            self.cut_spare_space()
         if self._active is not None:
-            if gives_back:
-                self._active.cut_spare_space()
             self.begin_sync()()
             self._close_synced()
         for segment in self._segments:

@@ -60,6 +60,7 @@ class MarkFile:
         mark: LogMark | None,
         sequence: int,
         *,
+        previous: LogMark | None = None,
         problem: str = "",
     ) -> None:
         """Use `open` or `create`."""
@@ -70,6 +71,8 @@ class MarkFile:
         # The mark in the file; None if there is no readable one.
         self.mark = mark
         self._sequence = sequence
+        # The mark in the other slot, as `open` found it.  It counts if a power cut loses `mark`.
+        self._previous = previous
 
     @classmethod
     def open(cls, disk: Disk, directory: str) -> MarkFile | None:
@@ -78,22 +81,20 @@ class MarkFile:
         if not disk.exists(path):
             return None
         file = disk.open(path, writable=False)
-        mark = None
-        sequence = 0
         try:
-            for slot in range(2):
-                data = file.read_at(slot * _SLOT_SIZE, _SLOT_SIZE)
-                found = _decode_slot(data)
-                if found is not None and found[1] > sequence:
-                    mark, sequence = found
+            data = file.read_at(0, 2 * _SLOT_SIZE)
         finally:
             file.close()
+        slots = filter(None, (_decode_slot(data[:_SLOT_SIZE]), _decode_slot(data[_SLOT_SIZE:])))
+        newest_first = sorted((each for each in slots if each[1]), key=lambda each: -each[1])
+        mark, sequence = newest_first[0] if newest_first else (None, 0)
+        previous = newest_first[1][0] if len(newest_first) == 2 else None
         problem = ""
         if mark is None:
             problem = f"{path} has no mark that can be read: what was synced is inferred"
-        elif damaged_slots(disk, directory):
+        elif _damaged_in(data):
             problem = f"{path} has a damaged mark: the other one, which may be older, counts"
-        return cls(disk, directory, mark, sequence, problem=problem)
+        return cls(disk, directory, mark, sequence, previous=previous, problem=problem)
 
     @classmethod
     def create(cls, disk: Disk, directory: str) -> MarkFile:
@@ -104,6 +105,19 @@ class MarkFile:
         """
         disk.open(f"{directory}/{MARK_NAME}", create=True).close()
         return cls(disk, directory, None, 0)
+
+    def settle_at(self, mark: LogMark, *, before_cut: bool) -> None:
+        """Make a checkpoint's mark the log's own.  Blocks, unless the file already has that mark.
+
+        Args:
+            before_cut: The caller removes the data after the mark next.  No power cut may then
+                bring back a later mark, because `distlog verify` would take the cut for damage.
+        """
+        if self.mark != mark:
+            self.write(mark)
+        elif before_cut and self._previous is not None and _end(self._previous) > _end(mark):
+            # A start has lowered the mark, and may have been killed before its sync.
+            self.confirm()
 
     def confirm(self) -> None:
         """Sync the mark that was found: a killed process may have written it without a sync.
@@ -135,6 +149,10 @@ class MarkFile:
         self.mark = mark
 
 
+def _end(mark: LogMark) -> tuple[int, int]:
+    return mark.next_offset, mark.segment_base_offset
+
+
 def damaged_slots(disk: Disk, directory: str) -> list[int]:
     """Return the positions of the damaged slots in a mark file.  Unwritten slots do not count."""
     file = disk.open(f"{directory}/{MARK_NAME}", writable=False)
@@ -142,6 +160,10 @@ def damaged_slots(disk: Disk, directory: str) -> list[int]:
         data = file.read_at(0, 2 * _SLOT_SIZE)
     finally:
         file.close()
+    return _damaged_in(data)
+
+
+def _damaged_in(data: bytes) -> list[int]:
     slots = {at: data[at : at + _SLOT_SIZE] for at in (0, _SLOT_SIZE)}
     return [at for at, slot in slots.items() if slot.strip(b"\0") and _decode_slot(slot) is None]
 

@@ -5,7 +5,7 @@ only that it is present.  A damaged byte is found later, by the read that needs 
 
 - `cut_to` (in a node) removes everything after the mark, since the journal has those records.  The
   mark's segment must be intact up to the mark: applying the journal continues there, and every node
-  must roll at the same batch.
+  must roll at the same batch.  The caller does the removal, together with those of other logs.
 - `recover` (a log on its own) checks each batch after the mark, and cuts the log at the first batch
   that is not intact.
 
@@ -16,8 +16,8 @@ quarantine instead: its files stay as they are, and reads are refused until the 
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Sequence
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from itertools import pairwise
 
@@ -42,6 +42,7 @@ from distlog.storage.segment_files import (
     SUFFIXES,
     Extent,
     SegmentLimits,
+    Sizes,
     list_segments,
     remove_segment,
     segment_path,
@@ -50,6 +51,35 @@ from distlog.storage.stored_times import StoredTime
 
 # The size of each unit that `Counts` counts.
 UNITS = (1, INDEX_ROW_SIZE, TABLE_ROW_SIZE)
+
+
+@dataclass(frozen=True, slots=True)
+class Tail:
+    """The data of a log after a checkpoint's mark."""
+
+    disk: Disk
+    directory: str
+    # The mark's segment, and the sizes of its files at the mark; None if it has no later batches.
+    base_offset: int
+    sizes: Sizes | None
+    # The base offsets of the later segments, the last first: a crash in between leaves no gap.
+    later: Sequence[int]
+
+    def remove(self) -> None:
+        """Remove the data.  Any thread may call this.
+
+        The cut of the files needs no sync.  If a power cut undoes it, the next start has the same
+        checkpoint, and cuts again.  A checkpoint with a later mark has synced these files.
+        """
+        for base_offset in self.later:
+            remove_segment(self.disk, self.directory, base_offset)
+        if self.sizes is None:
+            return
+        # The table comes first, so that no row names missing data.
+        for suffix, size in reversed(list(zip(SUFFIXES, self.sizes, strict=True))):
+            path = segment_path(self.directory, self.base_offset, suffix)
+            with closing(self.disk.open(path)) as file:
+                file.truncate(size)
 
 
 @dataclass(slots=True)
@@ -63,6 +93,8 @@ class RecoveredLog:
     notes: list[str] = field(default_factory=list)
     # Names were created or removed, and the directory is not synced yet.
     names_changed: bool = False
+    # After `cut_to`: the data that the files still have beyond the segments.
+    tail: Tail | None = None
 
     @property
     def next_offset(self) -> int:
@@ -85,30 +117,29 @@ class Recovery:
 
     # --- The two ways -----------------------------------------------------------------------------
 
-    def cut_to(self, mark: LogMark, before_cut: Callable[[bool], None]) -> RecoveredLog:
-        """Keep exactly the data before `mark`.
+    def cut_to(self, mark: LogMark) -> RecoveredLog:
+        """Return the log with exactly the data before `mark`.  The caller must remove its `tail`.
 
         Raises CorruptBatch if the mark's segment is not intact up to the mark.
         Nothing that a start needs has been removed then.
-
-        Args:
-            before_cut: Called after the data before the mark was found, and before any later data
-                is removed.  Its argument says whether there is anything to remove.
         """
         mark = self._after_trim(mark)
         self._log = RecoveredLog(mark.start_offset, mark.last_timestamp_ms)
         self._remove_trimmed(mark)
         self._known_segments(mark)
         extent, files = self._marked_segment(mark)
-        later = [base for base in self._found if base > mark.segment_base_offset]
-        if not len(files.table.written_after(extent.batch_count)):
-            # The rest is reserved space without a batch, which the next append overwrites.  Cutting
-            # it off would need a sync, and there may be thousands of logs without new batches.
-            files.narrow(extent.counts(mark.segment_base_offset))
-        before_cut(bool(later) or files.counts != extent.counts(mark.segment_base_offset))
-        # Remove the last segment first, so that a crash in between leaves no gap.
-        for base_offset in reversed(later):
-            self._remove(base_offset, "it begins after the checkpoint, and the journal has it")
+        base_offset = mark.segment_base_offset
+        later = [base for base in reversed(self._found) if base > base_offset]
+        for base in later:
+            self._note_removal(base, "it begins after the checkpoint, and the journal has it")
+        # Reserved space without a batch stays, and the next append overwrites it.
+        has_batches = len(files.table.written_after(extent.batch_count)) > 0
+        files.narrow(extent.counts(base_offset))
+        if has_batches:
+            files.forget_spare()
+        if later or has_batches:
+            sizes = files.counts.sizes if has_batches else None
+            self._log.tail = Tail(self._disk, self._directory, base_offset, sizes, later)
         self._activate(files, extent, changed=False)
         return self._result()
 
@@ -421,6 +452,9 @@ class Recovery:
     def _remove(self, base_offset: int, reason: str) -> None:
         remove_segment(self._disk, self._directory, base_offset)
         del self._found[base_offset]
+        self._note_removal(base_offset, reason)
+
+    def _note_removal(self, base_offset: int, reason: str) -> None:
         self._log.names_changed = True
         path = segment_path(self._directory, base_offset, STORE)
         self._note(f"removed {path} and its index and table: {reason}")

@@ -23,7 +23,7 @@ from itertools import islice
 from typing import TypeVar
 from weakref import WeakSet
 
-from distlog.base.disk import Disk, DiskFile
+from distlog.base.disk import TOGETHER_COUNT_MAX, WRITE_BACK_SIZE, Disk, DiskFile
 from distlog.errors import CorruptBatch, CorruptIndex, DescriptorsExhausted, DistlogError
 from distlog.records.block import (
     ATTRIBUTE_KAFKA,
@@ -536,14 +536,17 @@ class WrittenFiles:
         """About how many bytes of the store the next sync writes."""
         return max(0, self.counts.store_size - self._synced_size)
 
-    def sync_now(self) -> None:
-        """Make written data durable on the log's thread, through the open files if possible."""
-        self.flush()
-        if self._files is None or self.is_sealed:
-            self.sync()
-        else:
-            self._files.sync()
-        self.changed = False
+    @staticmethod
+    def sync_now(written: Sequence[WrittenFiles]) -> None:
+        """Make written data durable on the logs' thread, through the open files if possible."""
+        syncs: list[Callable[[], None]] = []
+        for each in written:
+            each.flush()
+            syncs.append(each.sync if each._files is None or each.is_sealed else each._files.sync)
+        written[0]._disk.run_together(syncs)
+        for each in written:
+            each.changed = False
+            each._synced_size = each.counts.store_size
 
     def sync(self, store_size: int = 0) -> None:
         """Make flushed data durable.
@@ -807,6 +810,11 @@ class SegmentFiles:
         for file, size in reversed(list(zip(self._files, self.counts.sizes, strict=True))):
             file.truncate(size)
 
+    def forget_spare(self) -> None:
+        """Count no space beyond the data as reserved, because the caller cuts it off later."""
+        for file, size in zip(self._files, self.counts.sizes, strict=True):
+            file.size = size
+
     def sync(self) -> None:
         """Make all three durable.  Blocks."""
         for file in self._files:
@@ -1005,8 +1013,19 @@ class SegmentCache:
                 oldest.close()
                 return
         self.wants_checkpoint = True
-        oldest = next(iter(self._written))
-        oldest.sync_now()
+        # Recently used segments would be written again before they are closed.
+        count = min(TOGETHER_COUNT_MAX, (len(self._written) + 1) // 2)
+        oldest, *others = islice(self._written, count)
+        # The next segments share this wait for the disk, up to the bytes of one step.  Otherwise a
+        # replay of the journal would wait for the syncs of thousands of logs in series.
+        synced = [oldest]
+        size = oldest.unsynced_size
+        for files in others:
+            size += files.unsynced_size
+            # The sync of a sealed segment needs a descriptor, and there may be none.
+            if size <= WRITE_BACK_SIZE and files.changed and not files.is_sealed:
+                synced.append(files)
+        WrittenFiles.sync_now(synced)
         oldest.close()
 
     def with_room(self, operation: Callable[[], Result]) -> Result:

@@ -220,6 +220,11 @@ class SimulatedDisk:
             raise DiskFailed(path=path, operation="sync directory", problem="Input/output error")
         directory.durable_names = dict(directory.names)
 
+    def run_together(self, actions: Sequence[Callable[[], None]]) -> None:
+        # Threads finish in any order, so no action may rely on an earlier one.
+        for action in reversed(actions):
+            action()
+
     def drop_cache(self, path: str) -> None:
         # The simulated disk has no cache to drop.
         self.open(path, writable=False).close()

@@ -5,7 +5,7 @@ Each disk keeps or loses its own unsynced data, and no rename or link crosses be
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from random import Random
 from typing import Any
 
@@ -68,6 +68,9 @@ class TwoDisks:
 
     def open_max(self) -> int:
         return self.first.open_max()
+
+    def run_together(self, actions: Sequence[Callable[[], None]]) -> None:
+        self.first.run_together(actions)
 
     def rename(self, old: str, new: str) -> None:
         self._common("rename", old, new).rename(old, new)

@@ -11,6 +11,7 @@ it is used.  Otherwise the node is *full*:
 - In a full cluster a follower goes on to the last eighth of the reserve, because the entries in
   flight must commit before a deletion can.  A full leader goes equally far.
 - A full node continues to vote, read, apply and compact.  The last eighth is kept for that work.
+  If the last checkpoint was larger, its size is kept instead, up to half of the reserve.
 
 The *allowance* lies in the same file, beside the reserve that these shares divide.  It pays for
 commands that store no records, such as commits:
@@ -271,18 +272,28 @@ class Space:
         if not self._reserve.is_intact:
             self._reserve.restore()
 
+    @property
+    def _kept_size(self) -> int:
+        """The bytes of the reserve that no entry may use, because the next checkpoint needs them.
+
+        With more than half of the reserve, the entries in flight could keep a deletion out.
+        """
+        return max(self._size // KEPT_PART, min(self._checkpoint_size, self._size // 2))
+
     def room(self, *, is_urgent: bool = True) -> int:
         """Refresh the state of the reserve, and return how many bytes further entries may cost.
 
         Args:
-            is_urgent: The entries may use all but the last eighth of the reserve.  Otherwise they
+            is_urgent: The entries may use all of the reserve but its kept part.  Otherwise they
                 leave half of it, and the allowance.
         """
         reserve = self._reserve
         reserve.refresh()
         if reserve.is_intact:
-            return max(0, self._size - self.unapplied_cost)
-        kept = self._size // KEPT_PART if is_urgent else self._size // 2 + self.allowance_size
+            # The allowance can pay for a part of the checkpoint.
+            kept = max(0, self._kept_size - max(self.allowance_size, self._size // KEPT_PART))
+            return max(0, self._size - kept - self.unapplied_cost)
+        kept = self._kept_size if is_urgent else self._size // 2 + self.allowance_size
         return max(0, reserve.held - kept - self.unapplied_cost)
 
     def room_to_propose(self) -> int:

@@ -23,7 +23,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
-from distlog.base.disk import WRITE_BACK_SIZE, Disk
+from distlog.base.disk import TOGETHER_COUNT_MAX, WRITE_BACK_SIZE, Disk
 from distlog.base.runtime import Worker
 from distlog.cluster.raft.space import Space
 from distlog.cluster.raft.voter import Raft
@@ -139,6 +139,8 @@ class Checkpoints:
         # The first checkpoint is due at once.
         # Until a checkpoint exists, a node cannot tell a lost journal from an empty journal.
         self._is_first = index == 1
+        # Whether the replica stops, so that no journal and no client shares the disk.
+        self.is_stopping = False
         self._is_closed = False
         if interfaces.disk.exists(interfaces.path):
             space.checkpointed(interfaces.disk.size_of(interfaces.path))
@@ -287,6 +289,8 @@ class Checkpoints:
     async def _sync_logs(self, syncs: Sequence[Callable[[], None]]) -> None:
         """Run the syncs, those of about the same size together."""
         count_max = 1 if self._lacks_resources() else SYNC_THREAD_COUNT_MAX
+        if self.is_stopping and not self._space.is_full:
+            count_max = TOGETHER_COUNT_MAX
         steps: dict[int, list[Callable[[], None]]] = {}
         for sync in syncs:
             thread_count = min(count_max, _thread_count_for(sync))
@@ -317,9 +321,7 @@ class Checkpoints:
                 # All entries that a checkpoint covers must survive any crash.
                 await interfaces.flush_journal()
                 image = replace(image, durable_sequence=self._journal.durable_sequence)
-            size = await interfaces.worker.submit(
-                write_checkpoint, interfaces.disk, interfaces.path, image
-            )
+            size = await interfaces.worker.submit(self._write_and_refill, image)
         except (StorageFull, DescriptorsExhausted) as error:
             # The previous checkpoint is intact, so the node can continue.
             # The journal grows meanwhile.
@@ -343,6 +345,13 @@ class Checkpoints:
         with contextlib.suppress(DescriptorsExhausted):
             # The next startup deletes any leftover files.
             await self._unlink_obsolete(image)
+
+    def _write_and_refill(self, image: CheckpointImage) -> int:
+        """Replace the checkpoint, and return its size.  Blocks."""
+        size = write_checkpoint(self._interfaces.disk, self._interfaces.path, image)
+        # On a full disk the reserve has paid for the new file, and needs the space of the old one.
+        self._space.refill()
+        return size
 
     def compact(self) -> None:
         """Drop the journal entries that no voter needs.

@@ -98,6 +98,9 @@ class CatchUp:
         # A peer that has just begun to write a checkpoint that is new enough, or "".
         # The node asks this peer once more before it asks the next peer.
         self._waited_for = ""
+        # Why the last round or installation has failed; "" after a complete round.
+        # `Progress.problem` forgets it earlier, when the next round advances.
+        self._last_problem = ""
         # None if no transfer is running.
         self._progress: Progress | None = None
         self.counters: Counter[str] = Counter(
@@ -153,6 +156,7 @@ class CatchUp:
         failures = 0
         refused_count = 0
         self._waited_for = ""
+        self._last_problem = ""
         while self._is_needed:
             copied = await self._round(progress, failures)
             if self._is_closed:
@@ -218,7 +222,7 @@ class CatchUp:
                 self._report_stall(progress)
 
     def _report_stall(self, progress: Progress) -> None:
-        cause = progress.problem or "it waits for a disk, or cannot keep up with the writes"
+        cause = self._last_problem or "it waits for a disk, or cannot keep up with the writes"
         if not progress.stall:
             self.counters["stalls"] += 1
             logger.warning(
@@ -264,6 +268,7 @@ class CatchUp:
                 self._waited_for = ""
                 return None
             progress.problem = ""
+            self._last_problem = ""
             is_same = before is not None and before.image.raft_index == copied.image.raft_index
             size = progress.fetched_size - fetched_before
             # The first round compares all segments, so it can be long although it fetches little.
@@ -273,8 +278,9 @@ class CatchUp:
             last_size = math.inf if before is None else size
 
     def _report(self, progress: Progress, problem: str) -> None:
-        if progress.problem != problem:
+        if self._last_problem != problem:
             logger.info("the copy waits problem=%s", problem)
+        self._last_problem = problem
         progress.problem = problem
 
     def _report_no_space(self, progress: Progress, error: DistlogError) -> None:
@@ -283,7 +289,7 @@ class CatchUp:
             f"{error}: about {missing} bytes are still to be copied, and the disk has no room for "
             "them"
         )
-        if not progress.problem:
+        if not self._last_problem:
             logger.warning(
                 "the snapshot transfer waits for disk space: free some, and it continues. If "
                 "the node still has deleted records, stop it and run `distlog cluster rejoin` "
@@ -291,6 +297,7 @@ class CatchUp:
                 missing,
                 error,
             )
+        self._last_problem = problem
         progress.problem = problem
 
 

@@ -31,7 +31,7 @@ from distlog.state.checkpoint import (
     read_checkpoint,
     write_checkpoint,
 )
-from distlog.storage.incoming import Incoming
+from distlog.storage.incoming import Incoming, sync_directories
 from distlog.storage.journal.durability import Durability
 from distlog.storage.journal.journal import UNLIMITED_SIZE
 from distlog.storage.listing import SegmentListing, has_segment
@@ -83,6 +83,7 @@ def put_in_place(
     disk.sync_directory(incoming.topics_path)
     image = replace(image, durable_sequence=durable_sequence, syncs=())
     disk.make_directory(incoming.path)
+    incoming.sync_names()
     _write_install_marker(disk, incoming, image)
     _require_links(disk, incoming)
     # From here on the new state counts.
@@ -241,10 +242,13 @@ def _link_staged(incoming: Incoming, disk: Disk) -> None:
     path = f"{incoming.path}/topics"
     if not disk.exists(path):
         return
+    # A log's directory may be new.
+    targets = [incoming.topics_path]
     for name in disk.list_directory(path):
         source = f"{path}/{name}"
         target = incoming.own_path(int(name))
-        disk.make_directory(target)
+        targets.append(target)
+        disk.make_directory(target, durable=False)
         for base_offset in list_segments(disk, source):
             for suffix in SUFFIXES:
                 staged = segment_path(source, base_offset, suffix)
@@ -256,7 +260,7 @@ def _link_staged(incoming: Incoming, disk: Disk) -> None:
                 if disk.exists(named):
                     disk.remove(named)
                 disk.link(staged, named)
-        disk.sync_directory(target)
+    sync_directories(disk, targets)
 
 
 def _finish_install(incoming: Incoming) -> None:

@@ -205,12 +205,7 @@ class Requests:
         try:
             if not self._send(peer, encode(request)):
                 raise TransferFailed(peer, None, "it is not connected, or too much waits for it")
-            async with asyncio.timeout(RESPONSE_TIMEOUT_S):
-                response = await future
-        except TimeoutError as error:
-            raise TransferFailed(
-                peer, None, f"no answer within {RESPONSE_TIMEOUT_S:g} s"
-            ) from error
+            response = await self._response(peer, future)
         finally:
             del self._waiting[request.number]
         if isinstance(response, FileRefusal):
@@ -218,6 +213,30 @@ class Requests:
         if not isinstance(response, expected):
             raise TransferFailed(peer, None, f"it answered with {type(response).__name__}")
         return response
+
+    async def _response(self, peer: str, future: asyncio.Future[Response]) -> Response:
+        """Wait for a response, and go on waiting while the peer answers earlier requests."""
+        timer: asyncio.TimerHandle
+
+        def start_timer() -> asyncio.TimerHandle:
+            _, oldest = next(iter(self._waiting.values()))
+            return future.get_loop().call_later(RESPONSE_TIMEOUT_S, expire, oldest)
+
+        def expire(oldest: asyncio.Future[Response]) -> None:
+            nonlocal timer
+            if future.done():
+                return
+            if oldest.done():
+                timer = start_timer()
+            else:
+                problem = f"no answer within {RESPONSE_TIMEOUT_S:g} s"
+                future.set_exception(TransferFailed(peer, None, problem))
+
+        timer = start_timer()
+        try:
+            return await future
+        finally:
+            timer.cancel()
 
     def receive(self, peer: str, response: Response) -> None:
         """Handle a response.  Ignore it if no request waits for it any more."""

@@ -1,7 +1,7 @@
 """One round of a snapshot transfer: fetches a checkpoint, and the segments that this node lacks.
 
-    checkpoint -> the peer's list of segments for each changed partition
-               -> segments, several at once -> TransferredSnapshot
+    checkpoint -> the peer's list of segments for each changed partition, several at once
+               -> segments, several at once, and small ones in groups -> TransferredSnapshot
 
 A peer may have lost a log or a segment of its checkpoint.  The round then still copies everything
 else, and fails at its end.  Staged segments stay (storage/incoming.py).  The next round, perhaps
@@ -11,10 +11,12 @@ with another checkpoint from another peer, lists and copies only the missing dat
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Container, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from typing import NamedTuple, TypeVar
 
+from distlog.base.disk import WRITE_BACK_SIZE
 from distlog.base.runtime import Worker
 from distlog.base.task_group import RecoverableTaskGroup
 from distlog.cluster.snapshot.messages import (
@@ -33,19 +35,36 @@ from distlog.cluster.snapshot.messages import (
 )
 from distlog.errors import CorruptBatch, CorruptCheckpoint, FormatUnsupported
 from distlog.state.checkpoint import CheckpointImage, decode_checkpoint
-from distlog.storage.incoming import Incoming, SegmentPart, check_listing
+from distlog.storage.incoming import Incoming, SegmentPart, check_listing, is_small
 from distlog.storage.listing import SegmentListing, is_table_of
 from distlog.storage.log import Log
 from distlog.storage.log_mark import EMPTY_MARK, LogMark
 from distlog.storage.segment_files import INDEX, STORE, SUFFIXES, TABLE
 
-# The number of segments that are copied at once, and of requests that wait for a response.  These
-# numbers are enough to overlap network, disk and checksums.
-SEGMENTS_AT_ONCE = 4
+# The number of groups of segments that are copied at once, and of requests that wait for a
+# response.  These numbers are enough to overlap network, disk and checksums.
+GROUPS_AT_ONCE = 4
 REQUESTS_AT_ONCE = 16
+# The most small segments in a group, which shares its syncs.  A large segment is a group of one.
+GROUP_COUNT_MAX = 32
+# A group has at most one segment for this many descriptors of the process.  So all groups together
+# keep less than a tenth of them open.
+DESCRIPTORS_PER_SEGMENT = 128
+# A worker handles a log's list from this many segments on, which would stall the event loop.
+LONG_LIST_COUNT = 100
 CHECKPOINT_SIZE_MAX = 1 << 30
 TABLE_SIZE_MAX = 2 << 30
 ALL_OFFSETS = range(1 << 64)
+
+Item = TypeVar("Item")
+Result = TypeVar("Result")
+
+
+class LogSegment(NamedTuple):
+    """A segment of a peer's log."""
+
+    log_id: int
+    listing: SegmentListing
 
 
 @dataclass(slots=True)
@@ -60,7 +79,7 @@ class Progress:
     done_size: int = 0
     # Bytes received from peers since the transfer began.
     fetched_size: int = 0
-    # The reason why the transfer waits; "" while it proceeds.
+    # The reason why the transfer waits; "" as soon as a later round advances.
     problem: str = ""
     # The number of rounds that have begun, and of the segments that they have listed.
     round_count: int = 0
@@ -176,10 +195,16 @@ class SegmentFetcher:
                 raise self.invalid_answer(
                     f"a list of the segments of log {partition_id} that has no end"
                 )
-        problem = await self.check_worker.submit(check_listing, listing, mark)
+        problem = await self.on_list(len(listing), check_listing, listing, mark)
         if problem:
             raise self.invalid_answer(f"of the segments of log {partition_id}: {problem}")
         return listing
+
+    async def on_list(self, count: int, function: Callable[..., Result], *args: object) -> Result:
+        """Run a function that walks a list of `count` segments."""
+        if count < LONG_LIST_COUNT:
+            return function(*args)
+        return await self.check_worker.submit(function, *args)
 
     def invalid_answer(self, problem: str) -> TransferFailed:
         """Return the error for an impossible answer."""
@@ -195,17 +220,7 @@ class SegmentFetcher:
         # Data that this node had is checked with the rest.  If the check fails, that data may be
         # the damaged part, so the second attempt does not reuse it.
         for reuses_data in (True, False):
-            part = await self.write_worker.submit(
-                self.incoming.begin, partition_id, listing, table, reuses_data
-            )
-            self.progress.done_size += sum(part.sizes)
-            try:
-                await self._fill(part, SUFFIXES.index(STORE))
-                await self._fill(part, SUFFIXES.index(INDEX))
-            except BaseException:
-                # The worker closes the files after the running writes.
-                self.write_worker.submit(part.close)
-                raise
+            part = await self._receive(partition_id, listing, table, reuses_data)
             try:
                 return await self.check_worker.submit(self.incoming.finish, part)
             except CorruptBatch as error:
@@ -213,14 +228,61 @@ class SegmentFetcher:
                 problem = error.problem
         raise TransferFailed(self.peer, Reason.DAMAGED, f"what it sent is not whole: {problem}")
 
+    async def segments(self, group: Sequence[LogSegment]) -> dict[LogSegment, int]:
+        """Stage small segments together, and return the greatest record time of each.
+
+        The result lacks the segments that are gone or damaged: `segment` tries again, and tells
+        why.  Raises the other errors of `segment`.
+        """
+        parts: dict[SegmentPart, LogSegment] = {}
+
+        async def receive(segment: LogSegment) -> None:
+            with _unless_lacking(lambda _error: None):
+                table = await self._table(*segment)
+                parts[await self._receive(*segment, table, reuses_data=True)] = segment
+
+        try:
+            await _for_each(group, receive, len(group))
+        except BaseException:
+            for part in parts:
+                self.write_worker.submit(part.close)
+            raise
+        latest = await self.check_worker.submit(self.incoming.finish_all, list(parts))
+        self.progress.done_size -= sum(sum(each.listing.sizes) for each in parts.keys() - latest)
+        return {parts[part]: latest_ms for part, latest_ms in latest.items()}
+
+    async def _receive(
+        self, partition_id: int, listing: SegmentListing, table: bytes, reuses_data: bool
+    ) -> SegmentPart:
+        """Write all bytes of a segment.  The caller must finish or close the result."""
+        begun = self.write_worker.submit(
+            self.incoming.begin, partition_id, listing, table, reuses_data
+        )
+        try:
+            part = await asyncio.shield(begun)
+        except asyncio.CancelledError:
+            begun.add_done_callback(_close_begun)
+            raise
+        self.progress.done_size += sum(part.sizes)
+        try:
+            await self._fill(part, SUFFIXES.index(STORE))
+            await self._fill(part, SUFFIXES.index(INDEX))
+        except BaseException:
+            # The worker closes the files after the running writes.
+            self.write_worker.submit(part.close)
+            raise
+        return part
+
     async def _table(self, partition_id: int, listing: SegmentListing) -> bytes:
         size = listing.counts.table_size
         if size > TABLE_SIZE_MAX:
             raise self.invalid_answer("a list with a batch table of impossible size")
+        file_number = SUFFIXES.index(TABLE)
         parts: list[memoryview] = []
         position = 0
         while position < size:
-            data = await self._part(partition_id, listing, SUFFIXES.index(TABLE), position, size)
+            async with self._request_slots:
+                data = await self._part(partition_id, listing, file_number, position, size)
             parts.append(data)
             position += len(data)
         table = b"".join(parts)
@@ -235,22 +297,24 @@ class SegmentFetcher:
         it arrives.
         """
         size = part.listing.sizes[file_number]
-        try:
-            async with RecoverableTaskGroup() as tasks:
-                for position in range(part.sizes[file_number], size, PART_SIZE_MAX):
-                    await self._request_slots.acquire()
-                    end = min(size, position + PART_SIZE_MAX)
-                    task = tasks.create_task(self._piece(part, file_number, position, end))
-                    task.add_done_callback(lambda _: self._request_slots.release())
-        except BaseExceptionGroup as errors:
-            raise _cause(errors) from None
 
-    async def _piece(self, part: SegmentPart, file_number: int, position: int, end: int) -> None:
-        while position < end:
-            data = await self._part(part.partition_id, part.listing, file_number, position, end)
-            await self.write_worker.submit(part.write, SUFFIXES[file_number], position, data)
-            position += len(data)
-            self.progress.done_size += len(data)
+        async def piece(position: int) -> None:
+            end = min(size, position + PART_SIZE_MAX)
+            # The slot also covers the write, which limits the bytes that wait for the disk.
+            async with self._request_slots:
+                while position < end:
+                    data = await self._part(
+                        part.partition_id, part.listing, file_number, position, end
+                    )
+                    await self.write_worker.submit(
+                        part.write, SUFFIXES[file_number], position, data
+                    )
+                    position += len(data)
+                    self.progress.done_size += len(data)
+                    self.progress.problem = ""
+
+        positions = range(part.sizes[file_number], size, PART_SIZE_MAX)
+        await _for_each(positions, piece, REQUESTS_AT_ONCE)
 
     async def _part(
         self, partition_id: int, listing: SegmentListing, file_number: int, position: int, end: int
@@ -287,7 +351,6 @@ class Round:
         self._own_marks: dict[int, LogMark] = {}
         # The first failure that concerned only one log or segment.
         self._failure: TransferFailed | None = None
-        self._segment_slots = asyncio.Semaphore(SEGMENTS_AT_ONCE)
 
     async def run(self, index_min: int) -> TransferredSnapshot:
         """Copy everything that a checkpoint at `index_min` or later needs.
@@ -305,10 +368,7 @@ class Round:
         }
         for log_id in self._copies.keys() - marks.keys():
             del self._copies[log_id]
-        listed: dict[int, LogCopy] = {}
-        for log_id, mark in marks.items():
-            with self._failing_later():
-                listed[log_id] = await self._list(log_id, mark)
+        listed = await self._list_all(marks)
         await self._fetch.write_worker.submit(self._remove_unwanted, marks, listed)
         await self._copy_all(listed)
         if self._failure is not None:
@@ -317,15 +377,8 @@ class Round:
             image, {log_id: copy.listings for log_id, copy in listed.items()}
         )
 
-    @contextmanager
-    def _failing_later(self) -> Iterator[None]:
-        """Let the round go on if the peer lacks one log or segment."""
-        try:
-            yield
-        except TransferFailed as error:
-            if error.reason not in (Reason.GONE, Reason.DAMAGED):
-                raise
-            self._failure = self._failure or error
+    def _fail_later(self, error: TransferFailed) -> None:
+        self._failure = self._failure or error
 
     # --- The checkpoint, and what it needs --------------------------------------------------------
 
@@ -362,16 +415,29 @@ class Round:
         # An empty log has nothing to copy.
         return mark != EMPTY_MARK and (log is None or log.mark() != mark)
 
-    async def _list(self, log_id: int, mark: LogMark) -> LogCopy:
+    async def _list_all(self, marks: dict[int, LogMark]) -> dict[int, LogCopy]:
+        """Return the copies of the logs that the peer can list, in the order of `marks`."""
+        listed: set[int] = set()
+
+        async def list_one(log_id: int) -> None:
+            with _unless_lacking(self._fail_later):
+                await self._list(log_id, marks[log_id])
+                listed.add(log_id)
+
+        await _for_each(list(marks), list_one, REQUESTS_AT_ONCE)
+        return {log_id: self._copies[log_id] for log_id in marks if log_id in listed}
+
+    async def _list(self, log_id: int, mark: LogMark) -> None:
+        fetch = self._fetch
         copy = self._copies.get(log_id, LogCopy())
         if copy.mark != mark or len(copy.done) < len(copy.listings):
-            # The lists of a long log would stall the event loop.
-            in_worker = self._fetch.check_worker.submit
-            known = await in_worker(copy.known_beginning, mark)
-            listings = await self._fetch.listing_of(log_id, mark, known)
-            copy = await in_worker(copy.continued, mark, listings)
-            self._copies[log_id] = copy
-        return copy
+            known = await fetch.on_list(len(copy.listings), copy.known_beginning, mark)
+            listings = await fetch.listing_of(log_id, mark, known)
+            if log_id not in self._copies:
+                fetch.progress.problem = ""
+            self._copies[log_id] = await fetch.on_list(
+                len(listings), copy.continued, mark, listings
+            )
 
     def _remove_unwanted(self, marks: dict[int, LogMark], listed: dict[int, LogCopy]) -> None:
         """Remove the staged segments that the checkpoint does not need.  Blocks."""
@@ -386,35 +452,67 @@ class Round:
     async def _copy_all(self, listed: dict[int, LogCopy]) -> None:
         progress = self._fetch.progress
         progress.size, progress.done_size = await self._fetch.check_worker.submit(_sizes, listed)
-        try:
-            async with RecoverableTaskGroup() as tasks:
-                for log_id, copy in listed.items():
-                    for listing in copy.listings:
-                        if listing not in copy.done:
-                            await self._segment_slots.acquire()
-                            task = tasks.create_task(self._segment(log_id, listing))
-                            task.add_done_callback(lambda _: self._segment_slots.release())
-        except BaseExceptionGroup as errors:
-            raise _cause(errors) from None
+        open_max = self._fetch.incoming.disk.open_max()
+        count_max = min(GROUP_COUNT_MAX, open_max // DESCRIPTORS_PER_SEGMENT)
+        groups = await self._fetch.check_worker.submit(_missing_groups, listed, count_max)
+        await _for_each(groups, self._copy_group, GROUPS_AT_ONCE)
 
-    async def _segment(self, log_id: int, listing: SegmentListing) -> None:
-        done = self._copies[log_id].done
+    async def _copy_group(self, group: Sequence[LogSegment]) -> None:
+        fetch = self._fetch
+        trusted = {each for each in group if self._is_trusted(*each)}
+        present = await fetch.check_worker.submit(self._present, group, trusted)
+        for log_id, listing in present:
+            fetch.progress.done_size += sum(listing.sizes)
+            fetch.progress.problem = ""
+            self._copies[log_id].done[listing] = NOT_FETCHED
+        missing = [each for each in group if each not in present]
+        staged = await fetch.segments(missing) if len(missing) > 1 else {}
+        for (log_id, listing), latest_ms in staged.items():
+            self._copies[log_id].done[listing] = latest_ms
+        for log_id, listing in (each for each in missing if each not in staged):
+            with _unless_lacking(self._fail_later):
+                self._copies[log_id].done[listing] = await fetch.segment(log_id, listing)
+
+    def _is_trusted(self, log_id: int, listing: SegmentListing) -> bool:
         # No crash can have torn a segment that was sealed before this node's checkpoint.
         # The scrub finds any other damage, as on a node that was never away.
         sealed_end = self._own_marks.get(log_id, EMPTY_MARK).segment_base_offset
         is_synced = listing.next_offset <= sealed_end
-        is_trusted = is_synced and not self._own.is_suspect(log_id, listing.base_offset)
-        if await self._fetch.check_worker.submit(self._has_segment, log_id, listing, is_trusted):
-            self._fetch.progress.done_size += sum(listing.sizes)
-            done[listing] = NOT_FETCHED
-            return
-        with self._failing_later():
-            done[listing] = await self._fetch.segment(log_id, listing)
+        return is_synced and not self._own.is_suspect(log_id, listing.base_offset)
 
-    def _has_segment(self, log_id: int, listing: SegmentListing, is_trusted: bool) -> bool:
+    def _present(
+        self, group: Sequence[LogSegment], trusted: Container[LogSegment]
+    ) -> list[LogSegment]:
+        """Return the segments that are staged, or in this node's own logs.  Blocks."""
         incoming = self._fetch.incoming
-        has_own = incoming.has_own_table if is_trusted else incoming.has_own_intact
-        return incoming.has(log_id, listing) or has_own(log_id, listing)
+        present = []
+        for each in group:
+            has_own = incoming.has_own_table if each in trusted else incoming.has_own_intact
+            if incoming.has(*each) or has_own(*each):
+                present.append(each)
+        return present
+
+
+def _missing_groups(listed: dict[int, LogCopy], count_max: int) -> list[list[LogSegment]]:
+    """Return the segments that are not done: large ones alone, and small ones in groups.
+
+    A group sends no more bytes to the disk at once than a large segment does in one step.
+    """
+    groups: list[list[LogSegment]] = []
+    small: list[LogSegment] = []
+    small_size = 0
+    for log_id, copy in listed.items():
+        for listing in (each for each in copy.listings if each not in copy.done):
+            if not is_small(listing):
+                groups.append([LogSegment(log_id, listing)])
+                continue
+            small_size += sum(listing.sizes)
+            if not small or len(small) >= count_max or small_size > WRITE_BACK_SIZE:
+                small = []
+                small_size = sum(listing.sizes)
+                groups.append(small)
+            small.append(LogSegment(log_id, listing))
+    return groups
 
 
 def _sizes(listed: dict[int, LogCopy]) -> tuple[int, int]:
@@ -422,6 +520,44 @@ def _sizes(listed: dict[int, LogCopy]) -> tuple[int, int]:
     size = sum(sum(each.sizes) for copy in listed.values() for each in copy.listings)
     done_size = sum(sum(each.sizes) for copy in listed.values() for each in copy.done)
     return size, done_size
+
+
+def _close_begun(begun: asyncio.Future[SegmentPart]) -> None:
+    """Close the files of a segment whose copy was cancelled while a worker opened them."""
+    if not begun.cancelled() and begun.exception() is None:
+        begun.result().close()
+
+
+@contextmanager
+def _unless_lacking(lacks: Callable[[TransferFailed], None]) -> Iterator[None]:
+    """Go on if the peer lacks one log or segment, and pass that error to `lacks`."""
+    try:
+        yield
+    except TransferFailed as error:
+        if error.reason not in (Reason.GONE, Reason.DAMAGED):
+            raise
+        lacks(error)
+
+
+async def _for_each(
+    items: Sequence[Item], action: Callable[[Item], Awaitable[None]], count_max: int
+) -> None:
+    """Run an action for each item, up to `count_max` at once.  The first error ends them all."""
+    waiting = iter(items)
+
+    async def work() -> None:
+        for item in waiting:
+            await action(item)
+
+    if len(items) < 2:
+        await work()
+        return
+    try:
+        async with RecoverableTaskGroup() as tasks:
+            for _ in range(min(count_max, len(items))):
+                tasks.create_task(work())
+    except BaseExceptionGroup as errors:
+        raise _cause(errors) from None
 
 
 def _cause(errors: BaseExceptionGroup[BaseException]) -> BaseException:

@@ -30,7 +30,7 @@ from distlog.server.grpc.relaying.entry_node import RelayEntry
 from distlog.server.grpc.relaying.target import Relaying, RelayTarget
 from distlog.server.grpc.services import Services
 
-# How long running calls may take to finish when the node stops.  The whole node stops within 5 s.
+# How long running calls may take to finish when the node stops.
 STOP_TIMEOUT_S = 4.0
 # If the machine of a client vanishes, its tails stay open until a ping fails.
 KEEPALIVE_INTERVAL_MS = 60_000

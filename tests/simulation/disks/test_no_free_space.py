@@ -8,6 +8,7 @@ from random import Random
 import pytest
 
 from distlog.cluster.snapshot.offline import rejoin
+from distlog.state.entry import ProducerStamp
 from tests.simulation.member_changes import join, remove
 from tests.simulation.short_journals import LIMITS, append_many, copies_of, simulated
 from tests.support.damage import files_of
@@ -60,6 +61,29 @@ async def test_full_node_installs_a_snapshot_without_new_records(cluster: Simula
     full = await full_of_deleted_records(cluster)
     await full.start()
     await check_has_space(cluster, full)
+
+
+@run_by(simulated, names=("a",))
+async def test_large_checkpoints_return_to_the_reserve(cluster, *, monkeypatch):
+    """Another program takes each byte that the node leaves free for a moment."""
+    log = await wait_for_leader(cluster)
+    machine = cluster.leader()
+    replica = machine.node.replica
+    for name in "abcde":
+        await log.admin.create_topic(name, LIMITS)
+    for producer_id in range(3000):
+        stamp = ProducerStamp(producer_id, 0, 0, is_kafka=True)
+        replica.state_machine.kafka_producers.record(stamp, 1, 1, 0, now_ms=0)
+    monkeypatch.setattr(replica.checkpoints, "write_if_due", lambda: None)
+    await append_many(log, "", 1)
+    await replica.checkpoints.write_last()
+    machine.fill_disk(0)
+    for name in "abcde":
+        await log.admin.delete_topic(name)
+        await replica.checkpoints.write_last()
+        machine.fill_disk(0)
+        assert replica.checkpoints.index == replica.raft.last_applied
+    machine.disk.capacity = None
 
 
 @pytest.mark.parametrize("expect", [0, 3], ids=["peers", "expect"])

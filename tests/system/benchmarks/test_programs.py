@@ -15,6 +15,7 @@ import pytest
 from benchmarks.client import clients, frames, many_clients, one_address, speed
 from benchmarks.harness import cluster
 from benchmarks.harness.program import Bench, Section
+from benchmarks.harness.releases import Version
 from benchmarks.kafka import mirror, rebalance, transactions
 from benchmarks.nodes import console, operations, overhead, pauses, quotas, schemas, scrape
 from benchmarks.profiles import request_growth, where_time_goes
@@ -23,7 +24,7 @@ from benchmarks.queues import celery_brokers, celery_faults
 from benchmarks.shards import moves
 from benchmarks.storage import __main__ as storage
 from benchmarks.storage import history as storage_history
-from benchmarks.storage import tiered
+from benchmarks.storage import many_partitions, tiered
 from benchmarks.usual import __main__ as usual
 from benchmarks.usual.loads import LOADS, Load
 from tests.support import prepared
@@ -80,6 +81,12 @@ def test_section_measures(section: Section, bench: Bench) -> None:
 @pytest.mark.parametrize("job", ["deletion", "compaction"])
 def test_pauses_are_measured(job: str, bench: Bench) -> None:
     assert all(figure.median > 0 for figure in pauses.SECTIONS[job](bench))
+
+
+@pytest.mark.parametrize("section", ["stop", "join"])
+def test_many_partitions_are_measured(section: str, bench: Bench) -> None:
+    figures = many_partitions.figures_of(bench, Version(bench.directory), section, [4])
+    assert [figure.median > 0 for figure in figures] == [True, True]
 
 
 def test_overhead_runs_every_load(bench: Bench) -> None:

@@ -160,6 +160,8 @@ def test_stop_signal_and_timeout_suit_node() -> None:
     )
     assert value("KillSignal") == "SIGTERM"
     assert float(value("TimeoutStopSec")) >= needed
+    # The node closes its files after the deadline.
+    assert float(value("TimeoutStopSec")) >= serve.CHECKPOINT_DEADLINE_S + 5
 
 
 def test_restarts_on_failure_but_not_bad_settings() -> None:

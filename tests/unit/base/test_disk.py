@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from random import Random
@@ -455,13 +456,36 @@ def test_nearly_full_disk_grants_minimum() -> None:
     assert file.size() == 9
 
 
+def test_growth_allocates_only_new_bytes(tmp_path, monkeypatch):
+    file = RealDisk().open(f"{tmp_path}/a", create=True)
+    file.write_at(0, [b"x" * 10_000])
+    file.sync()
+    ranges = []
+    monkeypatch.setattr(os, "posix_fallocate", lambda _, *span: ranges.append(span))
+    file.reserve(10_000, 12_000)
+    file.reserve(10_000)
+    file.truncate(1 << 20)
+    file.reserve(1 << 20)
+    assert ranges == [(10_000, 2000), (0, 1 << 20)], "the last call must fill the hole"
+
+
+def test_actions_run_together_and_count_their_syncs(tmp_path):
+    disk = RealDisk()
+    barrier = threading.Barrier(4, timeout=20)
+    disk.run_together([barrier.wait] * 4)
+    disk.open(f"{tmp_path}/a", create=True).sync()
+    disk.sync_directory(str(tmp_path))
+    disk.remove(f"{tmp_path}/a")
+    assert disk.step_count == 3
+
+
 def test_real_disk_grants_minimum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = RealDisk().open(f"{tmp_path}/a", create=True)
     assert file.reserve(4, 8) == 8
     allocate = os.posix_fallocate
 
     def refuse_much(descriptor: int, first: int, size: int) -> None:
-        if size > 16:
+        if first + size > 16:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         allocate(descriptor, first, size)
 

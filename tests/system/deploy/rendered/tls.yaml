@@ -139,7 +139,7 @@ spec:
       automountServiceAccountToken: false
       # Service variables would begin with DISTLOG_, and a node could mistake them for its settings.
       enableServiceLinks: false
-      # A node transfers leadership, drains its calls and exits within 5 s.
+      # A node transfers leadership, drains its calls and exits within 5 s, or 30 s with a long checkpoint.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true

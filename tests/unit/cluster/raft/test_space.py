@@ -285,3 +285,13 @@ def test_shared_entry_costs_at_most_half_of_the_smallest_reserve() -> None:
     """Otherwise full followers could refuse the entry, and no deletion would get past it."""
     smallest = commands_cost(RaftSettings().entry_size_max, COMMAND_COUNT_MAX, 10_000)
     assert commands_cost(ENTRY_SIZE_TARGET, COMMAND_COUNT_MAX, 10_000) <= smallest // 2
+
+
+@pytest.mark.parametrize(("checkpoint_mib", "kept_mib"), [(1, 8), (24, 24), (100, 32)])
+def test_entries_leave_room_for_the_checkpoint(checkpoint_mib, kept_mib):
+    reserve = Held(80 << 20, 80 << 20, allowance_size=16 << 20)
+    space = Space(reserve, range(1))
+    space.checkpointed(checkpoint_mib << 20)
+    assert space.room() == min(64, 80 - kept_mib) << 20
+    reserve.held = 40 << 20
+    assert space.room() == (40 - kept_mib) << 20

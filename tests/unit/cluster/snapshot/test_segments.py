@@ -19,7 +19,7 @@ from distlog.storage.listing import (
 )
 from distlog.storage.log import Log
 from distlog.storage.log_mark import LogMark
-from distlog.storage.segment_files import SUFFIXES, TABLE, SegmentLimits, segment_path
+from distlog.storage.segment_files import STORE, SUFFIXES, TABLE, SegmentLimits, segment_path
 from tests.support.simulated_disk import SimulatedDisk
 from tests.unit.cluster.snapshot.filled_logs import LIMITS, filled
 
@@ -215,9 +215,9 @@ def test_part_whose_sync_failed_is_written_again(monkeypatch: pytest.MonkeyPatch
     (listing,) = listed(disk, OTHER, log.mark())
     sync = SegmentPart.sync
 
-    def fail(part: SegmentPart) -> None:
-        disk.fail_syncs = True
-        sync(part)
+    def fail(part: SegmentPart, suffix: str) -> None:
+        disk.fail_syncs = suffix == STORE
+        sync(part, suffix)
 
     monkeypatch.setattr(SegmentPart, "sync", fail)
     with pytest.raises(DiskFailed):
@@ -225,7 +225,7 @@ def test_part_whose_sync_failed_is_written_again(monkeypatch: pytest.MonkeyPatch
     monkeypatch.undo()
     disk.fail_syncs = False
     disk = disk.kill()
-    staged(disk, listing)
+    staged(disk, listing).sync_names()
     assert (
         first_fault(disk.crash_keeping([]), "incoming/topics/00000000000000000001", listing) is None
     )
