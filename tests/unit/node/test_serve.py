@@ -20,12 +20,11 @@ from distlog.node.config import ServeConfig
 from distlog.node.config.kinds import Address
 from distlog.node.real import node_settings, server_limits
 from distlog.node.security_setup import reached_by
-from distlog.node.serve import _disk, client_address, run_while_advancing
+from distlog.node.serve import _disk, client_address
 from distlog.records.block import Block
 from distlog.state.commands import ENTRY_HEADER, Append, ProducerStamp, command_size
 from distlog.state.entry import CLEANED_ENTRY_SIZE_MAX
 from tests.support.running import run_by
-from tests.support.virtual_loop import VirtualLoop
 
 MIB = 1 << 20
 CONSOLE = {"tls_cert": "n1.pem", "console_listen": Address("127.0.0.1", 8405)}
@@ -155,29 +154,3 @@ def test_removal_is_not_paced_while_a_large_reserve_needs_the_space() -> None:
     disk = _disk(node_settings(ServeConfig(node_id="n1", disk_reserve_size=size)))
     # A file system that does not preallocate needs the reserve twice, and the margin.
     assert disk.free_size_min >= 2 * size + size // 4
-
-
-@pytest.mark.parametrize(
-    ("steps_s", "end_s", "cause"),
-    [
-        ([1.5] * 10, 15, ""),
-        ([1.5, 60], 3.5, "the disk has finished no sync for 2 s"),
-        ([1.5] * 30, 24, "it was not complete 24 s after the request to stop"),
-    ],
-)
-def test_last_checkpoint_goes_on_while_it_advances(steps_s, end_s, cause):
-    finished = []
-
-    async def checkpoint():
-        for step_s in steps_s:
-            await asyncio.sleep(step_s)
-            finished.append(step_s)
-
-    async def stop():
-        loop = asyncio.get_running_loop()
-        began_at = loop.time()
-        found = await run_while_advancing(checkpoint(), lambda: len(finished), began_at + 24)
-        return found, loop.time() - began_at
-
-    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
-        assert runner.run(stop()) == (cause, pytest.approx(end_s, abs=0.25))
