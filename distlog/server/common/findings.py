@@ -680,7 +680,7 @@ def _mirrors(status: log_pb2.StatusResponse) -> Iterator[Finding]:
     if problem := status.vitals.mirror_problem:
         remedy = (
             "Read the output of `distlog mirror`, and start it again if it has stopped. A long "
-            "first copy looks the same: wait while its lag falls. Promote or delete the topics "
-            "that you no longer mirror."
+            "first copy looks the same: wait while its lag falls. Promote or delete the mirror "
+            "topics that you no longer copy, and leave out other topics with --topics."
         )
         yield Finding("mirror", "warning", "", f"{problem}.", remedy)
