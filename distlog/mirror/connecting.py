@@ -23,8 +23,8 @@ from distlog.base.addresses import PORT_MAX
 from distlog.base.display import names_text, printable
 from distlog.errors import ConfigurationInvalid, DistlogError
 from distlog.mirror.properties import (
+    CONFIG_FLAG,
     CONNECTION_KEY,
-    FLAG,
     PEM_BEGIN,
     USUAL_KEYS,
     inline_pem_problem,
@@ -72,7 +72,7 @@ ADVERTISED = re.compile(r"(?:\w+://)?(\S+)/\d+: ")
 NO_ANSWER = f"no answer in time: check the host, port and firewall, or raise {SETUP_TIMEOUT_KEY}"
 NOT_KAFKA = "the port does not speak Kafka's protocol: give a Kafka port, usually 9092"
 LOGIN_REFUSED = "the login was refused"
-TLS_MISSING = f"the port requires TLS: set security.protocol to SSL or SASL_SSL in {FLAG}"
+TLS_MISSING = f"the port requires TLS: set security.protocol to SSL or SASL_SSL in {CONFIG_FLAG}"
 # Patterns in librdkafka's log, and what they mean before the first answer.  A host may fail
 # differently at each of its addresses, so the later stages of a connection come first.
 DIAGNOSES = {
@@ -85,7 +85,7 @@ DIAGNOSES = {
     ),
     r"Disconnected.* state UP": (
         "the port requires a login: set security.protocol to SASL_SSL or SASL_PLAINTEXT, and "
-        f"sasl.mechanism, sasl.username and sasl.password in {FLAG}"
+        f"sasl.mechanism, sasl.username and sasl.password in {CONFIG_FLAG}"
     ),
     r"certificate verify failed": (
         "its certificate is untrusted, expired or for another host: set ssl.ca.location to its "
@@ -195,7 +195,7 @@ class SourceLogin:
             client = kind(config)
         except KafkaException as error:
             problem = _property_problem(error.args[0].str(), self._properties)
-            raise ConfigurationInvalid(FLAG, self._redact(problem)) from None
+            raise ConfigurationInvalid(CONFIG_FLAG, self._redact(problem)) from None
         # Older versions of the library ask for a token only when they are polled.
         client.poll(0)
         return client
@@ -249,7 +249,7 @@ def _bootstrap_servers(text: str) -> str:
         match = ADDRESS.fullmatch(word)
         if not match or (match[2] and not 0 < int(match[2]) <= PORT_MAX):
             # Do not quote the text: it may be a URL with a password.
-            problem = f"must be HOST:PORT, or several with commas; a login belongs in {FLAG}"
+            problem = f"must be HOST:PORT, or several with commas; a login belongs in {CONFIG_FLAG}"
             raise ConfigurationInvalid("SOURCE", problem)
         addresses.append(match[1])
     return ",".join(addresses)
@@ -282,7 +282,7 @@ def _login_properties(given: Mapping[str, str], *, has_tokens: bool) -> dict[str
         problem = f"set {SETUP_TIMEOUT_KEY} to a number of milliseconds"
     else:
         return properties
-    raise ConfigurationInvalid(FLAG, problem)
+    raise ConfigurationInvalid(CONFIG_FLAG, problem)
 
 
 def _diagnose(failures: list[str]) -> str:

@@ -60,7 +60,7 @@ class GroupCopier:
         self._report = report
         # The groups that the last round has copied, by name.
         self.copies: dict[str, GroupCopy] = {}
-        # The positions at the source for which the operator has heard a group's state.
+        # Each group's positions at the source when its arrival was last printed.
         self._announced: dict[str, Positions] = {}
         # The groups that have gone back at the source, for as long as they are further here.
         self.rewound: set[str] = set()

@@ -6,6 +6,7 @@ import asyncio
 import re
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from distlog.base.display import count_text, duration_text, names_text, size_text
@@ -34,6 +35,14 @@ SURVEY_AGE_MAX_S = 30.0
 CopySchemas = Callable[[], Awaitable[list[str]]]
 
 
+class MirrorPart(StrEnum):
+    """The things that a mirror copies in separate loops, by their words in its messages."""
+
+    TOPICS = "topics"
+    GROUPS = "groups"
+    SCHEMAS = "schemas"
+
+
 class Mirror:
     """The parts of one run of the command."""
 
@@ -55,13 +64,14 @@ class Mirror:
         self.report = report
         self.topics = TopicCopier(client, source, reader, options, clock, report)
         self.groups = GroupCopier(client, source, self.topics, options, clock, report)
-        # The parts whose latest round had a problem: "topics", "groups" or "schemas".
-        self._failing: set[str] = set()
+        # The parts whose latest round had a problem.
+        self._failing: set[MirrorPart] = set()
         # The finished rounds of "groups" and of "schemas".
         self._round_counts: Counter[str] = Counter()
 
     async def check_clusters(self) -> None:
         """Refuse a source that is the target.  Our remedies would advise deleting its topics."""
+        # A pattern must match a whole name, so the empty one selects no topic.
         no_topics = MirrorOptions(topics=re.compile(""))
         source_id = (await self.source.topics(no_topics)).cluster_id
         if source_id == routing_of(self.client).book.cluster_ids.get(CONTROLLER):
@@ -79,7 +89,7 @@ class Mirror:
         topics = self.topics
         text = f"copied {size_text(topics.copied_size)}"
         age_s = self.clock.monotonic() - topics.surveyed_at
-        if age_s > SURVEY_AGE_MAX_S or "topics" in self._failing:
+        if age_s > SURVEY_AGE_MAX_S or MirrorPart.TOPICS in self._failing:
             return f"{text}; lag unknown for {duration_text(1000 * age_s)}"
         text += f"; lag {topics.lag():,} in {count_text(len(topics.copies), 'topic')}"
         if topics.problems:
@@ -94,11 +104,11 @@ class Mirror:
             try:
                 await self.topics.survey()
             except FAILURES as error:
-                self._failing.add("topics")
+                self._failing.add(MirrorPart.TOPICS)
                 self.report.warn(f"all topics are interrupted: {error}")
                 await asyncio.sleep(FOLLOW_INTERVAL_S)
                 continue
-            self._failing.discard("topics")
+            self._failing.discard(MirrorPart.TOPICS)
             self._warn_of_topics()
             # An earlier run's problem may last.  The first round of groups finds no topic copied.
             if self._round_counts["groups"] > 1 and self._round_counts["schemas"]:
@@ -129,13 +139,13 @@ class Mirror:
         async def copy_groups() -> list[str]:
             return (await self.groups.copy()).failures
 
-        await self._repeat("groups", copy_groups, FOLLOW_INTERVAL_S)
+        await self._repeat(MirrorPart.GROUPS, copy_groups, FOLLOW_INTERVAL_S)
 
     async def _follow_schemas(self) -> None:
-        await self._repeat("schemas", self.copy_schemas, SCHEMA_INTERVAL_S)
+        await self._repeat(MirrorPart.SCHEMAS, self.copy_schemas, SCHEMA_INTERVAL_S)
 
     async def _repeat(
-        self, subject: str, copy: Callable[[], Awaitable[list[str]]], pause_s: float
+        self, subject: MirrorPart, copy: Callable[[], Awaitable[list[str]]], pause_s: float
     ) -> None:
         while True:
             try:

@@ -62,7 +62,8 @@ def orphans(source: SourceTopics, here: Iterable[TopicRange], options: MirrorOpt
 def obstacle_of(source: SourceTopic, here: TopicRange, now_ms: int) -> str | None:
     """Return why the copy must not continue, with the remedy.
 
-    Describe the target first: another command could take it beyond an earlier end of the source.
+    `here` must be described before `source`.  Otherwise another mirror could append in between,
+    and the target would seem to be ahead of the source.
     """
     if source.name == DEFAULT_TOPIC:
         return "every cluster has its own topic of this name: leave it out with --topics"

@@ -69,7 +69,9 @@ class Promotion:
         mirror = self._mirror
         await self._survey()
         if not self._topics.copies and not self._problems():
-            _refuse([] if self._topics.problems else [obstacles.NO_TOPICS])
+            # The only problems left are those of topics that an earlier run has promoted.
+            if not self._topics.problems:
+                raise PromotionRefused(obstacles.NO_TOPICS)
             self._list_omissions()
             self._report.say("all topics are promoted already")
             return []
@@ -91,7 +93,7 @@ class Promotion:
         self._list_groups(groups)
         self._list_omissions()
         topics = [self._topics.here[name] for name in sorted(self._topics.copies)]
-        return await _release(mirror.client, topics, self._clock, self._report)
+        return await _promote_topics(mirror.client, topics, self._clock, self._report)
 
     # --- Topics ---
 
@@ -204,7 +206,9 @@ class Promotion:
         if DELETE not in topic.cleanup_policy or offset >= end:
             return None
         unread_share = (end - offset) / (end - partition.start_offset)
-        if 0 < topic.retention_size < partition.size * min(1, BACKLOG_MARGIN * unread_share):
+        needed_size = partition.size * min(1, BACKLOG_MARGIN * unread_share)
+        has_size_limit = topic.retention_size > 0
+        if has_size_limit and topic.retention_size < needed_size:
             return "retention.bytes"
         if topic.retention_age_ms:
             name = TopicPartition(topic.name, partition.partition)
@@ -253,7 +257,7 @@ async def fail_over(
     await _skip_schema_ids(client, clock, report)
     for problem in await _leave_expired_gaps(client, mirrors, clock.wall_ms()):
         report.warn(problem)
-    failures = await _release(client, mirrors, clock, report)
+    failures = await _promote_topics(client, mirrors, clock, report)
     for name in filter(is_selected, unavailable):
         failures.append(f"topic {name} may still be a mirror: one of its shards is down")
     return failures
@@ -322,7 +326,7 @@ async def _lasting_offset(
     return offset if is_young else gap_end
 
 
-async def _release(
+async def _promote_topics(
     client: Client, topics: Sequence[TopicRange], clock: Clock, report: MirrorReport
 ) -> list[str]:
     """Remove the configs of mirror topics, and print their ends.  Return the failures."""
@@ -345,7 +349,7 @@ async def _release(
                 f"period, run `distlog topic configure {topic.name} {flags}`"
             )
 
-    async def release(topic: TopicRange) -> None:
+    async def promote_and_report(topic: TopicRange) -> None:
         name = topic.name
         try:
             await promote(topic)
@@ -355,7 +359,7 @@ async def _release(
         else:
             report.say(f"topic {name}: writable; its partitions end at {' '.join(map(str, ends))}")
 
-    await for_each(topics, release)
+    await for_each(topics, promote_and_report)
     report.say(f"promoted {count_text(len(topics) - len(failures), 'topic')}")
     return failures
 

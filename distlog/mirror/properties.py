@@ -12,7 +12,7 @@ from distlog.base.texts import decode_text
 from distlog.errors import ConfigurationInvalid
 from distlog.node.config import nearest
 
-FLAG = "--source-config"
+CONFIG_FLAG = "--source-config"
 FILE_SIZE_MAX = 64 << 10
 # The properties that say how to connect and log in, and the size of a response.  No others reach
 # librdkafka, so a file cannot change which records the command reads, or make it write.
@@ -59,14 +59,18 @@ def read_properties(path: str) -> dict[str, str]:
             data = file.read(FILE_SIZE_MAX + 1)
     except OSError as error:
         if "=" in path:
-            raise ConfigurationInvalid(FLAG, "takes the path of a file, not properties") from None
-        raise ConfigurationInvalid(FLAG, f"{path} cannot be read: {error.strerror}") from None
+            raise ConfigurationInvalid(
+                CONFIG_FLAG, "takes the path of a file, not properties"
+            ) from None
+        raise ConfigurationInvalid(
+            CONFIG_FLAG, f"{path} cannot be read: {error.strerror}"
+        ) from None
     if len(data) > FILE_SIZE_MAX:
-        raise ConfigurationInvalid(FLAG, f"{path} is larger than {FILE_SIZE_MAX >> 10} KiB")
+        raise ConfigurationInvalid(CONFIG_FLAG, f"{path} is larger than {FILE_SIZE_MAX >> 10} KiB")
     try:
         return _parse(decode_text(data))
     except ValueError as error:
-        raise ConfigurationInvalid(FLAG, f"{path}: {error}") from None
+        raise ConfigurationInvalid(CONFIG_FLAG, f"{path}: {error}") from None
 
 
 def _parse(text: str) -> dict[str, str]:

@@ -22,7 +22,7 @@ from distlog.api.login import TOKEN_SIZE_MAX
 from distlog.client.transport.login import RENEWAL_PART, seconds_left
 from distlog.errors import ConfigurationInvalid
 
-FLAG = "--source-token-command"
+COMMAND_FLAG = "--source-token-command"
 INTERVAL_S = 60.0
 RETRY_PAUSE_S = 5.0
 TIMEOUT_S = 8.0
@@ -57,7 +57,7 @@ class TokenCommand:
             if self._now() >= self._due_at_s:
                 self._renew()
             if not self.token:
-                raise ConfigurationInvalid(FLAG, self.problem)
+                raise ConfigurationInvalid(COMMAND_FLAG, self.problem)
             pause_s = max(1.0, self._due_at_s - self._now())
             return self.token, self._now() + pause_s / REFRESH_PART
 
@@ -90,7 +90,7 @@ class TokenCommand:
                 return match[1].decode()
             else:
                 problem = "printed no token: print only the token, without JSON or quotes"
-        raise ConfigurationInvalid(FLAG, problem)
+        raise ConfigurationInvalid(COMMAND_FLAG, problem)
 
 
 def _output_of(words: list[str], timeout_s: float) -> tuple[int | None, bytes]:
@@ -114,7 +114,7 @@ def _output_of(words: list[str], timeout_s: float) -> tuple[int | None, bytes]:
         try:
             while len(output) <= TOKEN_SIZE_MAX:
                 if not selector.select(deadline_s - time.monotonic()):
-                    raise subprocess.TimeoutExpired(FLAG, timeout_s)
+                    raise subprocess.TimeoutExpired(COMMAND_FLAG, timeout_s)
                 chunk = os.read(process.stdout.fileno(), TOKEN_SIZE_MAX)
                 if not chunk:
                     return process.wait(deadline_s - time.monotonic()), output

@@ -331,9 +331,10 @@ class TopicCopier:
         until = self._clock.monotonic() + duration_s
         parts: list[ReadBatches] = []
         while self._clock.monotonic() < until:
+            next_parts: list[ReadBatches] = []
             appending = partial(for_each, parts, self._append)
-            parts = []
-            await together(appending, partial(self._read_into, parts))
+            await together(appending, partial(self._read_into, next_parts))
+            parts = next_parts
         await for_each(parts, self._append)
         await for_each(list(self.copies.values()), self._note_caught_up)
 
