@@ -322,3 +322,19 @@ def test_jobs_by_http_and_their_dead_letters(make_cluster):
         await ask("DELETE", "queues/-", 204)
 
     at_follower(make_cluster(NODE_IDS), story)
+
+
+def test_no_advice_needs_a_leader_without_one(make_cluster):
+    cluster = make_cluster(NODE_IDS)
+
+    async def story(page, _client):
+        await page.goto("/")
+        await shows(page, "curl -d hello")
+        cluster.kill(
+            *(each.node_id for each in cluster if not page.url.startswith(each.console_url))
+        )
+        await shows(page, "Start a majority of the voters")
+        await expect(page.locator("body")).not_to_contain_text("curl -d hello", timeout=30_000)
+        await expect(page.locator("body")).not_to_contain_text("distlog cluster remove")
+
+    at_follower(cluster, story)

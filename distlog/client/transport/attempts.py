@@ -97,8 +97,8 @@ CONNECT_PROBLEMS = (
     ),
     (
         re.compile("Trying to connect an http1.x server|it speaks HTTP/1"),
-        "it speaks HTTP/1, like the port for monitoring: take the one for clients (--listen of "
-        "the node)",
+        "it speaks HTTP/1, like a node's console and its port for monitoring: take the port for "
+        "clients (--listen of the node)",
     ),
     (
         re.compile(HTTP_STATUS + "413"),
@@ -149,7 +149,8 @@ CONNECT_PROBLEMS = (
         CLOSED_EARLY,
         "it closed the connection before the first call: it has as many connections as it takes "
         "(its log names the limit), or it speaks TLS, and wants a certificate that it trusts "
-        "(--tls-ca, --tls-cert, --tls-key), or it is not the port for clients",
+        "(--tls-ca, --tls-cert, --tls-key), or it is another port than that of --listen, such as "
+        "the one for Kafka",
     ),
 )
 

@@ -2,9 +2,9 @@
 
 An unreachable or refused peer is dialled again every second, and strangers may connect at any rate.
 The counters count every event.  But the log gets the same warning about the same peer once a
-minute, and warnings of one kind once a second.  Some problems are *transient*: they usually pass by
-themselves, because one node learns something a moment later than another.  A transient problem is
-logged only if it lasts.
+minute, whatever its source port, and warnings of one kind once a second.  Some problems are
+*transient*: they usually pass by themselves, because one node learns something a moment later than
+another.  A transient problem is logged only if it lasts.
 """
 
 from __future__ import annotations
@@ -33,29 +33,38 @@ class LogThrottle:
         """Begin with no history.  `transient_refusals` holds the endings of their texts."""
         self._clock = clock
         self._transient_refusals = transient_refusals
-        # (node id or STRANGER, event) -> when it was last logged, and with which problem.
-        self._last: dict[tuple[str, str], tuple[float, str]] = {}
+        # (node id or STRANGER, event) -> when it was last logged.
+        self._last: dict[tuple[str, str], float] = {}
+        # (node id or STRANGER, event) -> (host, problem) -> when it was last logged.  A table has
+        # only the lines of the last REPEAT_S, so INTERVAL_S limits its size.
+        self._recent: dict[tuple[str, str], dict[tuple[str, str], float]] = {}
         # (node id or STRANGER, event) -> when a transient problem was first and last seen.
         self._lasting: dict[tuple[str, str], tuple[float, float]] = {}
 
-    def log(self, level: int, event: str, node_id: str, problem: str) -> None:
+    def log(self, level: int, event: str, node_id: str, problem: str, address: str = "") -> None:
         """Log a line, unless a similar line was logged just now.
 
         Args:
             node_id: A known node, or STRANGER.
+            address: The far end of the connection, if there is one.
         """
         now = self._clock.monotonic()
+        key = node_id, event
         # A peer sends its refusal only as a text, so the text's ending tells its kind.
         is_transient = problem.endswith(self._transient_refusals)
-        if is_transient and not self._lasts((node_id, event), now):
+        if is_transient and not self._lasts(key, now):
             return
-        if (node_id, event) in self._last:
-            logged_at, logged_problem = self._last[node_id, event]
-            elapsed = now - logged_at
-            if elapsed < INTERVAL_S or (elapsed < REPEAT_S and logged_problem == problem):
-                return
-        self._last[node_id, event] = (now, problem)
-        logger.log(level, "%s peer=%s problem=%s", event, node_id or "?", problem)
+        if key in self._last and now - self._last[key] < INTERVAL_S:
+            return
+        logged = self._recent.get(key, {})
+        recent = {line: at for line, at in logged.items() if now - at < REPEAT_S}
+        host, _, _port = address.rpartition(":")
+        if (host, problem) in recent:
+            return
+        self._last[key] = now
+        self._recent[key] = recent | {(host, problem): now}
+        text = f"{address}: {problem}" if address else problem
+        logger.log(level, "%s peer=%s problem=%s", event, node_id or "?", text)
 
     def _lasts(self, key: tuple[str, str], now: float) -> bool:
         since, last = self._lasting.get(key, (now, now))
@@ -70,9 +79,7 @@ class LogThrottle:
         The next warning about the node then waits for INTERVAL_S, not for REPEAT_S.  That wait
         stays, because a peer may finish handshakes and then break the protocol at any rate.
         """
-        for (name, event), (logged_at, _) in self._last.items():
-            if name == node_id:
-                self._last[name, event] = (logged_at, "")
-        for name, event in list(self._lasting):
-            if name == node_id:
-                del self._lasting[name, event]
+        for table in (self._recent, self._lasting):
+            for name, event in list(table):
+                if name == node_id:
+                    del table[name, event]

@@ -750,7 +750,7 @@ class PeerNetwork:
     def _log_throttled(self, level: int, event: str, stream: Stream, problem: str) -> None:
         peer = self._peer_of(stream)
         name = peer.node_id if peer else STRANGER
-        self._log_throttle.log(level, event, name, f"{stream.address}: {problem}")
+        self._log_throttle.log(level, event, name, problem, stream.address)
 
 
 @dataclass(slots=True, eq=False)

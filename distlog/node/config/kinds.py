@@ -88,6 +88,9 @@ class ValueSyntax:
 
 def parse_address(text: object) -> Address:
     """Parse HOST:PORT ([HOST]:PORT for IPv6); port 0 lets the system choose."""
+    if isinstance(text, str) and "://" in text:
+        scheme, _, _ = text.partition("://")
+        raise ValueError(f"must be HOST:PORT without {scheme}://, for example 127.0.0.1:8400")
     found = split_address(text) if isinstance(text, str) else None
     if found is None:
         raise ValueError("must be HOST:PORT, for example 127.0.0.1:8400")

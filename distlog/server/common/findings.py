@@ -43,6 +43,7 @@ TRANSACTION_AGE_MAX_MS = 60_000
 # Findings about groups or queues beyond this number are merged into one.
 GROUP_COUNT_MAX = 20
 FREE_SPACE = "Free space, enlarge the disk, or keep less with `distlog topic configure`."
+FREE_SPACE_WITHOUT_LEADER = "Free space, or enlarge the disk."
 REJOIN = (
     "The node is behind, so deletions do not reach it. If they have freed the other nodes, stop "
     "it, run `distlog cluster rejoin`, and delete the replaced files before you start it."
@@ -101,6 +102,11 @@ class Survey:
         statuses = [each.status for each in self.answers.values()]
         leaders = [each for each in statuses if each.role == "leader"]
         return max(leaders, key=lambda each: each.term, default=statuses[0])
+
+    @property
+    def has_leader(self) -> bool:
+        """Without a leader, no remedy may change the members, the topics or the records."""
+        return bool(self.status.leader_id) and self.status.state != "leaderless"
 
     @property
     def members(self) -> Sequence[log_pb2.MemberStatus]:
@@ -179,11 +185,12 @@ def examine(
         found += _console(answer.status)
         found += _issuer(answer.status)
     found += _versions(survey)
-    found += _voters(survey)
-    found += _groups(groups)
-    found += _transactions(survey.status)
-    found += _queues(queues)
-    found += _mirrors(survey.status)
+    if survey.has_leader:
+        found += _voters(survey)
+        found += _groups(groups)
+        found += _transactions(survey.status)
+        found += _queues(queues)
+        found += _mirrors(survey.status)
     found += _issuers(survey)
     found += _shared_flags(survey)
     return sorted(found, key=lambda each: (each.severity, each.check, each.subject))
@@ -274,11 +281,11 @@ def running_move(response: log_pb2.DescribeMoveResponse) -> log_pb2.MoveStatus |
 
 
 def _leader(survey: Survey) -> Iterator[Finding]:
-    status = survey.status
-    if not status.leader_id or status.state == "leaderless":
+    if not survey.has_leader:
         problem = "The cluster has no leader, so it takes no writes."
         remedy = (
-            "Start a majority of the voters, and check that they reach each other's peer addresses."
+            "Start a majority of the voters, and check that they reach each other's peer "
+            'addresses. If most are lost for good, follow the runbook "Most voters are lost".'
         )
         yield Finding("leader", "error", "", problem, remedy)
 
@@ -289,10 +296,9 @@ def _members(survey: Survey) -> Iterator[Finding]:
         if not member.connected:
             state = "runs, but" if name in survey.answers else "is down, or"
             problem = f"{name} {state} has no connection to {survey.status.node_id}."
-            remedy = (
-                f"Start it, and check its peer address {member.peer_address}. If it is gone for "
-                f"good: `distlog cluster remove {name}`."
-            )
+            remedy = f"Start it, and check its peer address {member.peer_address}."
+            if survey.has_leader:
+                remedy += f" If it is gone for good: `distlog cluster remove {name}`."
             yield Finding("node", "warning" if member.learner else "error", name, problem, remedy)
         elif member.storage_full and name not in survey.answers:
             # A node that lags refuses to show its status.
@@ -309,7 +315,9 @@ def _members(survey: Survey) -> Iterator[Finding]:
 
 
 def _slow_syncs(survey: Survey) -> Iterator[Finding]:
-    remedy = "See `dmesg`, and check the volume. If it does not recover, replace the node."
+    remedy = "See `dmesg`, and check the volume."
+    if survey.has_leader:
+        remedy += " If it does not recover, replace the node."
     for member in survey.members:
         name = member.node_id
         own = survey.own_view(member)
@@ -434,7 +442,7 @@ def _disk(survey: Survey, status: log_pb2.StatusResponse) -> Iterator[Finding]:
             "warning",
             name,
             f"The disk of {name} has only {free >> 20:,} MiB free.",
-            FREE_SPACE,
+            FREE_SPACE if survey.has_leader else FREE_SPACE_WITHOUT_LEADER,
         )
 
 
@@ -448,7 +456,7 @@ def _full_disk(survey: Survey, name: str) -> Finding:
     else:
         problem = f"{name} has no {shortage.resource} left, so the node takes no writes."
     remedy = shortage.remedy.capitalize()
-    if not shortage.is_of_records:
+    if not (shortage.is_of_records and survey.has_leader):
         return Finding("disk", "error", name, problem, f"{remedy}.")
     is_behind = member.HasField("match_index") and member.match_index < survey.status.commit_index
     if is_behind:

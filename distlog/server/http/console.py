@@ -120,6 +120,9 @@ class ConsoleApp:
 
         with ExitStack() as held:
             try:
+                if request.method == "PRI":
+                    # gRPC begins like this.  Its clients take 421 for the port for other nodes.
+                    raise HttpRefusal(505, "protocol", "is HTTP/2, but the console speaks HTTP/1")
                 if problem := host_problem(request.headers.get("host", ""), self._host_names):
                     raise HttpRefusal(421, "Host", problem)
                 if self._gateway.log.shards.is_data_shard and scope["path"] not in STYLE_FILES:

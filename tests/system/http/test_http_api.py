@@ -255,6 +255,14 @@ def test_only_the_own_page_may_call(api: Api, headers: dict[str, str], status: i
     assert "access-control-allow-origin" not in response.headers
 
 
+def test_grpc_client_learns_that_this_is_the_console(api: Api) -> None:
+    with (
+        distlog.SyncClient(api.url.removeprefix("http://"), timeout_s=0.5) as client,
+        pytest.raises(distlog.errors.Unreachable, match="HTTP/1, like a node's console"),
+    ):
+        client.servers()
+
+
 def test_bad_requests_are_refused(api: Api) -> None:
     as_json = {"Content-Type": "application/json"}
     for body in (

@@ -94,6 +94,27 @@ def test_one_fault_gives_one_finding(name: str, path: str, value: Any, expected:
     assert found(answers) == [expected]
 
 
+def test_no_remedy_needs_a_leader_without_one() -> None:
+    answers = healthy()
+    del answers["n3"]
+    status = answers["n1"].status
+    status.members[2].connected = False
+    status.members.add(node_id="n4", connected=True, journal_wait_ms=9000)
+    status.disk_free = 1 << 20
+    status.vitals.transaction_age_ms = 61_000
+    status.vitals.mirror_problem = "2 mirror topics are behind"
+    answers["n2"].status.storage_full = True
+
+    def remedies() -> str:
+        return " ".join(each.remedy for each in examine(Survey(answers), {}, ()))
+
+    needs = ("cluster remove", "--join", "topic configure", "topic delete", "abort", "replace")
+    assert [each for each in needs if each not in remedies()] == []
+    status.leader_id = ""
+    assert [each for each in needs if each in remedies()] == []
+    assert "Most voters are lost" in remedies()
+
+
 def test_follower_is_compared_with_its_leader_in_the_flags_that_both_report() -> None:
     answers = healthy()
     answers["n1"].status.vitals.shared_settings.update({"--a": "1", "--b": "1"})

@@ -18,12 +18,16 @@ const history = { records_written: [], records_read: [], bytes_written: [], byte
 let before;
 /** @type {Promise<Cluster>} */
 let latest;
+let isLeaderless = false;
 
 /** Load the cluster's state, and extend the charts.  The sidebar calls this in every view. */
 export function sampleCluster() {
   latest = get("/v1/cluster");
   latest.then(
-    (cluster) => noteTraffic(totalTraffic(cluster)),
+    (cluster) => {
+      isLeaderless = !cluster.leader_id;
+      noteTraffic(totalTraffic(cluster));
+    },
     () => noteTraffic(null),
   );
   return latest;
@@ -77,8 +81,9 @@ function quantileMs(bounds, counts, share) {
   return 1000 * bounds[bounds.length - 1];
 }
 
-/** Suggest the first command, with this node's address. */
+/** Suggest the first command, with this node's address.  Without a leader, it would fail. */
 export function firstSteps() {
+  if (isLeaderless) return null;
   return empty(
     "No records yet",
     "Write one from a terminal. Kafka clients and `distlog produce FILE` work, too.",

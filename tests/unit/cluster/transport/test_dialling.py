@@ -99,6 +99,22 @@ def test_transient_problem_is_logged_if_it_lasts(caplog: pytest.LogCaptureFixtur
     assert not logged(30.0), "that is another time"
 
 
+def test_repeated_refusals_ignore_the_source_port(caplog: pytest.LogCaptureFixture) -> None:
+    clock = SetClock()
+    complaints = LogThrottle(clock)
+    for second in range(59):
+        clock.now = second
+        problem = ("n4: wiped", "n5: wiped")[second % 2]
+        complaints.log(logging.WARNING, "refused", STRANGER, problem, f"[::1]:{5000 + second}")
+    clock.now = 59
+    complaints.log(logging.WARNING, "refused", STRANGER, "n4: wiped", "[::2]:5000")
+    assert [each.partition("problem=")[2] for each in caplog.messages] == [
+        "[::1]:5000: n4: wiped",
+        "[::1]:5001: n5: wiped",
+        "[::2]:5000: n4: wiped",
+    ]
+
+
 def test_strangers_cannot_fill_the_log(caplog: pytest.LogCaptureFixture) -> None:
     clock = SetClock()
     complaints = LogThrottle(clock)
