@@ -8,7 +8,11 @@ is slow.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+import ast
+import inspect
+import sys
+from collections.abc import Callable, Generator, Iterator, Mapping
+from contextlib import ExitStack, suppress
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -24,6 +28,8 @@ DEFINITIONS = pytest.StashKey[object]()
 ENDINGS = pytest.StashKey[dict[str, Callable[[], None]]]()
 # The settings with which each cluster was started.
 STARTED_WITH = pytest.StashKey[dict[object, Settings]]()
+# The fixtures whose start a test's timeout has interrupted.
+INTERRUPTED = pytest.StashKey[list[str]]()
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -53,16 +59,33 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     The fixtures that use the nodes end too.  pytest would keep them all for the session, with the
     settings of the first test.  It has no public way to find the overrides for a test.  If the
     private way used here fails, `_prepared` notices the wrong settings.
+
+    Also forget an interrupted start, whose error pytest would repeat for every later test.
     """
     by_name = getattr(getattr(item, "_fixtureinfo", None), "name2fixturedefs", {})
     definitions = by_name.get("distlog_settings")
     stash = item.config.stash
+    endings = stash.get(ENDINGS, {})
+    interrupted = stash.get(INTERRUPTED, [])
+    while interrupted:
+        endings.pop(interrupted.pop())()
     if definitions and definitions != stash.get(DEFINITIONS, None):
         stash[DEFINITIONS] = definitions
-        endings = stash.get(ENDINGS, {})
         while endings:
             _, end = endings.popitem()
             end()
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+    """Add the end of each node's log to the report of a failed test."""
+    report = (yield).get_result()
+    # Without this module there is no cluster, and importing it is slow.
+    module = sys.modules.get("distlog.testing.cluster")
+    if report.failed and report.when != "teardown" and module is not None:
+        values = getattr(item, "funcargs", {}).values()
+        for cluster in dict.fromkeys(each for each in values if isinstance(each, module.Cluster)):
+            report.sections.append(("distlog nodes", cluster.log_tails()))
 
 
 @pytest.fixture(scope="session")
@@ -100,7 +123,7 @@ def distlog(request: pytest.FixtureRequest, distlog_node: Cluster) -> Cluster:
 
 @pytest.fixture
 def distlog_cluster(request: pytest.FixtureRequest, distlog_nodes: Cluster) -> Cluster:
-    """Return three real nodes to `kill`, `pause`, `isolate` and `wipe`.
+    """Return three real nodes to `kill`, `pause`, `isolate`, `split` and `wipe`.
 
     All of them run, vote and can reach each other when a test begins.
     """
@@ -121,7 +144,12 @@ def _running(
 ) -> Iterator[Cluster]:
     from distlog.testing import cluster
 
-    with cluster(count, **settings) as found:
+    with ExitStack() as running:
+        try:
+            found = running.enter_context(cluster(count, **settings))
+        except pytest.fail.Exception:
+            request.config.stash.setdefault(INTERRUPTED, []).append(str(request.fixturename))
+            raise
         request.config.stash.setdefault(STARTED_WITH, {})[found] = settings
         yield found
 
@@ -136,8 +164,32 @@ def _prepared(cluster: Cluster, request: pytest.FixtureRequest) -> Cluster:
             pytrace=False,
         )
     cluster.renew_topic(request.node.name)
-    # Undo what the last test has changed.
-    cluster.heal()
-    cluster.resume()
-    cluster.restart()
+    cluster.repair()
+    if _names_topic(getattr(request, "function", None)):
+        from distlog.errors import NodeNotReady
+
+        # Nodes with TLS or logins refuse.  Their tests mean the `topic` of something else.
+        with suppress(NodeNotReady):
+            _ = cluster.topic
     return cluster
+
+
+def _names_topic(test: Any) -> bool:
+    """Tell whether a test's code reads an attribute `topic`, or calls `produce_once`.
+
+    Such a test gets its topic before it begins, because it may lose the majority first.  Other
+    tests must find no topic that they have not created.
+    """
+    try:
+        source = inspect.getsource(test)
+        # The source of a method is indented.
+        nodes = list(ast.walk(ast.parse(f"if True:\n{source}" if source[0].isspace() else source)))
+    except (OSError, SyntaxError, TypeError):
+        return False
+    # Kafka's clients have a method `topic`.
+    called = {each.func for each in nodes if isinstance(each, ast.Call)}
+    return any(
+        each.attr == "produce_once" or (each.attr == "topic" and each not in called)
+        for each in nodes
+        if isinstance(each, ast.Attribute)
+    )

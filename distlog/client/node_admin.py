@@ -1,4 +1,4 @@
-"""The administrative calls to one particular node, each with a single attempt."""
+"""The calls to one particular node, each with a single attempt."""
 
 from __future__ import annotations
 
@@ -27,6 +27,17 @@ async def status_of_node(node: RemoteNode) -> NodeStatus:
     except grpc.aio.AioRpcError as error:
         raise read_error(error, str(node.name)) from None
     return node_status_of(response)
+
+
+async def produce_at_node(
+    node: RemoteNode, request: log_pb2.ProduceRequest, timeout_s: float
+) -> int:
+    """Write a record; return its offset.  Raises the refusal, OutcomeUnknown or Unreachable."""
+    try:
+        response = await node.log.Produce(request, timeout=timeout_s)
+    except grpc.aio.AioRpcError as error:
+        raise write_error(error, str(node.name)) from None
+    return int(response.offset)
 
 
 async def membership_of_node(node: RemoteNode) -> Membership:

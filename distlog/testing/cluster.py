@@ -6,18 +6,21 @@ import os
 import re
 import signal
 import socket
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+import sys
+import warnings
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from distlog.base.shard_roles import CONTROLLER
-from distlog.errors import InvalidRequest, NodeNotReady, Unreachable
+from distlog.errors import InvalidRequest, NodeNotReady, TopicNotFound, Unreachable
 from distlog.state.ids import SHARD_COUNT_MAX
+from distlog.state.shards.placement_text import parse_placement
 from distlog.testing.supervisor import Supervisor
 
 if TYPE_CHECKING:
-    from distlog.client import Record
+    from distlog.client import NewRecord, Record
 
 # The value of a setting.  Durations also take a timedelta.
 Setting = str | int | float | bool | timedelta
@@ -38,8 +41,6 @@ CLUSTER_SETTINGS = {
 # Characters that topic names cannot contain, and how much of a test's name to use.
 UNUSUAL = re.compile(r"[^A-Za-z0-9._-]+")
 PREFIX_LENGTH_MAX = 100
-# How long the first fault of a test tries to create the test's topic.
-EARLY_TOPIC_TIMEOUT_S = 10.0
 
 
 class Cluster:
@@ -85,15 +86,14 @@ class Cluster:
                 port.close()
         self._running: set[str] = set()
         self._paused: set[str] = set()
-        self._isolated: set[str] = set()
+        # The side of each node that is cut off.  Only nodes of one side reach each other, and all
+        # nodes without an entry are on one side.
+        self._sides: dict[str, int] = {}
         # The nodes that have lost their files, and have not joined again yet.
         self._wiped: set[str] = set()
         self._has_tls = "tls_cert" in settings
         self._has_relays = len(self.names) > 1 and not self._has_tls
-        self._topic = ""
-        self._topic_prefix = "test"
-        # Whether a test has begun, and has injected no fault yet.
-        self._is_before_faults = False
+        self.renew_topic("test")
         self._supervisor = Supervisor()
         try:
             if self._has_relays:
@@ -129,8 +129,13 @@ class Cluster:
 
     @property
     def topic(self) -> str:
-        """An empty topic that nobody else uses.  In pytest, each test has its own topic."""
-        self._create_topic(timeout_s=None)
+        """An empty topic that nobody else uses.  In pytest, each test has its own topic.
+
+        Its first use creates the topic.  Without a majority, the call that restores one does.
+        """
+        if not self._has_topic:
+            self._is_topic_due = True
+            self._create_due_topic()
         return self._topic
 
     def renew_topic(self, prefix: str) -> None:
@@ -141,22 +146,33 @@ class Cluster:
         """
         if not isinstance(prefix, str):
             raise TypeError(f"prefix must be a str, not {prefix!r}")
-        self._topic = ""
-        self._topic_prefix = UNUSUAL.sub("-", prefix).strip("-")[:PREFIX_LENGTH_MAX]
-        self._is_before_faults = True
+        usual = UNUSUAL.sub("-", prefix).strip("-")[:PREFIX_LENGTH_MAX]
+        self._topic = f"{usual}-{os.urandom(4).hex()}"
+        # Whether the topic exists, and whether it is in use but waits for a majority.
+        self._has_topic = False
+        self._is_topic_due = False
 
     @property
     def leader(self) -> str:
         """The name of the leader of shard 0.  Reading it waits while there is no leader."""
-        # An isolated leader needs a moment to notice that it has lost its majority.
-        deposed = sorted(self._isolated) if len(self.shards[CONTROLLER]) > 1 else []
-        return str(self._ask("leader", self.address, deposed))
+        # A leader that is cut off needs a moment to notice that it has lost its majority.
+        members = self.shards[CONTROLLER]
+        minority = [name for name in members if not _is_majority(self._side_of(name), members)]
+        has_successor = len(minority) < len(members)
+        deposed = [name for name in minority if has_successor or name in self._sides]
+        return str(self._supervisor.ask("leader", self.address, deposed))
+
+    # --- One node ---
 
     def records(self, name: str, topic: str | None = None) -> list[Record]:
         """Return the records that one node has itself, one partition after the other.
 
-        If the node reaches a majority, the call first waits until the node has all acknowledged
-        records.  Otherwise the node may lack the last ones.
+        The call waits until a restarted node answers.  If the node reaches a majority, the call
+        also waits until the node has all acknowledged records.
+
+        Without a majority, the result has only the records that the node knows to be committed.
+        After a restart, those can be none at all: `journal` shows what is on its disk.  A topic
+        that such a node does not know has no records.
 
         Args:
             name: The name of a node, such as "n1".
@@ -164,21 +180,97 @@ class Cluster:
 
         Raises:
             InvalidRequest: No node has that name.
+            TopicNotFound: The node reaches a majority, and the topic does not exist.
             Unreachable: The node is down or paused, or it does not catch up.
         """
         # The client loads gRPC, which tests with other clients do not need.
-        from distlog.testing.own_records import own_records
+        from distlog.testing.one_node import own_records
 
-        address = self.address_of(name)
-        if name not in self._running - self._paused:
-            state = "paused" if name in self._paused else "down"
-            raise Unreachable(address, f"{name} is {state}")
         return own_records(
-            address,
+            self._live_address(name),
             self._shard_of(name),
             self.topic if topic is None else topic,
             catches_up=self._reaches_majority(name),
         )
+
+    def journal(self, name: str, topic: str | None = None) -> list[NewRecord]:
+        """Return the records on one node's disk, committed or not, one partition after the other.
+
+        The node may run, or be paused or down.  The call does not wait for replication.
+
+        The result has the records of Raft's journal, and the older ones that a checkpoint has
+        moved to the topic's log.  They have no offsets, because only a commit assigns those.
+        The journal also holds writes that the commit refuses, such as a repeated batch.  A trim, a
+        deletion or a move to another shard shows only after the node's next checkpoint.
+
+        Args:
+            name: The name of a node, such as "n1".
+            topic: The name of a topic; by default `topic`.
+
+        Raises:
+            InvalidRequest: No node has that name.
+            TopicNotFound: No node has the topic on its disk.
+        """
+        self._chosen([name])
+        wanted = self.topic if topic is None else topic
+        records = self._on_disk(name, wanted)
+        if records is not None:
+            return records
+        others = (self._on_disk(each, wanted) for each in self.names if each != name)
+        if wanted != self._topic and all(each is None for each in others):
+            raise TopicNotFound(wanted)
+        return []
+
+    def produce_once(
+        self,
+        name: str,
+        value: bytes,
+        *,
+        topic: str | None = None,
+        key: bytes | None = None,
+        partition: int = 0,
+        timeout_s: float | timedelta = 30.0,
+    ) -> int:
+        """Make one attempt to write a record at one node, without a redirect or a retry.
+
+        Args:
+            name: The name of a node, such as "n1".
+            value: The value of the record.
+            topic: The name of a topic; by default `topic`.
+            key: The key of the record.  It does not choose the partition.
+            partition: The number of the partition.
+            timeout_s: How long to wait for the acknowledgement.
+
+        Returns:
+            The offset of the acknowledged record.
+
+        Raises:
+            InvalidRequest: No node has that name.
+            NotLeader: Another node leads.  Nothing was written.
+            NoLeader: The node knows no leader.  Nothing was written.
+            OutcomeUnknown: The node has not acknowledged the record, but its journal may have it.
+            Unreachable: The node is down or paused.  Nothing was written.
+        """
+        from distlog.api.log.v1 import log_pb2
+        from distlog.client import arguments
+        from distlog.testing.one_node import write_once
+
+        address = self._live_address(name)
+        request = log_pb2.ProduceRequest(
+            record=arguments.bytes_of(value),
+            topic=self.topic if topic is None else arguments.topic_name(topic),
+            key=arguments.key_of(key),
+            partition=arguments.whole_number("partition", partition),
+        )
+        return write_once(address, request, arguments.duration_s("timeout_s", timeout_s))
+
+    def log_tails(self) -> str:
+        """Return the last lines of each node's log.  pytest shows them for a failed test."""
+        parts = []
+        for name in self.names:
+            state = self._fault_of(name) or ("cut off" if name in self._sides else "running")
+            parts.append(f"--- {name} ({state}) ---\n{self._supervisor.log_tail(name)}")
+        return "\n".join(parts)
 
     # --- Failures ---
 
@@ -191,7 +283,7 @@ class Cluster:
         Raises:
             InvalidRequest: No node has such a name.
         """
-        for name in self._begin_fault(names):
+        for name in self._chosen(names):
             self._kill(name)
 
     def wipe(self, name: str) -> None:
@@ -206,10 +298,9 @@ class Cluster:
         """
         if self._has_tls:
             raise InvalidRequest("name", "a wiped node joins again only without TLS")
-        self._begin_fault([name])
+        self._chosen([name])
         members = self.shards[self._shard_of(name)]
-        intact = set(members) - self._wiped - {name}
-        if 2 * len(intact) <= len(members):
+        if not _is_majority(set(members) - self._wiped - {name}, members):
             problem = f"{name} could never join again, because no majority would keep its files"
             raise InvalidRequest("name", problem)
         self._erase(name)
@@ -232,11 +323,16 @@ class Cluster:
         if names:
             chosen = self._chosen(names)
         else:
-            chosen = [name for name in self.names if name not in self._running]
+            chosen = [name for name in self.names if name not in self._running - self._wiped]
         self._start([name for name in chosen if name not in self._wiped])
         for name in chosen:
-            if name in self._wiped:
-                self._rejoin(name)
+            if name not in self._wiped:
+                continue
+            if not self._reaches_majority(name):
+                problem = "needs a majority to join: first heal, resume or restart the others"
+                raise InvalidRequest("names", f"{name} {problem}")
+            self._rejoin(name)
+        self._create_due_topic()
 
     def pause(self, *names: str) -> None:
         """Freeze the named nodes, like a machine that hangs.  Without names, freeze all nodes.
@@ -247,10 +343,11 @@ class Cluster:
         Raises:
             InvalidRequest: No node has such a name.
         """
-        for name in self._begin_fault(names):
+        for name in self._chosen(names):
             if name in self._running:
-                self._supervisor.signal(name, signal.SIGSTOP)
+                # First, so that `resume` knows of the pause even if this call is interrupted.
                 self._paused.add(name)
+                self._supervisor.signal(name, signal.SIGSTOP)
 
     def resume(self, *names: str) -> None:
         """Continue the named nodes after `pause`.  Without names, continue all nodes.
@@ -265,6 +362,7 @@ class Cluster:
             if name in self._paused:
                 self._supervisor.signal(name, signal.SIGCONT)
                 self._paused.remove(name)
+        self._create_due_topic()
 
     def isolate(self, *names: str) -> None:
         """Cut each named node off from all other nodes.  Without names, isolate all nodes.
@@ -278,12 +376,44 @@ class Cluster:
         Raises:
             InvalidRequest: No node has such a name, there is only one node, or the nodes use TLS.
         """
-        if not self._has_relays:
-            raise InvalidRequest("names", "isolation needs several nodes without TLS")
-        self._set_isolated(self._isolated.union(self._begin_fault(names)))
+        self._require_relays("names")
+        first = max(self._sides.values(), default=0) + 1
+        alone = {name: side for side, name in enumerate(self._chosen(names), first)}
+        self._set_sides(self._sides | alone)
+
+    def split(self, *groups: Iterable[str]) -> None:
+        """Partition the network, so that each node reaches only the nodes of its own group.
+
+        The nodes that no group names form one more group.  The split replaces all earlier splits
+        and isolations.  Clients still reach every node.  The split lasts until `heal`, also across
+        a restart.
+
+        Args:
+            groups: Names of nodes, such as `["n1", "n2"]`.
+
+        Raises:
+            InvalidRequest: No node has such a name, a name occurs twice, there would be only one
+                group, or the nodes use TLS.
+        """
+        self._require_relays("groups")
+        if any(isinstance(group, str) for group in groups):
+            raise TypeError('each group must be a list of names, as in split(["n1", "n2"])')
+        listed = [list(group) for group in groups]
+        named = [name for group in listed for name in group]
+        self._chosen(named)
+        if len(named) != len(set(named)):
+            raise InvalidRequest("groups", "a node can be in only one group")
+        rest = [name for name in self.names if name not in named]
+        _largest, *others = sorted(filter(None, [rest, *listed]), key=len, reverse=True)
+        if not others:
+            raise InvalidRequest("groups", "a split needs at least two groups")
+        self._set_sides({name: side for side, group in enumerate(others, 1) for name in group})
+        self._create_due_topic()
 
     def heal(self, *names: str) -> None:
         """End the isolation of the named nodes.  Without names, heal all nodes.
+
+        After `split`, the named nodes move to the group that was the largest.
 
         Args:
             names: Names of nodes, such as "n1".
@@ -291,7 +421,42 @@ class Cluster:
         Raises:
             InvalidRequest: No node has such a name.
         """
-        self._set_isolated(self._isolated.difference(self._chosen(names)))
+        healed = self._chosen(names)
+        self._set_sides({name: side for name, side in self._sides.items() if name not in healed})
+        self._create_due_topic()
+
+    def repair(self) -> None:
+        """Undo all faults and changes of members.  The pytest fixtures do this before each test.
+
+        Afterwards all nodes run, vote and can reach each other, even if an earlier call was
+        interrupted.  They keep their addresses and records.  A node that was removed joins again,
+        and a member that a test has added is removed unless it still runs.
+
+        If a majority of the voters is lost for good, all nodes start empty, with a warning.
+        With TLS or logins, the members stay as they are.
+
+        Raises:
+            NodeNotReady: A node did not start.  The error has the last lines of its log.
+        """
+        self._supervisor.request({"cancel": "questions"})
+        self._set_sides({})
+        self._running = set(self._supervisor.request({"show": "running"}))
+        for name in self._paused:
+            self._supervisor.signal(name, signal.SIGCONT)
+        self._paused.clear()
+        stopped = [name for name in self.names if name not in self._running | self._wiped]
+        with self._launched(stopped) as started:
+            # A node that is no longer a member never becomes ready, so ask for the members first.
+            has_majority = all(map(self._erase_non_voters, range(len(self.shards))))
+            if has_majority:
+                kept = {name: started[name] for name in started if name not in self._wiped}
+                self._supervisor.wait_until_ready(kept)
+        if not has_majority:
+            self._start_empty()
+        for name in self.names:
+            if name in self._wiped:
+                self._rejoin(name)
+        self._create_due_topic()
 
     def close(self) -> None:
         """Kill all nodes, and remove their files."""
@@ -299,63 +464,98 @@ class Cluster:
         for port in self._ports.values():
             port.close()
 
-    def _begin_fault(self, names: Sequence[str]) -> Sequence[str]:
-        """Return the chosen nodes.  Create the test's topic first, while a majority can."""
-        chosen = self._chosen(names)
-        if self._is_before_faults and not self._has_tls:
-            self._is_before_faults = False
-            # Nodes that need a login refuse this.  Their tests do not use `topic`.
-            with suppress(NodeNotReady):
-                self._create_topic(EARLY_TOPIC_TIMEOUT_S)
-        return chosen
+    def _create_due_topic(self) -> None:
+        """Create the topic if it is in use, and its shards have their majorities."""
+        if not self._is_topic_due:
+            return
+        placement = parse_placement(self._settings.get("default_shards", str(CONTROLLER)))
+        shards = [
+            shard
+            for shard in range(len(self.shards))
+            if shard == CONTROLLER or placement is None or shard in placement
+        ]
+        if not all(map(self._has_majority, shards)):
+            return
+        # After a failure, only the next use tries again.
+        self._is_topic_due = False
+        if self._has_tls:
+            problem = "`topic` needs nodes without TLS: create a topic with your own client"
+            raise NodeNotReady("the cluster", "it refused a request of the test", problem)
+        self._supervisor.ask("create_topic", self.address, self._topic)
+        self._has_topic = True
 
-    def _create_topic(self, timeout_s: float | None) -> None:
-        if not self._topic:
-            name = f"{self._topic_prefix}-{os.urandom(4).hex()}"
-            self._ask("create_topic", self.address, name, timeout_s)
-            self._topic = name
+    def _on_disk(self, name: str, topic: str) -> list[NewRecord] | None:
+        from distlog.testing.journal_records import journal_records
 
-    def _ask(self, question: str, *arguments: object) -> Any:
-        return self._supervisor.ask({"ask": question, "arguments": arguments})
+        data_dir = self._settings.get("data_dir", str(self._supervisor.directory / name))
+        journal_dir = self._settings.get("journal_dir")
+        return journal_records(data_dir, journal_dir, topic, is_running=name in self._running)
 
     def _start(self, names: Sequence[str]) -> None:
-        started = {}
-        try:
+        with self._launched(names) as started:
+            awaited = {name: started[name] for name in started if self._reaches_majority(name)}
+            self._supervisor.wait_until_ready(awaited)
+
+    @contextmanager
+    def _launched(self, names: Sequence[str]) -> Iterator[dict[str, int]]:
+        """Start nodes, and give the descriptor of each that reports when it is ready."""
+        with ExitStack() as descriptors:
+            started = {}
             for name in names:
                 self._kill(name)
                 started[name] = self._supervisor.start(name, self._settings_of(name))
+                descriptors.callback(os.close, started[name])
                 self._running.add(name)
-            awaited = {name: started[name] for name in started if self._reaches_majority(name)}
-            self._supervisor.wait_until_ready(awaited)
-        finally:
-            for descriptor in started.values():
-                os.close(descriptor)
+            yield started
 
     def _kill(self, name: str) -> None:
-        if name in self._running:
-            self._supervisor.kill(name)
-            self._running.remove(name)
-            self._paused.discard(name)
+        self._supervisor.request({"kill": name})
+        self._running.discard(name)
+        self._paused.discard(name)
 
     def _erase(self, name: str) -> None:
         self._kill(name)
-        self._supervisor.ask({"wipe": name})
         self._wiped.add(name)
+        self._supervisor.request({"wipe": name})
 
     def _rejoin(self, name: str) -> None:
         """Replace a wiped member by a new node of the same name, as an operator would."""
-        if not self._reaches_majority(name):
-            problem = f"{name} needs a majority to join: first heal, resume or restart the others"
-            raise InvalidRequest("names", problem)
-        try:
-            self._ask("remove_member", self.address, self._shard_of(name), name)
-            self._start([name])
-            self._ask("await_vote", self.address_of(name))
-        except NodeNotReady:
-            # The next restart begins again.
-            self._erase(name)
-            raise
+        removal = "remove_member", self.address, self._shard_of(name), name
+        if name in self._running:
+            # An interrupted attempt has left this node.  It may vote already, and the removal may
+            # need that vote.  Or it may join only after this removal.
+            self._supervisor.ask(*removal)
+        self._erase(name)
+        self._supervisor.ask(*removal)
+        with self._launched([name]) as started:
+            self._supervisor.wait_until_ready(started)
+        self._supervisor.ask("await_vote", self.address_of(name))
         self._wiped.remove(name)
+
+    def _erase_non_voters(self, shard: int) -> bool:
+        """Prepare the nodes that have lost their vote to join again; False without a majority."""
+        if self._has_tls or len(self.names) == 1:
+            # The test process has no certificate, and a single node has no port for peers.
+            return True
+        names = self.shards[shard]
+        intact = {name: self.address_of(name) for name in names if name not in self._wiped}
+        if not intact:
+            return False
+        own = {name: name in self._running for name in names}
+        voters = self._supervisor.ask("reset_members", self.address, shard, own, intact)
+        if voters:
+            for name in intact.keys() - voters:
+                self._erase(name)
+        return voters is None or len(voters) > 0
+
+    def _start_empty(self) -> None:
+        for name in self.names:
+            self._erase(name)
+        self._wiped.clear()
+        self._has_topic = False
+        self._start(self.names)
+        problem = "a test has destroyed the majority of the voters, so the nodes have started empty"
+        warnings.warn(problem, RuntimeWarning, stacklevel=3)
 
     def _start_relays(self) -> None:
         ports = {}
@@ -363,17 +563,50 @@ class Cluster:
             _, relay_port = self._places[name, RELAY]
             _, peer_port = self._places[name, "peer_listen"]
             ports[name] = (relay_port, peer_port)
-        self._supervisor.ask({"relay": ports})
+        self._supervisor.request({"relay": ports})
 
-    def _set_isolated(self, names: set[str]) -> None:
-        if names != self._isolated:
-            self._supervisor.ask({"isolate": sorted(names)})
-            self._isolated = names
+    def _require_relays(self, field: str) -> None:
+        if not self._has_relays:
+            raise InvalidRequest(field, "isolation needs several nodes without TLS")
+
+    def _set_sides(self, sides: Mapping[str, int]) -> None:
+        if self._has_relays:
+            self._supervisor.request({"sides": sides})
+            self._sides = dict(sides)
+
+    def _side_of(self, name: str) -> set[str]:
+        """Return a node, and the nodes that it can reach."""
+        return {each for each in self.names if self._sides.get(each) == self._sides.get(name)}
+
+    def _voting_with(self, name: str) -> set[str]:
+        return (self._side_of(name) & self._running) - self._paused - self._wiped
 
     def _reaches_majority(self, name: str) -> bool:
-        members = self.shards[self._shard_of(name)]
-        voting = self._running.intersection(members) - self._paused - self._isolated - self._wiped
-        return name not in self._isolated and 2 * len(voting) > len(members)
+        return _is_majority(self._voting_with(name), self.shards[self._shard_of(name)])
+
+    def _has_majority(self, shard: int) -> bool:
+        live = [name for name in self.shards[shard] if not self._fault_of(name)]
+        if any(map(self._reaches_majority, live)):
+            return True
+        # The test may have changed the members.  Nodes that it has started itself count as up.
+        for name in live:
+            voters = self._supervisor.ask("voters", self.address_of(name))
+            added = set(voters).difference(self.names) if name not in self._sides else set()
+            if _is_majority(self._voting_with(name) | added, voters):
+                return True
+        return False
+
+    def _fault_of(self, name: str) -> str:
+        """Return "down" or "paused"; "" for a node that answers."""
+        if name not in self._running:
+            return "down"
+        return "paused" if name in self._paused else ""
+
+    def _live_address(self, name: str) -> str:
+        address = self.address_of(name)
+        if fault := self._fault_of(name):
+            raise Unreachable(address, f"{name} is {fault}")
+        return address
 
     def _shard_of(self, name: str) -> int:
         return next(number for number, names in enumerate(self.shards) if name in names)
@@ -444,6 +677,8 @@ def node(*, shards: int = 1, **settings: Setting) -> Iterator[Cluster]:
 def cluster(node_count: int = 3, *, shards: int = 1, **settings: Setting) -> Iterator[Cluster]:
     """Run a cluster during the `with` block.
 
+    If the block fails, the last lines of each node's log go to standard error.
+
     Args:
         node_count: The number of nodes of each shard.
         shards: The number of shards.  To spread new topics over them, add `default_shards="all"`.
@@ -458,8 +693,18 @@ def cluster(node_count: int = 3, *, shards: int = 1, **settings: Setting) -> Ite
     found = Cluster(node_count, shards=shards, **settings)
     try:
         yield found
+    except (GeneratorExit, KeyboardInterrupt, SystemExit):
+        raise
+    except BaseException:
+        # pytest's own failures are no `Exception`.
+        sys.stderr.write(f"{found.log_tails()}\n")
+        raise
     finally:
         found.close()
+
+
+def _is_majority(nodes: set[str], voters: Collection[str]) -> bool:
+    return 2 * len(nodes.intersection(voters)) > len(voters)
 
 
 def _names(shard: int, node_count: int) -> tuple[str, ...]:

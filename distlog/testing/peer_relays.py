@@ -1,10 +1,11 @@
-"""TCP relays between the nodes of a test, which can isolate a node from its peers.
+"""TCP relays between the nodes of a test, which can split the nodes into sides.
 
     n1 --dials--> relay of n2 --> peer port of n2
 
 Each node advertises its relay as its peer address.  Either end of a pair may dial, so a relay also
 reads the name of the dialling node from its first frames.  That is why TLS rules out relays.
 
+A connection is cut while its ends are on different sides.  A node without a side is on side 0.
 A cut connection drops its bytes in silence, as a broken network does.  It closes when it is healed.
 """
 
@@ -13,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import json
 import socket
-from collections.abc import Mapping, Set
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 
@@ -35,7 +36,7 @@ class PeerRelays:
     """The relays of all nodes."""
 
     def __init__(self) -> None:
-        self._isolated: set[str] = set()
+        self._sides: dict[str, int] = {}
         self._connections: set[PeerTunnel] = set()
 
     async def serve(self, ports: Mapping[str, tuple[int, int]], control: socket.socket) -> None:
@@ -43,15 +44,15 @@ class PeerRelays:
 
         Args:
             ports: The port of the relay and the peer port of each node, by name.
-            control: Each line lists the isolated nodes in JSON.  An empty line confirms it.
+            control: Each line maps names to sides in JSON.  An empty line confirms it.
         """
         for name, (relay_port, peer_port) in ports.items():
             await asyncio.start_server(partial(self._relay, name, peer_port), HOST, relay_port)
         requests, responses = await asyncio.open_connection(sock=control)
         async for line in requests:
             cut = [each for each in self._connections if each.is_cut]
-            self._isolated.clear()
-            self._isolated.update(json.loads(line))
+            self._sides.clear()
+            self._sides.update(json.loads(line))
             for connection in cut:
                 if not connection.is_cut:
                     connection.abort()
@@ -65,7 +66,7 @@ class PeerRelays:
         except OSError:
             writer.close()
             return
-        connection = PeerTunnel(name, self._isolated, (writer, node_writer))
+        connection = PeerTunnel(name, self._sides, (writer, node_writer))
         self._connections.add(connection)
         try:
             await asyncio.gather(
@@ -80,18 +81,22 @@ class PeerTunnel:
     """One connection between two nodes."""
 
     def __init__(
-        self, dialled: str, isolated: Set[str], writers: tuple[asyncio.StreamWriter, ...]
+        self, dialled: str, sides: Mapping[str, int], writers: tuple[asyncio.StreamWriter, ...]
     ) -> None:
         self._dialled = dialled
         # The name of the dialling node; "" until that node has sent it.
         self._dialler = ""
-        self._isolated = isolated
+        self._sides = sides
         self._writers = writers
         self._decoder = FrameDecoder(PeerLimits().payload_size_max())
 
     @property
     def is_cut(self) -> bool:
-        return self._dialled in self._isolated or self._dialler in self._isolated
+        side = self._sides.get(self._dialled, 0)
+        if self._dialler:
+            return side != self._sides.get(self._dialler, 0)
+        # A node that is alone on its side is cut off from whoever dials.
+        return list(self._sides.values()).count(side) == 1
 
     async def copy(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, is_from_dialler: bool

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import os
 import selectors
@@ -12,7 +13,8 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping, Sequence
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -34,8 +36,10 @@ main()
 # The limit for a response or a node's start.  A start usually takes a tenth of a second, but the
 # machine may be busy with other tests.
 TIMEOUT_S = 60.0
-# How much of a node's output to show if it does not become ready.
+# How much of a node's output to show after a failure.
 LOG_SIZE_SHOWN = 4000
+# One read takes all waiting responses, so an interrupted read leaves no half line.
+RESPONSES_SIZE_MAX = 1 << 16
 # Prefixes of variables that would configure the nodes, or attach tools to them.
 VARIABLES_LEFT_OUT = ("DISTLOG_", "GRPC_", "OTEL_", "COV", "PYTHONOPTIMIZE")
 
@@ -44,10 +48,14 @@ class Supervisor:
     """The process that runs the nodes (supervisor_process.py).
 
     The supervisor and all its nodes end at `close`, or when the test process ends.
+
+    An exception from a signal, such as a test's timeout, may interrupt any method.  Later calls
+    still work.
     """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
+        self._ids = itertools.count()
         self._socket, theirs = socket.socketpair()
         self._socket.settimeout(TIMEOUT_S)
         # The supervisor's output, in a file without a name.
@@ -73,17 +81,15 @@ class Supervisor:
                 # Ctrl-C is for the tests, which may still need the nodes.
                 start_new_session=True,
             )
-        # The directory with the files of the nodes; None before the first response.
-        self._directory: Path | None = None
+
+    @cached_property
+    def directory(self) -> Path:
+        """The directory with the data and the output of the nodes."""
+        return Path(self.request({"show": "directory"}))
 
     def start(self, name: str, settings: Mapping[str, str]) -> int:
         """Start a node; return a descriptor that reports when it is ready, or has ended."""
-        reading, writing = os.pipe()
-        try:
-            self.ask({"start": name, "settings": settings}, [writing])
-        finally:
-            os.close(writing)
-        return reading
+        return self._request_with_pipe({"start": name, "settings": settings})
 
     def wait_until_ready(self, nodes: Mapping[str, int]) -> None:
         """Return when the nodes are ready for clients.  Raises NodeNotReady.
@@ -93,57 +99,85 @@ class Supervisor:
         """
         deadline = time.monotonic() + TIMEOUT_S
         for name, descriptor in nodes.items():
-            with selectors.DefaultSelector() as ready:
-                ready.register(descriptor, selectors.EVENT_READ)
-                if not ready.select(max(0.0, deadline - time.monotonic())):
-                    self._fail(name, f"it was not ready within {TIMEOUT_S:g} s")
+            if not _becomes_readable(descriptor, deadline):
+                problem = f"it was not ready within {TIMEOUT_S:g} s"
+                raise NodeNotReady(name, problem, self.log_tail(name))
             if not os.read(descriptor, 1):
-                self._fail(name, "it ended")
+                raise NodeNotReady(name, "it ended", self.log_tail(name))
 
-    def kill(self, name: str) -> None:
-        self.ask({"kill": name})
+    def log_tail(self, name: str) -> str:
+        """Return the last lines of a node's output."""
+        try:
+            with (self.directory / f"{name}.log").open("rb") as file:
+                start = file.seek(max(0, file.seek(0, os.SEEK_END) - LOG_SIZE_SHOWN))
+                tail = file.read(LOG_SIZE_SHOWN).decode("utf-8", "replace")
+        except FileNotFoundError:
+            return ""
+        # Drop the line that the limit has cut, unless there is no other.
+        return (start and tail.partition("\n")[2]) or tail
 
     def signal(self, name: str, number: signal.Signals) -> None:
-        self.ask({"signal": number, "node": name})
+        self.request({"signal": number, "node": name})
 
-    def ask(self, request: Mapping[str, Any], descriptors: Collection[int] = ()) -> Any:
-        """Return the response to a request.  Raises NodeNotReady if there is none."""
+    def ask(self, question: str, *arguments: object) -> Any:
+        """Return the answer of a function in questions.py.  Raises NodeNotReady."""
+        pipe = self._request_with_pipe({"ask": question, "arguments": arguments})
+        with open(pipe, "rb") as file:
+            is_answered = _becomes_readable(pipe, time.monotonic() + TIMEOUT_S)
+            line = file.readline() if is_answered else b""
+        response = json.loads(line) if line else {"error": f"the request {question} got no answer"}
+        if "error" in response:
+            raise NodeNotReady("the cluster", "it refused a request of the test", response["error"])
+        return response["answer"]
+
+    def request(self, request: Mapping[str, Any], descriptors: Sequence[int] = ()) -> Any:
+        """Return the supervisor's own answer.  Raises NodeNotReady if there is none."""
         with self._lock:
+            request_id = next(self._ids)
+            line = json.dumps({**request, "id": request_id}).encode() + b"\n"
             try:
-                if self._directory is None:
-                    self._directory = Path(json.loads(self._received()))
-                line = json.dumps(request).encode() + b"\n"
-                # The descriptors travel with the first byte.
-                if descriptors:
-                    line = line[socket.send_fds(self._socket, [line[:1]], list(descriptors)) :]
-                self._socket.sendall(line)
-                response = json.loads(self._received())
+                # One call sends the line with its descriptors, so no signal can part them.
+                sent = socket.send_fds(self._socket, [line], descriptors) if descriptors else 0
+                self._socket.sendall(line[sent:])
+                return self._answer_to(request_id)
             except OSError as error:
                 said = os.pread(self._output.fileno(), LOG_SIZE_SHOWN, 0).decode("utf-8", "replace")
                 raise NodeNotReady("the process that starts nodes", str(error), said) from None
-        if "error" in response:
-            raise NodeNotReady("the cluster", "it refused a request of the test", response["error"])
-        return response.get("answer")
 
-    def _received(self) -> bytes:
-        """Return the next line.  The supervisor sends nothing more until the next request."""
-        line = b""
-        while not line.endswith(b"\n"):
-            if not (part := self._socket.recv(4096)):
-                raise ConnectionResetError("it has ended")
-            line += part
-        return line
+    def _request_with_pipe(self, request: Mapping[str, Any]) -> int:
+        """Send a request that starts a fork; return the pipe on which the fork reports."""
+        reading, writing = os.pipe()
+        try:
+            self.request(request, [writing])
+        except BaseException:
+            os.close(reading)
+            raise
+        finally:
+            os.close(writing)
+        return reading
 
-    def _fail(self, name: str, problem: str) -> None:
-        assert self._directory is not None, "the node was started"
-        said = (self._directory / f"{name}.log").read_text("utf-8", "replace")
-        raise NodeNotReady(name, problem, said[-LOG_SIZE_SHOWN:])
+    def _answer_to(self, request_id: int) -> Any:
+        """Skip the responses to interrupted requests.  The response to this one comes last."""
+        received = b""
+        while part := self._socket.recv(RESPONSES_SIZE_MAX):
+            received += part
+            if received.endswith(b"\n"):
+                response = json.loads(received.splitlines()[-1])
+                if response["id"] == request_id:
+                    return response["answer"]
+        raise ConnectionResetError("it has ended")
 
     def close(self) -> None:
         """Kill the nodes; return when they and their files are gone."""
         self._socket.close()
         self._process.wait(TIMEOUT_S)
         self._output.close()
+
+
+def _becomes_readable(descriptor: int, deadline: float) -> bool:
+    with selectors.DefaultSelector() as selector:
+        selector.register(descriptor, selectors.EVENT_READ)
+        return bool(selector.select(max(0.0, deadline - time.monotonic())))
 
 
 def _environment() -> dict[str, str]:

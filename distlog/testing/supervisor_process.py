@@ -4,7 +4,9 @@ The supervisor forks the nodes.  It removes them and their files when the test p
 
 A node spends most of its start on imports.  So the supervisor imports a node's modules once, and
 starts no thread, which keeps forking safe.
-The test process sends one request at a time as a line of JSON, and gets a line of JSON back.
+The test process sends each request as a line of JSON, and the supervisor confirms it at once with
+the request's id.  Slow work runs in a fork, which reports on a pipe of its own.  So a test that is
+interrupted while it waits delays no later request.
 """
 
 from __future__ import annotations
@@ -22,16 +24,17 @@ import tempfile
 import threading
 import time
 import traceback
-from collections.abc import Callable, Coroutine, Iterator
+from collections import deque
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
-from distlog.client import Client
-from distlog.client.admin import at_shard
-from distlog.errors import DistlogError, MemberNotFound
+from distlog.errors import DistlogError
 from distlog.node.config import load
 from distlog.node.serve import run_node
 from distlog.testing.peer_relays import PeerRelays
+from distlog.testing.questions import QUESTIONS
 
 # How often a process checks that its parent still runs.
 PARENT_INTERVAL_S = 0.1
@@ -41,50 +44,6 @@ READY = b"ready"
 PR_SET_PDEATHSIG = 1
 # The limit for a question to the nodes.  The test process waits longer for the response.
 QUESTION_TIMEOUT_S = 50.0
-POLL_INTERVAL_S = 0.05
-
-
-async def create_topic(addresses: str, name: str, timeout_s: float | None) -> int:
-    async with asyncio.timeout(timeout_s), Client(addresses) as client:
-        return await client.create_topic(name)
-
-
-async def leader(addresses: str, deposed: list[str]) -> str:
-    """Return the id of the leader.  Wait if there is none, or if it is one of `deposed`."""
-    async with Client(addresses) as client:
-        while True:
-            for member in await client.members():
-                if member.is_leader and member.node_id not in deposed:
-                    return member.node_id
-            await asyncio.sleep(POLL_INTERVAL_S)
-
-
-async def remove_member(addresses: str, shard: int, name: str) -> None:
-    async with Client(addresses) as client:
-        with suppress(MemberNotFound):
-            await at_shard(client, shard).remove_member(name)
-
-
-async def await_vote(address: str) -> None:
-    """Return when the node at this address is a voter, and has committed its promotion."""
-    async with Client(address) as client:
-        status = await client.node_status(address)
-        while status.role not in ("follower", "leader"):
-            await asyncio.sleep(POLL_INTERVAL_S)
-            status = await client.node_status(address)
-        promotion_index = status.last_index
-        while status.commit_index < promotion_index:
-            await asyncio.sleep(POLL_INTERVAL_S)
-            status = await client.node_status(address)
-
-
-# Questions to the nodes.  A forked child asks them, because gRPC starts threads.
-QUESTIONS: dict[str, Callable[..., Coroutine[Any, Any, str | int | None]]] = {
-    "create_topic": create_topic,
-    "leader": leader,
-    "remove_member": remove_member,
-    "await_vote": await_vote,
-}
 
 
 class ForkedNodes:
@@ -93,26 +52,30 @@ class ForkedNodes:
     def __init__(self, connection: socket.socket, directory: str) -> None:
         self._connection = connection
         self._directory = directory
+        # The process ids of the nodes by name, of the relays, and of the questions.  An id stays
+        # reserved until it is waited for, even if its process has ended.
         self._pids: dict[str, int] = {}
+        self._relays_pid: int | None = None
+        self._question_pids: list[int] = []
         # The connection to the process of the relays, if the nodes have relays.
         self._relays: socket.socket | None = None
+        # The descriptors that have arrived.  Each `start` and each `ask` takes the next one.
+        self.descriptors: deque[int] = deque()
 
-    def answer(self, request: dict[str, Any], descriptors: list[int]) -> Any:
-        """Handle a request.
-
-        Args:
-            descriptors: For `start`, the descriptor on which the node reports that it is ready.
-        """
+    def answer(self, request: dict[str, Any]) -> object:
+        """Handle a request.  Repeating a request does no harm."""
         match request:
+            case {"show": "directory"}:
+                return self._directory
+            case {"show": "running"}:
+                self._pids = {name: pid for name, pid in self._pids.items() if not _has_ended(pid)}
+                return list(self._pids)
             case {"start": name, "settings": settings}:
-                self._pids[name] = self._fork(lambda: self._run(name, settings, *descriptors))
-                os.close(*descriptors)
+                self._kill(name)
+                self._pids[name] = self._fork_with_pipe(partial(self._run, name, settings))
             case {"kill": name}:
-                pid = self._pids.pop(name)
-                # The process id stays reserved until it is waited for, even if the node has ended.
-                os.kill(pid, signal.SIGKILL)
-                os.waitpid(pid, 0)
-            case {"signal": number, "node": name}:
+                self._kill(name)
+            case {"signal": number, "node": name} if name in self._pids:
                 os.kill(self._pids[name], number)
             case {"wipe": name}:
                 with suppress(FileNotFoundError):
@@ -120,23 +83,42 @@ class ForkedNodes:
             case {"relay": ports}:
                 self._relays, control = socket.socketpair()
                 with control:
-                    self._pids["relays"] = self._fork(lambda: self._run_relays(ports, control))
+                    self._relays_pid = self._fork(lambda: self._run_relays(ports, control))
                 self._relays.settimeout(QUESTION_TIMEOUT_S)
                 # The confirmation shows that the relays listen.
-                self._isolate([])
-            case {"isolate": names}:
-                self._isolate(names)
+                self._set_sides({})
+            case {"sides": sides}:
+                self._set_sides(sides)
             case {"ask": question, "arguments": arguments}:
-                pid = self._fork(lambda: self._ask(question, arguments))
-                os.waitpid(pid, 0)
-                # The fork sends the response.
-                return None
-        return {}
+                self._question_pids = [pid for pid in self._question_pids if not _has_ended(pid)]
+                asking = partial(self._ask, question, arguments)
+                self._question_pids.append(self._fork_with_pipe(asking))
+            case {"cancel": "questions"}:
+                self._cancel_questions()
+        return None
 
     def end(self) -> None:
-        """Kill every node, and the relays."""
+        """Kill every fork."""
+        self._cancel_questions()
         for name in list(self._pids):
-            self.answer({"kill": name}, [])
+            self._kill(name)
+        if self._relays_pid is not None:
+            _end(self._relays_pid)
+
+    def _kill(self, name: str) -> None:
+        if name in self._pids:
+            _end(self._pids.pop(name))
+
+    def _cancel_questions(self) -> None:
+        while self._question_pids:
+            _end(self._question_pids.pop())
+
+    def _fork_with_pipe(self, child: Callable[[int], object]) -> int:
+        """Like `_fork`, and hand the request's descriptor to `child`."""
+        pipe = self.descriptors.popleft()
+        pid = self._fork(lambda: child(pipe))
+        os.close(pipe)
+        return pid
 
     def _fork(self, child: Callable[[], object]) -> int:
         """Fork a process that runs `child` and never outlives the supervisor; return its id."""
@@ -146,6 +128,7 @@ class ForkedNodes:
             return pid
         try:
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            self._connection.close()
             _end_with_parent(supervisor_pid)
             # The parent may have ended before the line above.
             if os.getppid() == supervisor_pid:
@@ -160,7 +143,6 @@ class ForkedNodes:
 
     def _run(self, name: str, settings: dict[str, str], ready: int) -> None:
         """Run a node until it ends."""
-        self._connection.close()
         path = f"{self._directory}/{name}"
         output = os.open(f"{path}.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
         os.dup2(output, 1)
@@ -179,17 +161,16 @@ class ForkedNodes:
             sys.stderr.write(f"{error}\n")
 
     def _run_relays(self, ports: dict[str, tuple[int, int]], control: socket.socket) -> None:
-        self._connection.close()
         asyncio.run(PeerRelays().serve(ports, control))
 
-    def _isolate(self, names: list[str]) -> None:
-        assert self._relays is not None, "only nodes with relays are isolated"
-        _send(self._relays, names)
+    def _set_sides(self, sides: dict[str, int]) -> None:
+        assert self._relays is not None, "only nodes with relays are cut off"
+        self._relays.sendall(_line(sides))
         if not self._relays.recv(1):
             raise ConnectionResetError("the relays have ended")
 
-    def _ask(self, question: str, arguments: list[Any]) -> None:
-        answer: dict[str, str | int | None]
+    def _ask(self, question: str, arguments: list[Any], pipe: int) -> None:
+        answer: dict[str, object]
         try:
             asking = asyncio.wait_for(QUESTIONS[question](*arguments), QUESTION_TIMEOUT_S)
             answer = {"answer": asyncio.run(asking)}
@@ -198,7 +179,18 @@ class ForkedNodes:
         except Exception as error:
             # The test waits for a response, whatever the error is.
             answer = {"error": str(error) or repr(error)}
-        _send(self._connection, answer)
+        with suppress(BrokenPipeError), open(pipe, "wb") as file:
+            file.write(_line(answer))
+
+
+def _end(pid: int) -> None:
+    os.kill(pid, signal.SIGKILL)
+    os.waitpid(pid, 0)
+
+
+def _has_ended(pid: int) -> bool:
+    """Tell whether a fork has ended.  Its id is then no longer reserved."""
+    return os.waitpid(pid, os.WNOHANG)[0] == pid
 
 
 def _end_with_parent(parent_pid: int) -> None:
@@ -216,27 +208,25 @@ def _end_with_parent(parent_pid: int) -> None:
         threading.Thread(target=watch, name="parent", daemon=True).start()
 
 
-def _send(connection: socket.socket, answer: object) -> None:
-    connection.sendall(json.dumps(answer).encode() + b"\n")
+def _line(message: object) -> bytes:
+    return json.dumps(message).encode() + b"\n"
 
 
-def _requests(connection: socket.socket, parent_pid: int) -> Iterator[tuple[Any, list[int]]]:
-    """Yield each request with its descriptors, until the test process disconnects or ends."""
-    line = b""
-    descriptors = []
+def _requests(connection: socket.socket, parent_pid: int, descriptors: deque[int]) -> Iterator[Any]:
+    """Yield each request until the test process disconnects or ends; collect the descriptors."""
+    rest = b""
     # The connection does not show the end of the test process, because a fork of that process may
     # hold it open.
     while os.getppid() == parent_pid:
-        with suppress(TimeoutError):
+        try:
             part, received, *_ = socket.recv_fds(connection, 4096, 1)
-            if not part:
-                return
-            line += part
-            descriptors += received
-        if line.endswith(b"\n"):
-            yield json.loads(line), descriptors
-            line = b""
-            descriptors = []
+        except TimeoutError:
+            continue
+        if not part:
+            return
+        descriptors += received
+        *lines, rest = (rest + part).split(b"\n")
+        yield from map(json.loads, lines)
 
 
 def serve(connection: socket.socket, parent_pid: int) -> None:
@@ -245,11 +235,8 @@ def serve(connection: socket.socket, parent_pid: int) -> None:
     with tempfile.TemporaryDirectory(prefix="distlog-", ignore_cleanup_errors=True) as directory:
         nodes = ForkedNodes(connection, directory)
         try:
-            _send(connection, directory)
-            for request, descriptors in _requests(connection, parent_pid):
-                answer = nodes.answer(request, descriptors)
-                if answer is not None:
-                    _send(connection, answer)
+            for request in _requests(connection, parent_pid, nodes.descriptors):
+                connection.sendall(_line({"id": request["id"], "answer": nodes.answer(request)}))
         finally:
             nodes.end()
 

@@ -1,4 +1,4 @@
-"""Tests of other projects can isolate and wipe nodes, and read each node's own records."""
+"""Tests of other projects can cut off and wipe nodes, and read and write at one node."""
 
 import subprocess
 import sys
@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from distlog import SyncClient
-from distlog.errors import InvalidRequest, Unreachable
+from distlog.errors import InvalidRequest, NoLeader, NotLeader, TopicNotFound, Unreachable
 from distlog.testing import cluster
 
 # The second test depends on the first, so they run in a session of their own.
@@ -43,7 +43,7 @@ def test_records_of_a_dead_or_paused_node_fail(distlog_cluster):
     nodes = distlog_cluster
     nodes.kill("n1")
     nodes.pause("n2")
-    assert nodes.topic.startswith("test_records"), "the first fault has created it"
+    assert nodes.topic.startswith("test_records"), "it was created before the test"
     with pytest.raises(Unreachable, match="n1 is down"):
         nodes.records("n1")
     with pytest.raises(Unreachable, match="n2 is paused"):
@@ -103,6 +103,70 @@ def test_wiped_node_needs_a_majority(distlog_cluster):
     nodes.restart()
 
 
+@pytest.mark.slow
+def test_records_wait_for_a_node_that_restarted_alone(distlog_cluster):
+    nodes = distlog_cluster
+    with SyncClient(nodes.address) as log:
+        log.produce(nodes.topic, b"tea")
+    assert values(nodes, "n1") == [b"tea"]
+    nodes.kill()
+    nodes.restart("n1")
+    assert values(nodes, "n1") in ([], [b"tea"])
+    assert [record.value for record in nodes.journal("n1")] == [b"tea"]
+    with pytest.raises(NoLeader):
+        nodes.produce_once("n1", b"alone")
+    nodes.restart()
+
+
+@pytest.mark.slow
+async def test_single_attempt_follows_no_redirect(distlog_cluster):
+    nodes = distlog_cluster
+    nodes.kill("n1")
+    with pytest.raises(Unreachable, match="n1 is down"):
+        nodes.produce_once("n1", b"down")
+    nodes.restart("n1")
+    follower = "n3" if nodes.leader == "n1" else "n1"
+    with pytest.raises((NotLeader, NoLeader)):
+        nodes.produce_once(follower, b"refused")
+    assert [nodes.journal(name) for name in nodes.names] == [[], [], []]
+
+
+def test_single_attempt_returns_the_offset(distlog):
+    assert [distlog.produce_once("n1", b"tea", key=b"k") for _ in range(2)] == [0, 1]
+    assert distlog.journal("n1") == [(b"tea", b"k", ())] * 2
+    with pytest.raises(TopicNotFound):
+        distlog.produce_once("n1", b"tea", topic="misspelt")
+    with pytest.raises(TopicNotFound):
+        distlog.journal("n1", "misspelt")
+
+
+@pytest.mark.slow
+def test_healed_node_joins_the_largest_group(distlog_cluster):
+    nodes = distlog_cluster
+    nodes.split(["n1"], ["n2"])
+    nodes.heal("n2")
+    assert nodes.leader != "n1"
+    with SyncClient(nodes.address) as log:
+        log.produce(nodes.topic, b"tea")
+    assert [values(nodes, name) for name in nodes.names] == [[], [b"tea"], [b"tea"]]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("groups", "problem"),
+    [
+        ([], "at least two groups"),
+        ([["n1", "n2", "n3"]], "at least two groups"),
+        ([["n1"], ["n1", "n2"]], "only one group"),
+        ([["n4"]], "'n4' is not one of"),
+        (["n1", "n2"], "a list of names"),
+    ],
+)
+def test_wrong_split_is_refused(distlog_cluster, groups, problem):
+    with pytest.raises((InvalidRequest, TypeError), match=problem):
+        distlog_cluster.split(*groups)
+
+
 def test_single_node_cannot_be_isolated(distlog):
     with pytest.raises(InvalidRequest, match="several nodes"):
         distlog.isolate()
@@ -120,6 +184,7 @@ def test_faults_work_on_a_data_shard():
         assert values(nodes, "s1n1") == [b"before", b"during"]
         assert values(nodes, "s1n2") == [b"before"]
         assert values(nodes, "n1") == []
+        assert [len(nodes.journal(name)) for name in ("n1", "s1n1", "s1n2")] == [0, 2, 1]
 
 
 @pytest.mark.slow

@@ -16,7 +16,7 @@ import contextlib, pytest, distlog.testing
 class Recorded:
     def __init__(self, settings):
         self.settings = settings
-    renew_topic = heal = resume = restart = lambda *_: None
+    renew_topic = repair = lambda *_: None
 
 @contextlib.contextmanager
 def cluster(count, **settings):
