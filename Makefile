@@ -23,6 +23,12 @@ AZURITE := $(VENV)/azurite/node_modules/.bin
 
 # The nodes that `make up` starts.
 PROCFILE ?= Procfile
+# The nodes that `make down` stops; empty: all.
+NODES :=
+nodes_in = $(shell sed -n 's/^\([A-Za-z0-9_-]*\):.*node\.sh .*/\1/p' $(1) 2>/dev/null)
+PLAIN_NODES := $(call nodes_in,$(PROCFILE))
+SHARD_NODES := $(filter-out $(PLAIN_NODES),$(call nodes_in,deploy/Procfile.shards))
+TLS_NODES := $(addsuffix -tls,$(call nodes_in,deploy/Procfile.tls))
 
 # The sizes of the long test targets.
 MINUTES ?= 30
@@ -51,19 +57,19 @@ export PYTHONUNBUFFERED := 1
 # Always cache bytecode.  Without it, test collection takes three times as long, and every process starts more slowly.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: FORCE help up down up-serf up-tls up-shards s1n1 s1n2 s1n3 n1 n2 n3 n1-tls n2-tls n3-tls test test-replication test-fast test-rest test-python test-all soak test-full test-clients test-applications test-stores test-s3 azurite test-deploy test-newest check check-page fix lock upgrade metrics reference examples api docs proto chart console-picture kafka-tools java-avro kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
+.PHONY: FORCE help up down up-serf up-tls up-shards $(PLAIN_NODES) $(SHARD_NODES) $(TLS_NODES) test test-replication test-fast test-rest test-python test-all soak test-full test-clients test-applications test-stores test-s3 azurite test-deploy test-newest check check-page fix lock upgrade metrics reference examples api docs proto chart console-picture kafka-tools java-avro kafka-broker kafka-parity simulate torture fuzz small-disk crash-matrix bench release clean
 
 help:
 	@awk -F ':.*## ' '/^##@/ { print gap substr($$0, 5); gap = "\n" } /^[a-z].*:.*## / { printf "  %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 ##@ Run a cluster
 
-up: $(VENV)/installed ## start the three nodes of the Procfile on loopback; Ctrl-C stops them
+up: $(VENV)/installed ## start the nodes of the Procfile on loopback; Ctrl-C stops them, and `make n1` restarts one
 	@python3 deploy/local_cluster.py check
 	@exec honcho -f $(PROCFILE) start
 
-down: ## stop the nodes of this clone, from any terminal; they keep their data
-	@python3 deploy/local_cluster.py down
+down: ## stop the nodes of this clone, from any terminal; NODES=n1 stops one; they keep their data
+	@python3 deploy/local_cluster.py down $(NODES)
 
 up-serf: ## start three nodes that use Serf for discovery; needs serf
 	@exec $(MAKE) --no-print-directory up PROCFILE=deploy/Procfile.serf
@@ -75,14 +81,14 @@ up-tls: $(VENV)/installed data/pki/ca.pem ## start three nodes with mutual TLS; 
 up-shards: ## start the three nodes of `make up`, and three more as shard 1
 	@exec $(MAKE) --no-print-directory up PROCFILE=deploy/Procfile.shards
 
-n1 n2 n3: $(VENV)/installed ## restart one node of the Procfile
-	@exec honcho -f $(PROCFILE) start $@
+$(PLAIN_NODES): $(VENV)/installed
+	@PROCFILE_ALONE=1 exec honcho -f $(PROCFILE) start $@
 
-s1n1 s1n2 s1n3: $(VENV)/installed ## restart one node of shard 1
-	@exec honcho -f deploy/Procfile.shards start $@
+$(SHARD_NODES): $(VENV)/installed
+	@PROCFILE_ALONE=1 exec honcho -f deploy/Procfile.shards start $@
 
-n1-tls n2-tls n3-tls: $(VENV)/installed data/pki/ca.pem
-	@exec honcho start -f deploy/Procfile.tls $(@:-tls=)
+$(TLS_NODES): $(VENV)/installed data/pki/ca.pem
+	@PROCFILE_ALONE=1 exec honcho start -f deploy/Procfile.tls $(@:-tls=)
 
 data/pki/ca.pem: | $(VENV)/installed
 	@distlog certs data/pki

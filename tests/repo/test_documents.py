@@ -31,7 +31,9 @@ MAKE = re.compile(r"\bmake ([a-z][\w-]*)")
 def make_targets() -> set[str]:
     """Return the Makefile's user-facing targets."""
     text = (ROOT / "Makefile").read_text("utf-8")
-    return {name for names in TARGET.findall(text) for name in names.split()}
+    # Each node of the Procfile is a target, too.
+    nodes = re.findall(r"^(\S+): .*node\.sh", (ROOT / "Procfile").read_text("utf-8"), re.M)
+    return {name for names in TARGET.findall(text) for name in names.split()}.union(nodes)
 
 
 def headings_of(page: Path) -> set[str]:

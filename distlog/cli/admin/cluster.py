@@ -182,8 +182,9 @@ def run(namespace: argparse.Namespace) -> int:
     if namespace.action == "remove":
         asyncio.run(remove_member(namespace))
         print(
-            f"{namespace.node_id} is no longer a member. Next: stop it, and remove its data "
-            "directory unless `rejoin` has prepared it"
+            f"{namespace.node_id} is no longer a member. Next: if it runs on its old data "
+            "directory, stop it, and remove that directory. A node of this name with an empty "
+            "directory, or one that `rejoin` has prepared, can join now"
         )
         return 0
     if namespace.watch is not None:

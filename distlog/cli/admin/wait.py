@@ -15,12 +15,14 @@ import sys
 import time
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from distlog.base.addresses import DEFAULT_SERVERS, SERVER_VARIABLE, tls_variable
+from distlog.base.display import count_text
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cli.common.arguments import TLS_FILES, add_timeout_argument, count, server_addresses
 from distlog.cli.common.connecting import WaitNotice, identity_of
+from distlog.cli.common.terminal import print_error
 from distlog.errors import DistlogError, NoLeader, ShardUnavailable
 
 if TYPE_CHECKING:
@@ -30,6 +32,15 @@ if TYPE_CHECKING:
 
 PAUSE_S = 0.1
 TIMEOUT_S = 60.0
+
+
+class Waited(NamedTuple):
+    """A leader, and how many voters agree on it."""
+
+    leader: NodeStatus
+    voter_count: int
+    # The answers of the nodes, if too few of them agree; otherwise "".
+    shortfall: str = ""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -46,24 +57,36 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(namespace: argparse.Namespace) -> int:
-    """Wait and print one line; return 0.
+    """Wait and print one line; return 0, or 1 if too few nodes follow the leader.
 
-    At the deadline, raise NoLeader with the last answer of each node.
+    Without a leader at the deadline, raise NoLeader with the last answer of each node.
     """
     addresses = server_addresses(namespace)
     identity = identity_of(namespace)
-    leader, node_count = asyncio.run(
+    waited = asyncio.run(
         wait_for_leader(
             addresses, namespace.expect, namespace.timeout, identity, namespace.shard or CONTROLLER
         )
     )
-    nodes = "1 node" if node_count == 1 else f"{node_count} nodes"
+    if waited.shortfall:
+        print_error(f"{summary(waited)}, which is too few ({waited.shortfall})")
+        return 1
     print(
-        f"{leader} leads {nodes}.  Next, in another shell: "
+        f"{summary(waited)}.  Next, in another shell: "
         f"{own_command()} produce {server_flag(namespace)}{tls_flags(namespace)}FILE",
         flush=True,
     )
     return 0
+
+
+def summary(waited: Waited) -> str:
+    """Name the leader, the number of voters that follow it, and its learners."""
+    text = f"{waited.leader.node_id} leads {count_text(waited.voter_count, 'node')}"
+    learners = [each.node_id for each in waited.leader.members if not each.is_voter]
+    if not learners:
+        return text
+    noun = "learner" if len(learners) == 1 else "learners"
+    return f"{text}, and the {noun} {', '.join(learners)}"
 
 
 async def wait_for_leader(
@@ -72,8 +95,8 @@ async def wait_for_leader(
     timeout_s: float,
     identity: dict[str, Any] | None = None,
     shard: int = CONTROLLER,
-) -> tuple[str, int]:
-    """Wait until enough nodes agree on a leader; return the leader's id and their number.
+) -> Waited:
+    """Wait until enough nodes agree on a leader, or until the deadline if only too few do.
 
     `expected` is the number of nodes to wait for; None means all voters and future voters.
     The nodes of a data shard count only once they take clients.
@@ -102,16 +125,20 @@ async def wait_for_leader(
                 leader = agreeing[0]
                 # Wait for the same result twice, so that it is final.
                 if settled and (settled.leader_id, settled.term) == (leader.leader_id, leader.term):
-                    return leader.leader_id, len(agreeing)
+                    return Waited(leader, len(agreeing))
                 settled = leader
             else:
                 opinions = (f"{node.name}: {opinion(each)}" for node, each in responses.items())
                 answers = "; ".join(dict.fromkeys(opinions))
                 answers = answers or f"no node at --server knows the nodes of shard {shard}"
-                problem = NoLeader(problem=answers, retry_delay_s=1.0)
-                if time.monotonic() >= deadline:
-                    raise ShardUnavailable(answers, 1.0, shard) if shard != CONTROLLER else problem
-                waiting.failed(problem)
+                if time.monotonic() < deadline:
+                    waiting.waits(f"for {'more nodes' if agreeing else 'a leader'}: {answers}")
+                elif agreeing:
+                    return Waited(agreeing[0], len(agreeing), answers)
+                elif shard != CONTROLLER:
+                    raise ShardUnavailable(answers, 1.0, shard)
+                else:
+                    raise NoLeader(problem=answers, retry_delay_s=1.0)
             await asyncio.sleep(PAUSE_S)
 
 
@@ -195,7 +222,7 @@ def opinion(response: NodeStatus | DistlogError) -> str:
     """Describe the answer of a node."""
     if isinstance(response, DistlogError):
         return str(getattr(response, "problem", response))
-    if response.leader_id and response.problem:
+    if response.problem and (response.leader_id or not response.cluster_id):
         return response.problem
     return f"{response.role} in term {response.term}, leader {response.leader_id or 'unknown'}"
 

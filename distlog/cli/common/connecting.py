@@ -108,16 +108,20 @@ class WaitNotice:
 
     def failed(self, error: DistlogError) -> None:
         """Record a failure after which there may be another attempt."""
+        if type(error) is NoLeader:
+            self.waits(f"for a leader: {error.problem}")
+        else:
+            self.waits(f"after an error: {error}")
+
+    def waits(self, cause: str) -> None:
+        """Record that the command still waits.  `cause` continues the word "waiting"."""
         now = self._now()
         if now - self._failed_at > SERIES_GAP_S:
             self._began_at = now
         self._failed_at = now
         if now - self._began_at >= SILENCE_MAX_S and not self._has_warned:
             self._has_warned = True
-            if type(error) is NoLeader:
-                print_waiting(f"for a leader: {error.problem}")
-            else:
-                print_waiting(f"after an error: {error}")
+            print_waiting(cause)
 
 
 def tls_credentials_of(namespace: argparse.Namespace) -> ChannelCredentials | None:

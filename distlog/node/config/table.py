@@ -636,6 +636,9 @@ class ServeConfig:
         "auto",
         "one line of text or JSON per event; auto: text on a terminal, JSON elsewhere",
     )
+    print_next_step: bool = setting(
+        SWITCH, True, "in a text log, suggest a first command when the node is ready"
+    )
 
 
 SETTINGS: tuple[Setting, ...] = tuple(

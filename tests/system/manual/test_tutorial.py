@@ -1,6 +1,6 @@
-"""The tutorial works as typed, and prints what the page shows.
+"""The tutorial and the page on the playground work as typed, and print what they show.
 
-It runs in a network namespace, where the ports of the Procfile are free.
+They run in a network namespace, where the ports of the Procfile are free.
 """
 
 from __future__ import annotations
@@ -24,12 +24,19 @@ PAGE = (ROOT / "docs" / "tutorial.md").read_text("utf-8")
 TIMEOUT_S = 240
 # Names the test's directory for the process in the namespace.
 DIRECTORY_VARIABLE = "TUTORIAL_TEST_DIRECTORY"
-# The test's environment is installed already, so these run only the targets' own commands.
-TARGETS = {"make up": ["honcho", "start"], "make n1": ["honcho", "start", "n1"]}
-# A job in the background shares its shell with the next command.
-STEPS = steps_of(PAGE.replace("$ . .venv/bin/activate\n", "").replace(" &\n$ ", " & "))
+# Names the page for the same process.
+PAGE_VARIABLE = "TUTORIAL_TEST_PAGE"
+# The test's environment is installed already.
+MAKE = "make --old-file=.venv/installed"
+# These commands run nodes until they are stopped.
+STARTS_NODES = re.compile(r"make (up|n\d)")
 # The state of a cluster also depends on who has won an election, and when.
 STATES = re.compile(r"\d+|leader|follower")
+
+
+def steps_in(page: str) -> list[re.Match[str]]:
+    # A job in the background shares its shell with the next command.
+    return steps_of(page.replace("$ . .venv/bin/activate\n", "").replace(" &\n$ ", " & "))
 
 
 def is_shown(shown: str, printed: str, varying: re.Pattern[str]) -> bool:
@@ -38,22 +45,26 @@ def is_shown(shown: str, printed: str, varying: re.Pattern[str]) -> bool:
     return re.fullmatch(pattern, printed) is not None
 
 
-def follow_the_tutorial() -> None:
+def follow_the_page() -> None:
     """Run all steps.  Runs in the namespace."""
     directory = Path(os.environ[DIRECTORY_VARIABLE])
     variables = environment("")
     # A reader gives no address.
     del variables["DISTLOG_SERVER"]
+    page = Path(os.environ[PAGE_VARIABLE]).read_text("utf-8")
     with ExitStack() as running:
-        for step in STEPS:
-            command, shown = step["command"], step["output"]
-            if command not in TARGETS:
+        for step in steps_in(page):
+            command = re.sub("^make", MAKE, step["command"])
+            shown = step["output"].replace(".venv/bin/", "")
+            if not STARTS_NODES.fullmatch(step["command"]):
                 printed = INVISIBLE.sub("", in_terminal(command, directory, variables))
-                varying = STATES if re.search("cluster (status|members)", command) else VARYING
+                # A slow machine makes a command say what it waits for.
+                printed = re.sub(r"distlog: waiting .*\n", "", printed)
+                varying = STATES if re.search("cluster (status|members|wait)", command) else VARYING
                 assert is_shown(shown, printed, varying), f"{command}\n{printed}"
                 continue
             # `timeout` ends the nodes even if this process is killed.
-            arguments = ["timeout", str(TIMEOUT_S), *TARGETS[command]]
+            arguments = ["timeout", str(TIMEOUT_S), *command.split()]
             nodes = subprocess.Popen(
                 arguments, cwd=directory, env=variables, stdout=subprocess.PIPE, text=True
             )
@@ -62,7 +73,8 @@ def follow_the_tutorial() -> None:
             assert nodes.stdout is not None
             last = shown.splitlines()[-1]
             assert any(is_shown(last, line, STATES) for line in nodes.stdout), command
-        follow_the_first_screen(directory, variables)
+        if page == PAGE:
+            follow_the_first_screen(directory, variables)
 
 
 def follow_the_first_screen(directory: Path, variables: Mapping[str, str]) -> None:
@@ -75,13 +87,28 @@ def follow_the_first_screen(directory: Path, variables: Mapping[str, str]) -> No
     assert printed.split() == (ROOT / "LICENSE").read_text("utf-8").split()
 
 
+def follow(page: str, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("Makefile", "Procfile"):
+        shutil.copy(ROOT / name, directory)
+    shutil.copytree(ROOT / "deploy", directory / "deploy")
+    monkeypatch.setenv(DIRECTORY_VARIABLE, str(directory))
+    monkeypatch.setenv(PAGE_VARIABLE, str(ROOT / "docs" / page))
+    # Otherwise a make that runs the tests has this one print its directory.
+    monkeypatch.delenv("MAKELEVEL", raising=False)
+    monkeypatch.delenv("MAKEFLAGS", raising=False)
+    run_in_own_network(follow_the_page, directory, TIMEOUT_S)
+
+
 @needs_own_network
 @pytest.mark.timeout(TIMEOUT_S)
 def test_tutorial_works_as_typed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    shutil.copy(ROOT / "Procfile", tmp_path)
-    shutil.copytree(ROOT / "deploy", tmp_path / "deploy")
     (program,) = re.findall(r"^```python\n(.*?)^```", PAGE, re.M | re.S)
     (tmp_path / "hello.py").write_text(program, "utf-8")
-    assert STEPS[-1]["output"] == "equal\n"
-    monkeypatch.setenv(DIRECTORY_VARIABLE, str(tmp_path))
-    run_in_own_network(follow_the_tutorial, tmp_path, TIMEOUT_S)
+    assert steps_in(PAGE)[-1]["output"] == "equal\n"
+    follow("tutorial.md", tmp_path, monkeypatch)
+
+
+@needs_own_network
+@pytest.mark.timeout(TIMEOUT_S)
+def test_playground_works_as_typed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    follow("operate/playground.md", tmp_path, monkeypatch)

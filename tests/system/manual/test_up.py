@@ -33,16 +33,19 @@ class Up:
     procfile: str = "Procfile"
 
     @contextmanager
-    def start(self, *names: str, runner: str = "honcho") -> Iterator[subprocess.Popen[str]]:
+    def start(
+        self, *names: str, runner: str = "honcho", **variables: str
+    ) -> Iterator[subprocess.Popen[str]]:
         """Run the Procfile.  At the end, stop the runner and all its children."""
         scripts = sysconfig.get_path("scripts")
+        path = {"PATH": f"{scripts}:{os.environ['PATH']}"}
         kept = {
             name: value for name, value in os.environ.items() if not name.startswith("DISTLOG_")
         }
         process = subprocess.Popen(
             [runner, "start", "-f", self.procfile, *names],
             cwd=self.directory,
-            env={**kept, "PATH": f"{scripts}:{os.environ['PATH']}", "PYTHONUNBUFFERED": "1"},
+            env=kept | path | variables | {"PYTHONUNBUFFERED": "1"},
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
@@ -124,6 +127,12 @@ def lines_until(process: subprocess.Popen[str], words: str) -> list[str]:
     pytest.fail(f"it ended without {words!r}:\n" + "\n".join(lines))
 
 
+def follow_next_line(up: Up, process: subprocess.Popen[str]) -> None:
+    """Run the `distlog` command that a node advises."""
+    arguments = lines_until(process, "|     ")[-1].partition("distlog ")[2].split()
+    subprocess.run([sys.executable, "-m", "distlog", *arguments], cwd=up.directory, check=True)
+
+
 @pytest.mark.quick
 def test_last_line_shows_next_command(up: Up) -> None:
     with up.start() as process:
@@ -134,6 +143,11 @@ def test_last_line_shows_next_command(up: Up) -> None:
     for node in NODES:
         assert any(f"{node} is ready for clients" in line for line in lines)
         assert any(f"{node} has a console at http://" in line for line in lines)
+    assert len([line for line in lines if "distlog produce" in line]) == 1
+    assert any("election started" in line for line in lines)
+    # A busy machine has more elections, and warns more.
+    usual = [line for line in lines if not re.search("WARNING|term=(?!1\\b)|waiting", line)]
+    assert len(usual) <= 15, lines
 
 
 def test_tls_hint_includes_certificate_flags(up_tls: Up) -> None:
@@ -152,6 +166,11 @@ def test_tls_hint_includes_certificate_flags(up_tls: Up) -> None:
         assert "leads 3 nodes" in lines[-1]
         os.kill(up_tls.pid("n1"), signal.SIGKILL)
         assert lines_until(process, "Start it again")[-1].endswith("make n1-tls")
+        shutil.rmtree(up_tls.directory / "data" / "n1")
+        with up_tls.start("n1") as again:
+            lines_until(again, "n1 cannot join: data/n1 is empty")
+            follow_next_line(up_tls, again)
+            lines_until(again, "n1 is ready for clients")
 
 
 def test_two_shards_start(up: Up) -> None:
@@ -176,7 +195,7 @@ def test_stop_ends_every_node_cleanly(up: Up) -> None:
 @pytest.mark.parametrize("ending", ["closed terminal", "SIGTERM"])
 @pytest.mark.parametrize("runner", ["honcho", pytest.param("foreman", marks=needs_foreman)])
 def test_nodes_end_with_their_runner(up: Up, runner: str, ending: str) -> None:
-    with up.start("n1", runner=runner) as process:
+    with up.start("n1", runner=runner, DISTLOG_LOG_LEVEL="info") as process:
         lines_until(process, "looking for the other nodes")
         ends = [os.pidfd_open(pid) for pid in (up.pid("n1"), parent_of(up.pid("n1")))]
         if ending == "SIGTERM":
@@ -269,6 +288,19 @@ def has_ended(process: int) -> bool:
     readable, _, _ = select.select([process], [], [], 20)
     os.close(process)
     return bool(readable)
+
+
+def test_one_failed_node_stops_no_other(up: Up) -> None:
+    with up.start() as process:
+        lines_until(process, "Next, in another shell")
+    (up.directory / "data" / "n2" / "node.json").write_text("damaged", "utf-8")
+    with up.start() as process:
+        assert lines_until(process, "n2 has failed")[-1].endswith("make n2")
+        lines_until(process, "Only if data/n2 is damaged")
+        follow_next_line(up, process)
+        assert "|     mv data/n2 data/n2." in lines_until(process, "|     ")[-1]
+        assert len(up.pids()) == 2
+        assert process.poll() is None
 
 
 def test_failed_node_start_stops_everything(up: Up) -> None:

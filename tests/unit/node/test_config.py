@@ -114,6 +114,7 @@ SAMPLES: dict[str, tuple[str, object]] = {
         LogLevels("warning", (("distlog.peer", "debug"),)),
     ),
     "log_format": ("json", "json"),
+    "print_next_step": ("false", False),
 }
 # Other settings that a sample needs in order to be valid.
 SERF = {"DISTLOG_NODE_ID": "n2", "DISTLOG_DISCOVERY": "serf"}
@@ -284,6 +285,7 @@ def test_discovery_defaults_to_static_or_gossip(flags: dict[str, str], expected:
         ({}, {}, "listen = 8400", "listen in FILE", "not 8400"),
         ({"listen": "127.0.0.1:65536"}, {}, "", "--listen", "must be HOST:PORT"),
         ({"listen": "::1:8400"}, {}, "", "--listen", "brackets"),
+        ({"join": "http://h:8400"}, {}, "", "--join", "without http://"),
         ({"node_id": "a b"}, {}, "", "--node-id", "1 to 63 of"),
         ({"data_dir": ""}, {}, "", "--data-dir", "not empty"),
         ({"record_size_max": "33MiB"}, {}, "", "--record-size-max", "from 1 to 32MiB"),

@@ -11,8 +11,17 @@ from pathlib import Path
 import pytest
 
 from distlog.base.addresses import DEFAULT_SERVERS
-from distlog.cli.admin.wait import agreement, own_command, server_flag, voter_count, wait_for_leader
+from distlog.cli.admin.wait import (
+    Waited,
+    agreement,
+    own_command,
+    server_flag,
+    summary,
+    voter_count,
+    wait_for_leader,
+)
 from distlog.cli.common import connecting
+from distlog.cli.main import exit_code_of
 from distlog.client.values import Member, NodeStatus
 from distlog.errors import NoLeader
 
@@ -130,6 +139,23 @@ def test_wait_reason_is_printed(
         asyncio.run(wait_for_leader(["127.0.0.1:1"], None, 0.2))
     (line,) = capsys.readouterr().err.splitlines()
     assert line.startswith("distlog: waiting for a leader: 127.0.0.1:1: ")
+
+
+@pytest.mark.parametrize(
+    ("count", "ending"), [(1, ""), (2, ", and the learner n2"), (3, ", and the learners n2, n3")]
+)
+def test_summary_names_learners(count, ending):
+    members = tuple(
+        Member(f"n{each}", "", False, True, 0, is_voter=each == 1) for each in range(1, count + 1)
+    )
+    leader = dataclasses.replace(status("n1", "n1", 1), members=members)
+    assert summary(Waited(leader, 1)) == f"n1 leads 1 node{ending}"
+
+
+def test_too_few_nodes_are_no_missing_leader(distlog, capsys):
+    flags = ["--server", distlog.address, "--expect", "2", "--timeout", "0.1"]
+    assert exit_code_of(["cluster", "wait", *flags]) == 1
+    assert "error: n1 leads 1 node, which is too few (127.0.0.1:" in capsys.readouterr().err
 
 
 def test_wait_names_an_unregistered_shard(monkeypatch):
