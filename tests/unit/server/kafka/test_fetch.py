@@ -314,8 +314,11 @@ def test_topic_deleted_during_fetch_is_missing() -> None:
 @pytest.mark.parametrize(("partition_count", "batch_count"), [(3000, 0), (40, 500)])
 @run_by(serve)
 async def test_large_fetch_yields_to_other_tasks(
-    server: Serving, *, partition_count: int, batch_count: int
+    server: Serving, *, partition_count: int, batch_count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    if batch_count:
+        # These steps end by time, and a fast machine reads a partition in less than a real one.
+        monkeypatch.setattr("distlog.server.kafka.apis.fetch.STEP_S", 1e-6)
     await server.node.log.admin.add_partitions("default", partition_count)
     block = Block.from_kafka(BATCH)
     for number in range(partition_count if batch_count else 0):
