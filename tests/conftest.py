@@ -133,6 +133,9 @@ def pytest_configure(config: pytest.Config) -> None:
     # A shell's background jobs ignore SIGINT, and so would the commands that the tests interrupt.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    # The same holds for SIGHUP under nohup.  A child inherits an ignored signal, but no handler.
+    if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
+        signal.signal(signal.SIGHUP, lambda *_: None)
     sample.configure_hypothesis(config)
     for plugin in (counted, folder_times, overdue, selection):
         config.pluginmanager.register(plugin)
