@@ -15,6 +15,7 @@ from typing import Any
 
 from distlog.base.object_store.interface import ObjectStore
 from distlog.cluster.discovery.backend import Backend
+from distlog.cluster.raft.pysyncobj_adapter import RaftSettings
 from distlog.cluster.raft.rules import complete_rules
 from distlog.cluster.reads.read_replicas import ReadOffer
 from distlog.cluster.replica.log_settings import ReplicatedLogSettings
@@ -29,7 +30,10 @@ from tests.support.simulated_serf import SimulatedSerf
 from tests.support.virtual_loop import VirtualLoop
 from tests.support.watch import Watch
 
-__all__ = ["Machine", "PowerCut", "SimulatedCluster"]
+__all__ = ["IDLE_HEARTBEAT_S", "Machine", "PowerCut", "SimulatedCluster"]
+
+# For stories that mostly wait, and in which no leader fails.  It is below the election timeout.
+IDLE_HEARTBEAT_S = 0.45
 
 
 class SimulatedCluster:
@@ -44,6 +48,7 @@ class SimulatedCluster:
         rules: Any = complete_rules,
         checkpoint_interval_s: float = 2.0,
         in_flight_size_max: int = 256 << 10,
+        heartbeat_interval_s: float = RaftSettings().heartbeat_interval_s,
         copy_rate_max: int = 0,
         scrub: ScrubSettings = ScrubSettings(),  # noqa: B008 (frozen)
         replicated_log: ReplicatedLogSettings = ReplicatedLogSettings(),  # noqa: B008 (frozen)
@@ -62,6 +67,7 @@ class SimulatedCluster:
     ) -> None:
         """Create machines for the initial nodes `names`, and for the `spares` that join later.
 
+        heartbeat_interval_s: IDLE_HEARTBEAT_S makes a long wait cheaper.
         durabilities: assigned to the machines in turn.
         power_cuts: if False, a crash only ends the process.
         is_fixed: the nodes are a fixed set; otherwise the first one bootstraps, and the others join
@@ -83,6 +89,7 @@ class SimulatedCluster:
         self.rules = rules
         self.checkpoint_interval_s = checkpoint_interval_s
         self.in_flight_size_max = in_flight_size_max
+        self.heartbeat_interval_s = heartbeat_interval_s
         self.copy_rate_max = copy_rate_max
         self.scrub = scrub
         self.replicated_log = replicated_log

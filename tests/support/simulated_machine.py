@@ -259,7 +259,10 @@ class Machine:
             scrub=cluster.scrub,
             read_offer=cluster.read_offers.get(self.name, NO_OFFER),
             replica=ReplicaSettings(
-                raft=RaftSettings(in_flight_size_max=cluster.in_flight_size_max),
+                raft=RaftSettings(
+                    heartbeat_interval_s=cluster.heartbeat_interval_s,
+                    in_flight_size_max=cluster.in_flight_size_max,
+                ),
                 checkpoint_interval_s=cluster.checkpoint_interval_s,
                 checkpoint_journal_size=64 << 10,
             ),

@@ -8,6 +8,7 @@ from distlog.celery.bridge.session import DOUBT_MAX_S, IN_DOUBT, LOCK_LOST
 from distlog.celery.protocol import Action, Cancel, ConfirmLocks
 from tests.simulation.celery.programs import Program, Refused
 from tests.support.running import run_by
+from tests.support.simulated_cluster import IDLE_HEARTBEAT_S
 from tests.support.stories import simulated
 
 CONFIRM = ConfirmLocks({1})
@@ -90,7 +91,7 @@ async def test_lost_lock_spares_the_running_task(cluster):
         assert await unfinished_count(program) == 0
 
 
-@run_by(simulated)
+@run_by(simulated, heartbeat_interval_s=IDLE_HEARTBEAT_S)
 async def test_acknowledgement_outlives_its_connection(cluster):
     async with Program(cluster) as program:
         worker, (begun, _) = await with_tasks(program, "begun", "reserved")

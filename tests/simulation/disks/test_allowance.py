@@ -14,7 +14,7 @@ from distlog.errors import NoLeader, NotLeader, StorageFull
 from distlog.storage.segment_files import SegmentLimits
 from tests.support.partitions import partition_named
 from tests.support.running import run_by
-from tests.support.simulated_cluster import Machine, SimulatedCluster
+from tests.support.simulated_cluster import IDLE_HEARTBEAT_S, Machine, SimulatedCluster
 from tests.support.simulated_machine import RESERVE_SIZE
 from tests.support.stories import block, followers, simulated, wait_for_leader
 
@@ -57,7 +57,7 @@ def take_reserve(machine: Machine, size: int) -> None:
     machine.fill_disk(0)
 
 
-@run_by(simulated)
+@run_by(simulated, heartbeat_interval_s=IDLE_HEARTBEAT_S)
 async def test_checkpoints_give_the_allowance_back(cluster: SimulatedCluster) -> None:
     log = await fill_with_records(cluster)
     await commit_more_than_the_reserve(log)
@@ -117,7 +117,7 @@ async def test_restarted_full_cluster_takes_commits(cluster: SimulatedCluster) -
 
 
 @pytest.mark.parametrize("has_leader_space", [False, True])
-@run_by(simulated)
+@run_by(simulated, heartbeat_interval_s=IDLE_HEARTBEAT_S)
 async def test_growing_groups_leave_room_for_a_deletion(
     cluster: SimulatedCluster, *, has_leader_space: bool, caplog
 ) -> None:

@@ -22,6 +22,7 @@ from tests.simulation.kafka.broker_lists import announce_kafka_addresses, listin
 from tests.support import simulated_machine
 from tests.support.kafka_protocol import read_response, request
 from tests.support.running import run_by
+from tests.support.simulated_cluster import IDLE_HEARTBEAT_S
 from tests.support.simulated_shards import sharded
 from tests.support.stories import cut_off, followers, simulated, wait_for_leader
 
@@ -195,7 +196,7 @@ async def test_silent_shard_stays_listed_only_briefly(shards):
     assert set((await listing_at(shards[0].leader(), "t")).leaders) == leaders
 
 
-@run_by(sharded, 3)
+@run_by(sharded, 3, heartbeat_interval_s=IDLE_HEARTBEAT_S)
 async def test_shard_that_lost_shard_0_names_the_last_leaders(shards):
     leaders = await spread_topic(shards)
     shards.cut(2, 0)

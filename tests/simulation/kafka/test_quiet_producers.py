@@ -21,6 +21,7 @@ from tests.simulation.shards.queue_jobs import state_of
 from tests.support.kafka_batches import kafka_batch
 from tests.support.released import RELEASES
 from tests.support.running import run_by
+from tests.support.simulated_cluster import IDLE_HEARTBEAT_S
 from tests.support.simulated_shards import sharded
 from tests.support.stories import followers, simulated, wait_for_leader
 
@@ -151,7 +152,7 @@ async def test_cluster_at_level_8_gains_a_shard(shards):
     assert state_of(shards[1]).level == DORMANT_WINDOWS_LEVEL
 
 
-@run_by(simulated)
+@run_by(simulated, heartbeat_interval_s=IDLE_HEARTBEAT_S)
 async def test_level_waits_for_the_last_old_member(cluster):
     await create(cluster)
     member = followers(cluster)[0]

@@ -15,6 +15,7 @@ from tests.simulation.shards.kafka_producer import Producer, begun
 from tests.simulation.shards.queue_jobs import create, put, state_of
 from tests.support.running import run_by
 from tests.support.simulated_client import client_of
+from tests.support.simulated_cluster import IDLE_HEARTBEAT_S
 from tests.support.simulated_shards import sharded
 
 CELERY = ("app.queue.q", "app.dead.q")
@@ -93,7 +94,7 @@ async def test_long_wait_outlasts_restarts_and_is_not_stuck(shards):
     assert [state_of(each).level for each in shards] == [8, 8]
 
 
-@two_shards
+@run_by(sharded, 2, node_count=1, heartbeat_interval_s=IDLE_HEARTBEAT_S)
 async def test_long_wait_covers_a_transaction(shards):
     producer = await begun(shards, 2)
     await moving.start(shards, "t", to=0, wait_ms=70_000)

@@ -7,6 +7,7 @@ import json
 from pathlib import Path
 from typing import Any
 
+import pytest
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import (
     AdminClient,
@@ -24,21 +25,24 @@ from kafka.structs import TopicPartition as PythonPartition
 
 from tests.support.kafka_clients import TIMEOUT_S, confluent_write
 from tests.support.process_cluster import ProcessCluster
-from tests.system.conftest import MakeCluster
-from tests.system.kafka_tools import in_cluster, needs_java, tool
+from tests.system.kafka_tools import needs_java, tool
 
 # One config that a tool sets to the cluster's default, and others.
 SETTINGS = {"cleanup.policy": "delete", "retention.ms": "604800000"}
 
 
-def test_python_clients_administer_topics(make_cluster: MakeCluster) -> None:
-    async def story(cluster: ProcessCluster, address: str) -> None:
-        # Ask each node, including the leader.
-        for node in cluster:
-            await asyncio.to_thread(by_librdkafka, node.kafka_address, f"c-{node.node_id}")
-            await asyncio.to_thread(by_kafka_python, node.kafka_address, f"p-{node.node_id}")
+@pytest.fixture(scope="module", autouse=True)
+def address(shared_cluster: ProcessCluster) -> str:
+    """Return the Kafka addresses of the shared cluster, whose nodes have not started yet."""
+    return shared_cluster.serve_kafka()
 
-    in_cluster(make_cluster, story)
+
+async def test_python_clients_administer_topics(running_cluster: ProcessCluster) -> None:
+    await running_cluster.leader()
+    # Ask each node, including the leader.
+    for node in running_cluster:
+        await asyncio.to_thread(by_librdkafka, node.kafka_address, f"c-{node.node_id}")
+        await asyncio.to_thread(by_kafka_python, node.kafka_address, f"p-{node.node_id}")
 
 
 def by_librdkafka(address: str, topic: str) -> None:
@@ -106,50 +110,50 @@ def by_kafka_python(address: str, topic: str) -> None:
 
 
 @needs_java
-def test_kafka_tools_administer_topics(make_cluster: MakeCluster, tmp_path: Path) -> None:
-    async def story(cluster: ProcessCluster, address: str) -> None:
-        to = ("--bootstrap-server", address)
-        topic = ("--topic", "orders")
-        entity = ("--entity-type", "topics", "--entity-name", "orders")
+async def test_kafka_tools_administer_topics(
+    address: str, running_cluster: ProcessCluster, tmp_path: Path
+) -> None:
+    await running_cluster.leader()
+    to = ("--bootstrap-server", address)
+    topic = ("--topic", "orders")
+    entity = ("--entity-type", "topics", "--entity-name", "orders")
 
-        async def run(name: str, *arguments: str) -> str:
-            return (await asyncio.to_thread(tool, name, *to, *arguments)).decode()
+    async def run(name: str, *arguments: str) -> str:
+        return (await asyncio.to_thread(tool, name, *to, *arguments)).decode()
 
-        wanted = [part for each in SETTINGS.items() for part in ("--config", "=".join(each))]
-        await run("TopicCommand", "--create", *topic, "--partitions", "1", *wanted)
-        changes = ("--add-config", "max.message.bytes=2000000", "--delete-config", "cleanup.policy")
-        await run("ConfigCommand", *entity, "--alter", *changes)
-        written = await asyncio.to_thread(confluent_write, address, "orders", [b"a", b"b"], "none")
-        assert list(written) == [0, 1]
-        # Run them concurrently, because each takes a second to start.
-        described, offsets, directories, quorum = await asyncio.gather(
-            run("TopicCommand", "--describe", *topic),
-            run("GetOffsetShell", *topic, "--time", "max-timestamp"),
-            run("LogDirsCommand", "--describe"),
-            run("MetadataQuorumCommand", "describe", "--replication"),
-        )
-        roles = sorted(line.split()[-1] for line in quorum.splitlines()[1:])
-        assert roles == ["Follower", "Follower", "Leader"]
-        # Java prints them in the order of a hash table.
-        configs = described.partition("Configs: ")[2].split()[0].split(",")
-        assert sorted(configs) == ["max.message.bytes=2000000", "retention.ms=604800000"]
-        assert offsets.startswith("orders:0:")
-        sizes = json.loads(directories.splitlines()[-1])
-        assert [each["broker"] for each in sizes["brokers"]] == [1, 2, 3]
-        partitions = [{"topic": "orders", "partition": 0, "offset": 1}]
-        file = tmp_path / "records.json"
-        file.write_text(json.dumps({"version": 1, "partitions": partitions}))
-        deleted = await run("DeleteRecordsCommand", "--offset-json-file", str(file))
-        assert "low_watermark: 1" in deleted
-        partitions = [{"topic": "orders", "partition": 0, "replicas": [3, 2]}]
-        file.write_text(json.dumps({"version": 1, "partitions": partitions}))
-        moving = ("--execute", "--reassignment-json-file", str(file))
-        assert "Successfully started" in await run("reassign.ReassignPartitionsCommand", *moving)
-        electing = ("--election-type", "preferred", *topic, "--partition", "0")
-        described, elected = await asyncio.gather(
-            run("TopicCommand", "--describe", *topic), run("LeaderElectionCommand", *electing)
-        )
-        assert "ReplicationFactor: 2" in described
-        assert "Valid replica already elected" in elected
-
-    in_cluster(make_cluster, story)
+    wanted = [part for each in SETTINGS.items() for part in ("--config", "=".join(each))]
+    await run("TopicCommand", "--create", *topic, "--partitions", "1", *wanted)
+    changes = ("--add-config", "max.message.bytes=2000000", "--delete-config", "cleanup.policy")
+    await run("ConfigCommand", *entity, "--alter", *changes)
+    written = await asyncio.to_thread(confluent_write, address, "orders", [b"a", b"b"], "none")
+    assert list(written) == [0, 1]
+    # Run them concurrently, because each takes a second to start.
+    described, offsets, directories, quorum = await asyncio.gather(
+        run("TopicCommand", "--describe", *topic),
+        run("GetOffsetShell", *topic, "--time", "max-timestamp"),
+        run("LogDirsCommand", "--describe"),
+        run("MetadataQuorumCommand", "describe", "--replication"),
+    )
+    roles = sorted(line.split()[-1] for line in quorum.splitlines()[1:])
+    assert roles == ["Follower", "Follower", "Leader"]
+    # Java prints them in the order of a hash table.
+    configs = described.partition("Configs: ")[2].split()[0].split(",")
+    assert sorted(configs) == ["max.message.bytes=2000000", "retention.ms=604800000"]
+    assert offsets.startswith("orders:0:")
+    sizes = json.loads(directories.splitlines()[-1])
+    assert [each["broker"] for each in sizes["brokers"]] == [1, 2, 3]
+    partitions = [{"topic": "orders", "partition": 0, "offset": 1}]
+    file = tmp_path / "records.json"
+    file.write_text(json.dumps({"version": 1, "partitions": partitions}))
+    deleted = await run("DeleteRecordsCommand", "--offset-json-file", str(file))
+    assert "low_watermark: 1" in deleted
+    partitions = [{"topic": "orders", "partition": 0, "replicas": [3, 2]}]
+    file.write_text(json.dumps({"version": 1, "partitions": partitions}))
+    moving = ("--execute", "--reassignment-json-file", str(file))
+    assert "Successfully started" in await run("reassign.ReassignPartitionsCommand", *moving)
+    electing = ("--election-type", "preferred", *topic, "--partition", "0")
+    described, elected = await asyncio.gather(
+        run("TopicCommand", "--describe", *topic), run("LeaderElectionCommand", *electing)
+    )
+    assert "ReplicationFactor: 2" in described
+    assert "Valid replica already elected" in elected
