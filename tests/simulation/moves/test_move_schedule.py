@@ -86,6 +86,7 @@ def deletion_cancels(monkeypatch):
         (deletion_cancels, "a deletion has cancelled"),
     ],
 )
+@pytest.mark.full
 def test_missing_rule_is_detected(monkeypatch, leave_out, violation):
     leave_out(monkeypatch)
     for seed in range(60):

@@ -52,6 +52,7 @@ def run_schedules():
     ],
     ids=["number", "wait", "wait of a retry", "wait for a schema", "missed schemas"],
 )
+@pytest.mark.full
 def test_schedule_fails_without_rule(monkeypatch, rule, replacement, violation):
     monkeypatch.setattr(f"distlog.{rule}", replacement)
     with pytest.raises(AssertionError, match=violation):

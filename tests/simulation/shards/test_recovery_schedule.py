@@ -140,6 +140,7 @@ def run_schedules(faults):
 
 
 @pytest.mark.parametrize("name", ABLATIONS)
+@pytest.mark.full
 def test_schedule_fails_without_rule(monkeypatch, name):
     rule, stand_in, faults, violation = ABLATIONS[name]
     monkeypatch.setattr(rule, stand_in)

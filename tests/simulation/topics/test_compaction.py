@@ -443,6 +443,7 @@ async def test_damage_that_the_cleaner_finds_is_repaired(cluster: SimulatedClust
     assert log.status().scrub.repaired_count == 1
 
 
+@pytest.mark.full
 def test_schedules_find_tombstones_that_go_too_early(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Tombstones, "horizon", lambda self, _: max(self.passes, default=(0,))[0])
     # About every second schedule that compacts finds it.

@@ -30,6 +30,7 @@ from benchmarks.usual.loads import LOADS, Load
 from tests.support import prepared
 from tests.support.process_cluster import DISTLOG
 
+pytestmark = pytest.mark.full
 SECTIONS = {
     **{f"storage-{name}": section for name, section in storage.SECTIONS.items()},
     "storage_history-calls": storage_history.calls,

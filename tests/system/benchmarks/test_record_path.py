@@ -9,6 +9,7 @@ import pytest
 from benchmarks.profiles import record_path
 from benchmarks.profiles.record_path import PACKAGE, Profile, RequestTimes
 
+pytestmark = pytest.mark.full
 MS = 1_000_000
 # File, name, first line, and the position at which a call starts.
 FUNCTIONS = [

@@ -25,7 +25,7 @@ SENDER_COUNT = 10
 
 @pytest.mark.torture
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("shards", [1, 2])
+@pytest.mark.parametrize("shards", [1, pytest.param(2, marks=pytest.mark.full)])
 def test_each_task_ends(shards, request, tmp_path):
     is_full = request.config.getoption("--full-counts")
     task_count, round_count, delay_max_s = (20_000, 8, 20) if is_full else (200, 1, 2)

@@ -122,7 +122,9 @@ def get(scheme: str, host: str, port: int, path: str) -> tuple[int, str]:
         connection.close()
 
 
-@pytest.mark.parametrize("case_name", ["insecure", "everything"])
+@pytest.mark.parametrize(
+    "case_name", [pytest.param("insecure", marks=pytest.mark.full), "everything"]
+)
 def test_pods_find_each_other_and_answer_probes(
     case_name: str, make_cluster: MakeCluster, tmp_path: Path
 ) -> None:

@@ -53,6 +53,7 @@ async def sent(
 
 
 @pytest.mark.torture
+@pytest.mark.full
 async def test_shuffled_blocks_are_written_once_in_order(
     cluster: ProcessCluster, first_seed: int
 ) -> None:

@@ -184,6 +184,7 @@ def create(address: str, topic: str) -> AdminClient:
     return admin
 
 
+@pytest.mark.full
 async def test_no_skips_and_only_uncommitted_repeats(
     address: str, running_cluster: ProcessCluster, make_members: Callable[[str], Members]
 ) -> None:
@@ -238,7 +239,7 @@ async def test_no_skips_and_only_uncommitted_repeats(
     "client",
     [
         "confluent-kafka consumer",
-        pytest.param("java consumer", marks=needs_java),
+        pytest.param("java consumer", marks=[needs_java, pytest.mark.full]),
     ],
 )
 def test_consumer_protocol_never_has_two_owners(

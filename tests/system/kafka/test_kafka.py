@@ -121,6 +121,7 @@ def test_clients_read_each_others_records(address: str, running_cluster: Process
     asyncio.run(story(running_cluster))
 
 
+@pytest.mark.full
 def test_an_idempotent_producer_outlives_leaders(make_cluster: MakeCluster) -> None:
     async def story(cluster: ProcessCluster, address: str) -> None:
         with Writer(address, "numbers") as writer:

@@ -140,7 +140,7 @@ def wait_until_ready(node: subprocess.Popen[str]) -> None:
     raise AssertionError("the node has ended before it was ready")
 
 
-@pytest.mark.parametrize("source", ["clone", "url"])
+@pytest.mark.parametrize("source", ["clone", pytest.param("url", marks=pytest.mark.full)])
 def test_examples_work_as_typed(
     source: str, url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -89,6 +89,7 @@ async def test_same_flags_form_cluster_and_survive_moves(
     await until(are_written_down, "the new addresses are known", describe=cluster.describe)
 
 
+@pytest.mark.full
 async def test_dead_node_is_replaced_by_identical_spare(
     make_alike: MakeAlike, figure: Callable[[str], None]
 ) -> None:

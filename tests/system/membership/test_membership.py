@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from distlog.client.client import Client
 from tests.support.process_cluster import NodeProcess, until
 from tests.system.file_systems import MIB
@@ -42,6 +44,7 @@ async def test_three_nodes_form_and_restart_with_same_flags(make_growing: MakeGr
     await cluster.leader()
 
 
+@pytest.mark.full
 async def test_grows_to_five_and_shrinks_to_one_under_load(make_growing: MakeGrowing) -> None:
     cluster = make_growing()
     cluster.start("n1")

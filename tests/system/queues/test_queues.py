@@ -93,6 +93,7 @@ def wait_for_runs(notes: Path, count: float) -> None:
 
 
 @pytest.mark.parametrize("fault", ["kill", "pause"])
+@pytest.mark.full
 def test_worker_keeps_its_job_through_a_failover(fault: str, monkeypatch) -> None:
     # Giving up a silent leader sometimes beats its successor's hold-back, which would hide a fault.
     monkeypatch.setattr(queue_session, "SILENCE_MAX_S", END_TIMEOUT_S)

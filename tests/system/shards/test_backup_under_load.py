@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from distlog import Client
 from tests.support.backup_load import BackupLoad, flaws_in
 from tests.support.process_cluster import until
@@ -10,6 +12,7 @@ from tests.system.commands import run, run_in_new_interpreter
 from tests.system.shards.backups import back_up, restore, transact
 
 
+@pytest.mark.full
 def test_backup_under_load_restores(make_cluster, tmp_path):
     url = str(tmp_path / "backups")
     old = make_cluster()

@@ -3,6 +3,7 @@
 import asyncio
 from itertools import islice
 
+import pytest
 from confluent_kafka import ShareConsumer
 
 from distlog import SyncClient
@@ -11,6 +12,7 @@ from tests.system.queues.share_groups import CONFIGS, confirmed_jobs
 JOBS = [b"%d" % each for each in range(300)]
 
 
+@pytest.mark.full
 def test_workers_outlive_a_shard(make_cluster):
     cluster = make_cluster(("n1",))
     cluster.add_shard()

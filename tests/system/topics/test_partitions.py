@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 
+import pytest
 from aiokafka import AIOKafkaProducer
 
 from distlog.client import Client, Producer, partition_of
@@ -39,6 +40,7 @@ async def test_every_node_prints_kafka_records_exactly(make_cluster: MakeCluster
         assert await told(*arguments) == b"".join(value + b"\n" for value in values)
 
 
+@pytest.mark.full
 async def test_partitions_stay_exact_across_leader_kill(make_cluster: MakeCluster) -> None:
     cluster = make_cluster()
     address = cluster.serve_kafka()

@@ -111,6 +111,7 @@ async def kill(what: str, cluster: ProcessCluster, pipeline: Pipeline) -> None:
 
 
 @pytest.mark.torture
+@pytest.mark.full
 def test_each_input_has_exactly_one_result(cluster: ProcessCluster, rounds: int) -> None:
     async def story(client: Client, pipeline: Pipeline) -> None:
         for topic in ("inputs", "results"):

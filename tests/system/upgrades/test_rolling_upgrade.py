@@ -28,7 +28,13 @@ async def levels(cluster: ProcessCluster) -> dict[str, tuple[int, int]]:
     return {name: (status.level, highest[name]) for name, status in statuses.items() if status}
 
 
-@pytest.mark.parametrize("version", released.RELEASES)
+@pytest.mark.parametrize(
+    "version",
+    [
+        pytest.param(each, marks=pytest.mark.full) if each in ("0.2.0", "0.3.0", "0.4.0") else each
+        for each in released.RELEASES
+    ],
+)
 def test_rolling_upgrade_loses_nothing(make_cluster: MakeCluster, version: str) -> None:
     cluster = make_cluster(NODE_IDS, "--checkpoint-interval-s", "1")
     source = released.RELEASES[version].source

@@ -72,7 +72,9 @@ async def levels(cluster: ProcessCluster) -> set[int]:
 
 
 @pytest.mark.timeout(400)
-@pytest.mark.parametrize(("first", "durability"), [(0, "fsync"), (1, "os")])
+@pytest.mark.parametrize(
+    ("first", "durability"), [(0, "fsync"), pytest.param(1, "os", marks=pytest.mark.full)]
+)
 async def test_upgraded_shards_survive_kill(make_cluster: MakeCluster, first, durability, figure):
     cluster = make_cluster(NODE_IDS, "--durability", durability, shards=2)
     for node in cluster:
