@@ -128,7 +128,7 @@ def _prune_cluster(
             pruned.removed.append(name)
         else:
             stayed.append(name)
-    pruned.kept += stayed
+    # These backups do not count as kept: a deletion without a response may still take effect.
     for name in stayed:
         renew()
         try:

@@ -532,7 +532,7 @@ def test_held_manifest_keeps_its_objects(repository, is_damaged):
     if is_damaged:
         flip(repository.store, held, 0)
     pruned = prune(holding(repository, held), 0, cluster_id=newer.cluster_id, now=time.time)
-    assert (pruned.removed, pruned.kept) == ([older.name], [newer.name])
+    assert (pruned.removed, pruned.kept) == ([older.name], [])
     assert held in pruned.problems[0]
     # The segment of `gone`, and the older checkpoint and list.
     assert pruned.object_count == (0 if is_damaged else 3)
