@@ -33,6 +33,8 @@ SCHEMA_INTERVAL_S = 60.0
 SURVEY_AGE_MAX_S = 30.0
 # Copies the source's schemas, and returns a line for each one that it could not copy.
 CopySchemas = Callable[[], Awaitable[list[str]]]
+# A pattern must match a whole name, and no name is empty.
+MATCHES_NO_NAME = re.compile("")
 
 
 class MirrorPart(StrEnum):
@@ -71,9 +73,7 @@ class Mirror:
 
     async def check_clusters(self) -> None:
         """Refuse a source that is the target.  Our remedies would advise deleting its topics."""
-        # A pattern must match a whole name, so the empty one selects no topic.
-        no_topics = MirrorOptions(topics=re.compile(""))
-        source_id = (await self.source.topics(no_topics)).cluster_id
+        source_id = (await self.source.topics(MirrorOptions(topics=MATCHES_NO_NAME))).cluster_id
         if source_id == routing_of(self.client).book.cluster_ids.get(CONTROLLER):
             problem = "names the same cluster as SOURCE: give the nodes that are to get the copy"
             raise ConfigurationInvalid("--server", problem)

@@ -76,6 +76,10 @@ class DiskTimes(msgspec.Struct, array_like=True, frozen=True, gc=False):
 QUICK_DISKS = DiskTimes()
 
 
+# The `number` of a reply that is only a report of slow disks.
+REPORT_NUMBER = 0
+
+
 class Allowance(Enum):
     """Whether a follower that lacks space still takes commands without records."""
 

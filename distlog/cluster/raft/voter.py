@@ -23,6 +23,7 @@ from distlog.cluster.raft.elections import Elections
 from distlog.cluster.raft.entry_traces import EntryTraces
 from distlog.cluster.raft.messages import (
     QUICK_DISKS,
+    REPORT_NUMBER,
     Allowance,
     AppendEntries,
     AppendReply,
@@ -979,7 +980,7 @@ class Following:
         return AppendReply(
             sender_term=term,
             # These four fields say that the report answers no AppendEntries, and changes nothing.
-            number=0,
+            number=REPORT_NUMBER,
             next_index=1,
             success=False,
             reset=False,
