@@ -27,7 +27,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-# The fork server may run the source of a release, so this file imports nothing from the tests.
+# The fork server may run the source of a release, so its part imports nothing from the tests.
 SOURCE = str(Path(__file__).parents[2])
 PACKET_SIZE_MAX = 1 << 17
 # Forks inherit the server's hash seed.
@@ -39,11 +39,13 @@ class PreparedNode:
     """A forked node, with the parts of `subprocess.Popen` that tests use."""
 
     def __init__(self, nodes: PreparedNodes, pid: int) -> None:
+        from tests.support.pidfds import pidfd_open
+
         self.pid = pid
         self._nodes = nodes
         self._status: int | None = None
         # Becomes readable when the process exits.
-        self._handle = os.pidfd_open(pid)
+        self._handle = pidfd_open(pid)
         self._end = select.poll()
         self._end.register(self._handle, select.POLLIN)
 

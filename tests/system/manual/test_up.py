@@ -19,6 +19,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.paths import ROOT
+from tests.support.pidfds import pidfd_open
 from tests.support.real_serf_agents import needs_serf
 
 NODES = ("n1", "n2", "n3")
@@ -197,7 +198,7 @@ def test_stop_ends_every_node_cleanly(up: Up) -> None:
 def test_nodes_end_with_their_runner(up: Up, runner: str, ending: str) -> None:
     with up.start("n1", runner=runner, DISTLOG_LOG_LEVEL="info") as process:
         lines_until(process, "looking for the other nodes")
-        ends = [os.pidfd_open(pid) for pid in (up.pid("n1"), parent_of(up.pid("n1")))]
+        ends = [pidfd_open(pid) for pid in (up.pid("n1"), parent_of(up.pid("n1")))]
         if ending == "SIGTERM":
             process.terminate()
         else:
@@ -266,7 +267,7 @@ def test_serf_cluster_forms_and_leaves_no_agent(up: Up) -> None:
         lines = lines_until(process, "Next, in another shell")
         assert "leads 3 nodes" in lines[-1]
         assert len(up.pids("agent")) == len(NODES)
-        agents = {parent_of(pid): os.pidfd_open(pid) for pid in up.pids("agent")}
+        agents = {parent_of(pid): pidfd_open(pid) for pid in up.pids("agent")}
         killed = up.pid("n2")
         os.kill(killed, signal.SIGKILL)
         lines = lines_until(process, "Start it again")

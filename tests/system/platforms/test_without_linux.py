@@ -13,6 +13,7 @@ import pytest
 
 from distlog.base.programs import BEGIN
 from tests.support.paths import ROOT
+from tests.support.pidfds import pidfd_open, pidfd_send_signal
 
 HIDING = (ROOT / "tests" / "support" / "without_linux.py").read_text()
 TIMEOUT_S = 100
@@ -81,13 +82,13 @@ def only_child(pid: int) -> int:
 
 def assert_ends_after_kill(pid: int, victim: int, parent: subprocess.Popen[bytes]) -> None:
     """Kill `victim`, and expect the end of the process `pid`."""
-    process = os.pidfd_open(pid)
+    process = pidfd_open(pid)
     os.kill(victim, signal.SIGKILL)
     if victim == parent.pid:
         parent.wait()
     has_ended = select.select([process], [], [], TIMEOUT_S)[0]
     if not has_ended:
-        signal.pidfd_send_signal(process, signal.SIGKILL)
+        pidfd_send_signal(process, signal.SIGKILL)
     os.close(process)
     assert has_ended
 

@@ -15,6 +15,7 @@ import pytest
 
 from distlog.base import programs
 from distlog.base.programs import OUTPUT_SIZE_MAX, SystemPrograms
+from tests.support.pidfds import pidfd_open, pidfd_send_signal
 
 SHELL = "/bin/sh"
 
@@ -92,12 +93,12 @@ def test_program_ends_when_node_is_killed(tmp_path: Path) -> None:
     os.mkfifo(ready)
     arguments = [sys.executable, "-c", PARENT, str(tmp_path / "output"), str(ready)]
     with subprocess.Popen(arguments) as parent:
-        child = os.pidfd_open(int(ready.read_text()))
+        child = pidfd_open(int(ready.read_text()))
         parent.kill()
 
     readable, _, _ = select.select([child], [], [], 20)
     if not readable:
-        signal.pidfd_send_signal(child, signal.SIGKILL)
+        pidfd_send_signal(child, signal.SIGKILL)
     os.close(child)
     assert readable, "the program lives on"
 

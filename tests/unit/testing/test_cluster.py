@@ -12,6 +12,7 @@ import pytest
 
 from distlog.errors import InvalidRequest, NodeNotReady
 from distlog.testing import Cluster, node
+from tests.support.pidfds import pidfd_open
 
 # Prints when a node is ready, and waits to be killed.
 PROGRAM = (
@@ -37,7 +38,7 @@ def test_killed_test_process_leaves_nothing(tmp_path: Path) -> None:
         assert process.stdout.readline().startswith(b"127.0.0.1:")
         (keeper,) = children(process.pid)
         (running,) = children(keeper)
-        ends = [os.pidfd_open(pid) for pid in (keeper, running)]
+        ends = [pidfd_open(pid) for pid in (keeper, running)]
         assert len(list(tmp_path.iterdir())) == 1
         process.kill()
     for end in ends:

@@ -26,6 +26,7 @@ from distlog.cluster.discovery.serf.values import AgentMember
 from distlog.cluster.discovery.view import Liveness
 from tests.support.discovery_worlds import description_of, moved
 from tests.support.paths import ROOT
+from tests.support.pidfds import pidfd_open
 from tests.support.real_serf_agents import HOST, free_port, needs_serf, real_agent, until
 from tests.support.serf_world import SerfNode
 
@@ -155,7 +156,7 @@ def test_a_killed_node_leaves_no_agent_behind(tmp_path: Path) -> None:
     root = ROOT
     with subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True, cwd=root) as node:
         assert node.stdout is not None
-        agent = os.pidfd_open(int(node.stdout.readline()))
+        agent = pidfd_open(int(node.stdout.readline()))
         node.kill()
     readable, _, _ = select.select([agent], [], [], 20)
     os.close(agent)
