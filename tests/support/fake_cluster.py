@@ -12,6 +12,7 @@ left, requests succeed.
 from __future__ import annotations
 
 import asyncio
+import inspect
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator
@@ -595,7 +596,7 @@ class FakeEntry:
 
     def __getattr__(self, method: str) -> Any:
         own = getattr(self._own, method)
-        if not asyncio.iscoroutinefunction(own):
+        if not inspect.iscoroutinefunction(own):
             return own
 
         async def handle(request: Any, context: Any) -> Any:
