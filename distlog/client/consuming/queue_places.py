@@ -170,7 +170,7 @@ class Places:
     # --- The places ---
 
     def open_place(self) -> InputLoop:
-        """Return the loop of a new place, which its handlers must join."""
+        """Return the loop of a new place, which a thread with that place must join."""
         return self._run if self._has_one_place else InputLoop(run=self._run)
 
     def begin(self, job: Job, loop: InputLoop, task: asyncio.Task[Any] | None = None) -> bool:
@@ -187,6 +187,7 @@ class Places:
             if not has_orphans and self._running.setdefault(job.id, job) is job:
                 if task is not None:
                     self._job_of[task] = job
+                    self._session.backlog.authors.handlers[task] = loop
                 return True
             self._parked[job.id] = job
             return False
@@ -199,6 +200,7 @@ class Places:
             del self._running[job.id]
             if task is not None:
                 del self._job_of[task]
+                del self._session.backlog.authors.handlers[task]
             if orphans:
                 self._orphans[job] = orphans
                 return

@@ -190,7 +190,6 @@ class QueueWorker:
             job = await self._next()
             if job is None or not places.begin(job, loop, task):
                 return None
-            self._session.backlog.authors.of(task).join(loop)
             job.interrupt = partial(call_soon, task.get_loop(), task.cancel)
             try:
                 return await self._handle(handler, job, place)

@@ -84,12 +84,20 @@ class Authors:
 
     def __init__(self) -> None:
         self._by_caller: WeakKeyDictionary[Caller, Author] = WeakKeyDictionary()
+        # The loop of each running async handler.  Most of these tasks never need an author.
+        self.handlers: dict[Caller, InputLoop] = {}
 
     def of(self, caller: Caller | None) -> Author:
         """Return the author of a caller.  None is a callback of the event loop."""
         if caller is None:
             return Author()
-        return self._by_caller.get(caller) or self._by_caller.setdefault(caller, Author(caller))
+        return self._by_caller.get(caller) or self._add(caller)
+
+    def _add(self, caller: Caller) -> Author:
+        author = Author(caller)
+        if (loop := self.handlers.get(caller)) is not None:
+            author.join(loop)
+        return self._by_caller.setdefault(caller, author)
 
     def current(self) -> Author:
         return self.of(current_caller())

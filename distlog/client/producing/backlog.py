@@ -168,7 +168,7 @@ class Backlog:
     ) -> None:
         claims = {
             author: [
-                Claim(author, loop, loop.input, is_own=loop in author.loops)
+                Claim(author, loop, loop.claim_input(), is_own=loop in author.loops)
                 for loop in self._loops_served(author, openers)
             ]
             for author in ranges

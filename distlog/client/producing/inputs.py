@@ -12,7 +12,7 @@ import math
 class Input:
     """What a loop gets from one request: a record, a batch, the records of `take`, or a job."""
 
-    __slots__ = ("began_at", "ended_at", "is_taken", "record_count")
+    __slots__ = ("began_at", "ended_at", "is_claimed", "is_taken", "record_count")
 
     def __init__(self, began_at: int, record_count: float) -> None:
         # The serials of the end of the previous input, and of this input's end.
@@ -23,6 +23,8 @@ class Input:
         # Whether the input came from `take` or `next`.  The next request then ends it, even if an
         # exception has left the work on it.
         self.is_taken = False
+        # Whether a loss keeps this object.
+        self.is_claimed = False
 
     def exempt(self) -> None:
         """Ask for no retry, because no automatic commit follows this work on the input."""
@@ -57,13 +59,22 @@ class InputLoop:
         return not self.whole._is_closed
 
     def end_input(self, serial: int) -> None:
-        self.input.ended_at = serial
-        self.input = Input(serial, self._record_count)
+        ended = self.input
+        if ended.is_claimed:
+            ended.ended_at = serial
+            self.input = Input(serial, self._record_count)
+        else:
+            # This runs for every record, so it reuses the object.  A loss that claims the object
+            # meanwhile gets the next input, as if it had come a moment later.
+            ended.began_at = serial
+            ended.record_count = self._record_count
+            ended.is_taken = False
 
-    def take_skip_reason(self) -> str | None:
-        reason = self.skip_reason
-        self.skip_reason = None
-        return reason
+    def claim_input(self) -> Input:
+        """Return the input in work, from any thread.  The object then stays with that input."""
+        claimed = self.input
+        claimed.is_claimed = True
+        return claimed
 
     def close(self) -> None:
         self._is_closed = True
