@@ -99,7 +99,7 @@ class Places:
         # Each job gets a copy, so that it does not see the context variables of earlier jobs.
         self.context = contextvars.copy_context()
         # With several places, nothing shows which job a helper works for.
-        self._run = InputLoop(1 if place_count == 1 else math.inf)
+        self._run = InputLoop(1 if place_count == 1 else math.inf, is_run=True)
         self._has_one_place = place_count == 1
         # Guards the next five fields.
         self._lock = threading.Lock()

@@ -140,7 +140,23 @@ class Backlog:
             receipts = self.new_receipts()
             receipts.note(current_caller())
             ranges = {author: SerialRange(serial, serial)}
-            self._add(kept, ranges, error, receipts, (), is_outage=True, is_turned_down=True)
+            if not any(self._is_ending(loop, stop_receipts) for loop in loops):
+                openers = ()
+            self._add(kept, ranges, error, receipts, openers, is_outage=True, is_turned_down=True)
+
+    def _is_ending(self, loop: InputLoop, receipts: Receipts) -> bool:
+        """Tell whether a `run` has lost results at a producer's stop.
+
+        A group's loop raises that before its next input.  But a `run` has other jobs in work by
+        then, whose helpers the producer turns down.
+        """
+        return loop.whole.is_run and any(
+            claim.loop.whole is loop.whole and any(loss.unhandled([claim.loop]))
+            for loss in self.losses
+            if loss.receipts is receipts
+            for claims in loss.claims.values()
+            for claim in claims
+        )
 
     def _reports_refusal(self, author: Author, loop: InputLoop, receipts: Receipts) -> bool:
         """Tell whether a call only learns that an earlier result of its input was refused."""

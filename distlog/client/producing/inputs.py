@@ -35,13 +35,17 @@ class Input:
 class InputLoop:
     """Works on one input after the other."""
 
-    def __init__(self, record_count: float = 1, run: InputLoop | None = None) -> None:
+    def __init__(
+        self, record_count: float = 1, run: InputLoop | None = None, *, is_run: bool = False
+    ) -> None:
         """Begin the first input.
 
         Args:
             record_count: The default of each input; infinite if the inputs overlap.
             run: The whole `run`, if this loop is one of its several places.
+            is_run: Whether this loop is a whole `run`.
         """
+        self.is_run = is_run
         self._record_count = record_count
         self._run = run
         self._is_closed = False

@@ -374,6 +374,12 @@ def test_caught_outage_loses_no_result(seed, loop):
     sharded(lambda shards: copy_with_outages(shards, loop, styles), 2, seed=seed, node_count=1)
 
 
+@pytest.mark.seeds(8, sample=4)
+def test_ending_run_accepts_no_turned_down_job(seed):
+    styles = [("writer task", "go on")]
+    sharded(lambda shards: copy_with_outages(shards, "queue", styles), 2, seed=seed, node_count=1)
+
+
 @pytest.mark.parametrize(("loop", "writer"), [("records", "writer task"), ("queue", "loop")])
 def test_caught_outage_is_found(loop, writer, monkeypatch):
     monkeypatch.setattr(Claim, "is_retried", True)
