@@ -179,9 +179,9 @@ async def test_unary_calls_have_no_header_without_shards(shards, *, monkeypatch)
     seen = []
     describe = TopicDescriptions.describe
 
-    async def note_header(self, request, context):
-        seen.append(knows_shards(context.invocation_metadata()))
-        return await describe(self, request, context)
+    async def note_header(self, request, call):
+        seen.append(knows_shards(call.context.invocation_metadata()))
+        return await describe(self, request, call)
 
     monkeypatch.setattr(TopicDescriptions, "describe", note_header)
     async with any_client(shards) as client:

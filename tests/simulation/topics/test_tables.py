@@ -306,8 +306,8 @@ async def test_idle_table_leaves_a_lost_node(cluster, *, fault: str) -> None:
 
 @run_by(simulated)
 async def test_table_polls_a_node_without_watches(cluster, *, monkeypatch) -> None:
-    async def refuse(_self, _request, context) -> None:
-        await context.abort(grpc.StatusCode.UNIMPLEMENTED, "an older version")
+    async def refuse(_self, _request, call) -> None:
+        await call.context.abort(grpc.StatusCode.UNIMPLEMENTED, "an older version")
 
     monkeypatch.setattr(TopicWatches, "watch", refuse)
     async with client_of(cluster) as client, client.table():
