@@ -18,8 +18,8 @@ repeats nothing.  This module does not know what the messages mean.
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict, deque
-from collections.abc import Callable, Iterator
+from collections import Counter, OrderedDict, deque
+from collections.abc import Callable, Hashable, Iterator
 from enum import IntEnum
 from typing import Annotated
 
@@ -42,6 +42,10 @@ HELD_SIZE_MAX = 64 * MIB
 SMALL_RESERVE_SIZE = 8 * MIB
 # Responses that pile up at the entry leave this much free, because a client may never read them.
 WRITE_RESERVE_SIZE = 24 * MIB
+# A client that holds no more than CLIENT_SHARE_SIZE has to leave only this much free, so that the
+# paused readers of other clients do not starve it.
+SHARE_RESERVE_SIZE = 16 * MIB
+CLIENT_SHARE_SIZE = 128 * KIB
 # The roles of a node in a call, as the metrics name them.
 ENTRY = "entry"
 TARGET = "target"
@@ -109,17 +113,27 @@ class PipeHub:
         # The bytes of all messages that wait to be sent or read.
         self.held_size = 0
         self.held_size_max = HELD_SIZE_MAX
+        # The same bytes by `Pipe.client`.  Clients that hold nothing are left out.
+        self._client_sizes: Counter[Hashable] = Counter()
         self.begun_counts = {ENTRY: 0, TARGET: 0}
         self.open_counts = {ENTRY: 0, TARGET: 0}
         # The calls that ended because the budget was used up.
         self.no_room_count = 0
 
-    def has_room(self, size: int, *, piles_up: bool = False) -> bool:
+    def has_room(self, size: int, client: Hashable = None, *, piles_up: bool = False) -> bool:
         """Tell whether a message fits into the budget.  An empty budget takes any message."""
         reserve_size = SMALL_RESERVE_SIZE if size > PIECE_SIZE_MAX else 0
         if piles_up:
-            reserve_size = WRITE_RESERVE_SIZE
+            is_within_share = self._client_sizes[client] <= CLIENT_SHARE_SIZE
+            reserve_size = SHARE_RESERVE_SIZE if is_within_share else WRITE_RESERVE_SIZE
         return not self.held_size or self.held_size + size + reserve_size <= self.held_size_max
+
+    def change(self, client: Hashable, size: int) -> None:
+        """Add `size` bytes to the count.  A negative size frees them."""
+        self.held_size += size
+        self._client_sizes[client] += size
+        if not self._client_sizes[client]:
+            del self._client_sizes[client]
 
 
 class _Window:
@@ -165,14 +179,14 @@ class Multiplexer:
         self._urgent: deque[Item] = deque()
         self._is_flush_due = False
 
-    def open(self) -> Pipe:
-        """Begin a call.  Its first message must be an OPEN of one piece."""
+    def open(self, client: Hashable = None) -> Pipe:
+        """Begin a call of a client.  Its first message must be an OPEN of one piece."""
         assert not self.is_closed
         self._last_number += 1
-        return self._add(self._last_number)
+        return self._add(self._last_number, client)
 
-    def _add(self, number: int) -> Pipe:
-        pipe = Pipe(self, number)
+    def _add(self, number: int, client: Hashable = None) -> Pipe:
+        pipe = Pipe(self, number, client)
         self.pipes[number] = pipe
         return pipe
 
@@ -292,9 +306,11 @@ class Multiplexer:
 class Pipe:
     """One end of one call, with one reader and one writer.  Its user must close it."""
 
-    def __init__(self, connection: Multiplexer, number: int) -> None:
+    def __init__(self, connection: Multiplexer, number: int, client: Hashable) -> None:
         self.connection = connection
         self.number = number
+        # At the entry: equal for the calls of one client.  None at the target.
+        self.client = client
         self._hub = connection.hub
         self._role = ENTRY if number > 0 else TARGET
         self.unsent: deque[Piece] = deque()
@@ -452,17 +468,17 @@ class Pipe:
 
     def _hold(self, size: int, *, piles_up: bool = False) -> bool:
         """Count a message against the budget.  If it does not fit, close and return False."""
-        if not self._hub.has_room(size, piles_up=piles_up):
+        if not self._hub.has_room(size, self.client, piles_up=piles_up):
             self._hub.no_room_count += 1
             self.close("this node has no room for its messages", lacks_room=True)
             return False
         self._held_size += size
-        self._hub.held_size += size
+        self._hub.change(self.client, size)
         return True
 
     def _free(self, size: int) -> None:
         self._held_size -= size
-        self._hub.held_size -= size
+        self._hub.change(self.client, -size)
 
 
 def _cost(data: bytes) -> int:

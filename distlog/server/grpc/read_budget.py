@@ -3,6 +3,10 @@
 gRPC keeps messages until the client reads them, and only the end of the connection frees them
 earlier.  So a tail waits for room before it reads records.  A connection that holds nothing always
 gets one read, so slow clients never delay the others.
+
+A proxy puts the calls of many clients on one connection.  Each client that its headers tell apart
+counts as a connection here.  Several programs may still look alike, so only the node's limit
+applies to such a client.
 """
 
 from __future__ import annotations
@@ -10,10 +14,37 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from typing import NamedTuple
 
+from distlog.api.client_id import told_client_id
 from distlog.errors import Overloaded
 from distlog.server.common.backlog_turns import BacklogTurns
 from distlog.server.common.limits import ServerLimits
+from distlog.server.grpc.context import Context
+
+# Proxies that share their connections add at least one of these headers.
+PROXY_HEADERS = ("x-forwarded-for", "x-forwarded-proto", "forwarded")
+
+
+class ProxiedClient(NamedTuple):
+    """A client behind a proxy.  It can forge these fields, so they must grant no rights."""
+
+    proxy_address: str
+    proxy_headers: tuple[str | bytes, ...]
+    client_id: str
+
+
+# The address of a direct connection, or a client behind a proxy.
+ClientKey = str | ProxiedClient
+
+
+def client_of(context: Context) -> ClientKey:
+    """Return the client whose memory a call uses."""
+    metadata = context.invocation_metadata()
+    headers = tuple(value for name, value in metadata if name in PROXY_HEADERS)
+    if not headers:
+        return context.peer()
+    return ProxiedClient(context.peer(), headers, told_client_id(metadata))
 
 
 class ReadBudget:
@@ -23,8 +54,8 @@ class ReadBudget:
         self._limits = limits
         # Bytes that all tails have read or are about to read, and that no client has taken.
         self.size = 0
-        # By the address of the client.  Connections without tails are left out.
-        self._connections: dict[str, _ConnectionMemory] = {}
+        # Connections without tails are left out.
+        self._connections: dict[ClientKey, _ConnectionMemory] = {}
         # Connections with tails that wait for room.
         self._waiting: dict[_ConnectionMemory, None] = {}
         # A call of `_grant` is scheduled.
@@ -32,9 +63,12 @@ class ReadBudget:
         self._turns = BacklogTurns()
 
     @contextmanager
-    def reader(self, connection: str) -> Iterator[Reader]:
+    def reader(self, connection: ClientKey) -> Iterator[Reader]:
         """Yield the reader for one tail of a connection, and release its room at the end."""
-        found = self._connections.setdefault(connection, _ConnectionMemory())
+        size_max = self._limits.connection_unread_size_max
+        if isinstance(connection, ProxiedClient):
+            size_max = self._limits.unread_size_max
+        found = self._connections.setdefault(connection, _ConnectionMemory(size_max))
         found.reader_count += 1
         reader = Reader(self, found)
         try:
@@ -62,10 +96,9 @@ class ReadBudget:
         """Tell whether a connection may hold `size` bytes more."""
         if connection.size == 0:
             return True
-        limits = self._limits
         return (
-            connection.size + size <= limits.connection_unread_size_max
-            and self.size + size <= limits.unread_size_max
+            connection.size + size <= connection.size_max
+            and self.size + size <= self._limits.unread_size_max
         )
 
     def change(self, connection: _ConnectionMemory, size: int) -> None:
@@ -135,7 +168,8 @@ class ReadBudget:
 class _ConnectionMemory:
     """The memory that one connection holds."""
 
-    def __init__(self) -> None:
+    def __init__(self, size_max: int) -> None:
+        self.size_max = size_max
         self.size = 0
         self.reader_count = 0
         # The bytes that each waiting tail needs, in the order in which they came.

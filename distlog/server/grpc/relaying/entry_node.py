@@ -17,6 +17,7 @@ from distlog.cluster.pipes import PIECE_SIZE_MAX, Kind, Multiplexer, Pipe, PipeB
 from distlog.errors import DistlogError, InvalidRequest, NotRelayed, ShuttingDown
 from distlog.server.grpc.calls import free_frames
 from distlog.server.grpc.context import GrpcContext
+from distlog.server.grpc.read_budget import client_of
 from distlog.server.grpc.relaying.messages import (
     CODES,
     TIMEOUT_MAX_S,
@@ -95,7 +96,7 @@ class RelayEntry(grpc.GenericRpcHandler):  # type: ignore[misc]
             return
         # A stop ends streams at once, and waits for the other calls.
         is_unary = _method_of(path) in self._calls.unary
-        pipe = connection.open()
+        pipe = connection.open(client_of(context))
         self._calls.running_count += 1
         try:
             async with nullcontext() if is_unary else self._streams.open():

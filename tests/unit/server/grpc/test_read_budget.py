@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from distlog import errors
-from distlog.api.log.v1.log_pb2 import ConfigureQueueRequest, TakeJobsRequest
+from distlog.api.log.v1.log_pb2 import ConfigureQueueRequest, ConsumeRequest, TakeJobsRequest
 from distlog.api.log.v1.log_pb2_grpc import QueuesStub
 from distlog.errors import Overloaded
 from distlog.server.common.backlog_turns import TURN_COUNT
@@ -247,3 +247,28 @@ async def test_worker_can_claim_the_room_that_it_has_just_released() -> None:
         assert worker.has_read(100)
         worker.release()
         await waiting
+
+
+@pytest.mark.parametrize(
+    ("size_max", "header"),
+    [
+        (3 * READ_SIZE, ("client-id", "")),
+        (READ_SIZE, ("client-id", "other")),
+        (READ_SIZE, ("x-forwarded-for", "192.0.2.2")),
+    ],
+)
+def test_stalled_tails_spare_other_clients_of_a_proxy(size_max, header) -> None:
+    forwarded = (("x-forwarded-for", "192.0.2.1"),)
+
+    @run_by(serve, ServerLimits(connection_unread_size_max=1, unread_size_max=size_max))
+    async def scenario(server: Serving) -> None:
+        await fill(server.node)
+        stuck = server.log.ConsumeStream(ConsumeRequest(), metadata=forwarded)
+        await stuck.read()
+        await settled(server, lambda: len(server.node.read_sizes))
+        other = server.log.ConsumeStream(ConsumeRequest(), metadata=(*forwarded, header))
+        assert len(await read(other, RECORD_COUNT)) == RECORD_COUNT
+        stuck.cancel()
+        other.cancel()
+
+    scenario()

@@ -15,9 +15,11 @@ import pytest
 
 from distlog.api.log.v1 import log_pb2
 from distlog.api.log.v1.log_pb2_grpc import ClusterStub, LogStub
+from distlog.cluster.pipes import WRITE_RESERVE_SIZE
 from distlog.errors import NotRelayed, Overloaded, ShuttingDown
 from distlog.server.common.limits import MIB
 from distlog.server.grpc.listen import Listener
+from distlog.server.grpc.relaying import target as target_module
 from tests.support.grpc_server import ONE_SERVER, drain_calls, open_channel, refusal
 from tests.support.one_node import one_node
 from tests.support.process_cluster import until
@@ -254,3 +256,28 @@ async def test_ended_call_frees_its_task_without_a_collection():
             await eventually(lambda: not tasks)
         finally:
             gc.enable()
+
+
+async def test_paused_client_starves_no_other(monkeypatch):
+    monkeypatch.setattr(target_module, "ENTRY_UNREAD_SIZE_MAX", MIB)
+    async with relayed() as pair:
+        hub = pair.wire.entry.hub
+        hub.held_size_max = WRITE_RESERVE_SIZE + MIB
+        for _ in range(30):
+            await pair.node.append(bytes(500_000))
+
+        def tails_of(address):
+            metadata = [("x-forwarded-for", address)]
+            request = log_pb2.ConsumeRequest()
+            return [pair.log.ConsumeStream(request, metadata=metadata) for _ in range(4)]
+
+        async def read(tail):
+            return [(await tail.read()).offset for _ in range(30)]
+
+        paused = tails_of("192.0.2.1")
+        await eventually(lambda: hub.held_size > 1_000_000 and pair.target.tail_count == 4)
+        for tails in tails_of("192.0.2.2"), paused:
+            assert await asyncio.gather(*map(read, tails)) == [list(range(30))] * 4
+            for each in tails:
+                each.cancel()
+        assert not hub.no_room_count
