@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from distlog.base.shard_roles import CONTROLLER
 from distlog.cli.common.arguments import add_server_argument, server_addresses
 from distlog.cli.common.connecting import connected
+from distlog.cli.common.terminal import print_remark
 from distlog.errors import (
     DistlogError,
     InvalidRequest,
@@ -144,6 +145,14 @@ async def examine_nodes(routing: Routing, first: list[RemoteNode]) -> list[Findi
             nodes[result.status.node_id] = node
     survey = Survey(own)
     problems |= await unreachable_addresses(survey, TcpNetwork())
+    if is_behind_one_address(survey, problems):
+        print_remark(
+            f"skipping the advertised addresses of {', '.join(sorted(own))}, because none leads to "
+            "its node from here, as through a tunnel: to check them, run `distlog doctor` in the "
+            "cluster's network"
+        )
+        skipped = {address for name, _, address in survey.addresses() if name in own}
+        problems = {address: each for address, each in problems.items() if address not in skipped}
     ids = {node.address: node_id for node, node_id in members.items()}
     refusing = [node for node, result in results.items() if isinstance(result, TokenKeyMissing)]
     keyless_ids = {members.get(each) or ids.get(each.address, each.address) for each in refusing}
@@ -178,6 +187,12 @@ async def address_problems(routing: Routing, survey: Survey) -> dict[str, str]:
     addresses = {each.client_address for each in survey.members}
     await asyncio.gather(*map(check, filter(normalized_address, addresses)))
     return problems
+
+
+def is_behind_one_address(survey: Survey, problems: dict[str, str]) -> bool:
+    """Tell whether the nodes have answered only through a tunnel, a mapped port or a balancer."""
+    addresses = [each.client_address for each in survey.members if each.client_address]
+    return bool(addresses) and all(each in problems for each in addresses)
 
 
 async def examine_metadata(leader: RemoteNode | None) -> list[Finding]:

@@ -49,8 +49,13 @@ async def test_commands_work_through_a_follower(cluster, tmp_path):
     await use_topic(address, tmp_path)
     nodes = json.loads(await run(address, "cluster status --json"))["nodes"]
     assert sorted(each["role"] for each in nodes) == ["follower", "follower", "leader"]
-    findings = json.loads(await run(address, "doctor --json", code=4))["findings"]
-    assert [each["check"] for each in findings if each["severity"] == "error"] == ["address"] * 3
+    done = await distlog("doctor", "--json", "--server", address)
+    assert "skipping the advertised addresses of n1, n2, n3" in done.error
+    assert not [each for each in json.loads(done.output)["findings"] if each["severity"] == "error"]
+    # One address that works shows that the others should work too.
+    async with Forwarder(address, advertised[entry]):
+        findings = json.loads(await run(address, "doctor --json", code=4))["findings"]
+    assert [each["check"] for each in findings if each["severity"] == "error"] == ["address"] * 2
     assert "n9" in await run(address, "leave --node n9", code=1)
     leader = await cluster.leader()
     # The node that leaves calls the leader at its advertised address.
