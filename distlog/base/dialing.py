@@ -12,6 +12,7 @@ import os
 import socket
 import threading
 from concurrent.futures import Future
+from random import Random
 from typing import Any
 
 # The next address gets its attempt after this time, or as soon as an attempt fails.
@@ -22,15 +23,25 @@ _LOOKUPS: dict[tuple[int, str, int], Future[list[Any]]] = {}
 
 
 async def dial(
-    protocol: asyncio.BaseProtocol, host: str, port: int, *, send_timeout_ms: int, **tls: Any
+    protocol: asyncio.BaseProtocol,
+    host: str,
+    port: int,
+    *,
+    send_timeout_ms: int,
+    random: Random | None = None,
+    **tls: Any,
 ) -> None:
     """Connect a protocol.  Raises OSError.  The caller must limit the time.
 
     Args:
         send_timeout_ms: The kernel's timeout for unacknowledged data, where it has one.
+        random: Shuffles the addresses; None keeps the resolver's order.
         tls: `ssl` and `server_hostname`, as for asyncio.
     """
-    connected = await _first_of(await _resolve(host, port))
+    addresses = await _resolve(host, port)
+    if random is not None:
+        random.shuffle(addresses)
+    connected = await _first_of(addresses)
     with contextlib.suppress(AttributeError, OSError):
         connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, send_timeout_ms)
     await asyncio.get_running_loop().create_connection(lambda: protocol, sock=connected, **tls)

@@ -128,6 +128,7 @@ class FakeLogService(log_pb2_grpc.LogServicer):
             self._check_offset(topic, request.offset, end=len(topic.records))
         except DistlogError as error:
             await fail(context, error)
+        await context.send_initial_metadata(())
         partition = self._told_partition(request)
         known = await self._tell_count(method, request, context, 0)
         count = self._cluster.tail_count_max

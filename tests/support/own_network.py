@@ -11,7 +11,7 @@ import socket
 import struct
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import pytest
@@ -41,9 +41,12 @@ needs_own_network = pytest.mark.skipif(
 
 
 def run_in_own_network(
-    function: Callable[[], None], directory: Path, timeout_s: float = TIMEOUT_S
-) -> None:
-    """Run a module's function in the namespace; fail with its output if it raises.
+    function: Callable[..., None],
+    directory: Path,
+    timeout_s: float = TIMEOUT_S,
+    arguments: Sequence[str] = (),
+) -> str:
+    """Run a module's function in the namespace, and return its output.  Fail if it raises.
 
     `directory` holds its files.
     """
@@ -52,14 +55,16 @@ def run_in_own_network(
     resolver.write_text("nameserver 127.0.0.1\n")
     hosts.write_text("127.0.0.1 localhost\n::1 localhost\n")
     command = [*UNSHARE, "sh", "-c", ENTER, "enter", str(resolver), str(hosts)]
+    command += [sys.executable, "-m", __name__, function.__module__, function.__name__]
     done = subprocess.run(
-        [*command, sys.executable, "-m", __name__, function.__module__, function.__name__],
+        [*command, *arguments],
         capture_output=True,
         text=True,
         check=False,
         timeout=timeout_s,
     )
     assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
 
 
 def bring_loopback_up() -> None:
@@ -70,8 +75,8 @@ def bring_loopback_up() -> None:
 def main() -> None:
     """Run the named function."""
     bring_loopback_up()
-    module, name = sys.argv[1:]
-    getattr(importlib.import_module(module), name)()
+    module, name, *arguments = sys.argv[1:]
+    getattr(importlib.import_module(module), name)(*arguments)
 
 
 if __name__ == "__main__":

@@ -139,7 +139,9 @@ def released_server(kind: type, level: int, log: Any, random: Random) -> Any:
     """
 
     async def refuse(_request: bytes, context: _Context) -> None:
-        await context.abort(grpc.StatusCode.UNIMPLEMENTED, "", [(DETAILS_KEY, b"")])
+        await context.abort(
+            grpc.StatusCode.UNIMPLEMENTED, "Method not found!", [(DETAILS_KEY, b"")]
+        )
 
     older = [method for method in SERVICE.methods if NEWER_CALLS.get(method.name, 0) <= level]
     module: Any = sys.modules[kind.__module__]

@@ -109,7 +109,7 @@ class MachineServices:
                     self._log = log
                 found = self._find(route)
                 if found is None:
-                    await context.abort(grpc.StatusCode.UNIMPLEMENTED, "the node is too old")
+                    await context.abort(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
                 return await getattr(found, kind)(request, context)
 
             async def check_online() -> None:

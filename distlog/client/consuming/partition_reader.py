@@ -240,8 +240,10 @@ class PartitionReader:
         name = names[self._moves % len(names)]
         self._request.offset = self.next_offset
         self._opened_at = asyncio.get_running_loop().time()
+        node = await self._routing.verified_node(name, prefer=self._settings.prefer)
+        self._request.wants_signs_of_life = not node.is_in_process
         return BatchStream(
-            await self._routing.verified_node(name, prefer=self._settings.prefer),
+            node,
             self._request,
             end=self._end,
             prefetch_size=self._prefetch_size,

@@ -18,7 +18,7 @@ from distlog.base.shard_roles import CONTROLLER
 from distlog.client.producing.identities import APPEND_COUNT_MAX, Delivery, IdentityPool
 from distlog.client.producing.partitioning import KnownPartitions, needs_partition
 from distlog.client.records import block_of, encoded, form_of
-from distlog.client.transport.attempts import Deadline, write_error
+from distlog.client.transport.attempts import Deadline, is_unknown_call, write_error
 from distlog.client.transport.nodes import RemoteNode
 from distlog.client.transport.placement import forget_placement, placement_of
 from distlog.client.transport.routing import Routing
@@ -228,7 +228,7 @@ async def _transact(
             request, timeout=timeout_s, metadata=metadata
         )
     except grpc.aio.AioRpcError as error:
-        if error.code() is grpc.StatusCode.UNIMPLEMENTED:
+        if is_unknown_call(error):
             raise UpgradeNeeded("Transactions", f"{node.title} (an older version)") from None
         # `GroupMembership.commit_in` catches distlog's errors, not those of gRPC.
         raise write_error(error, node.title) from None

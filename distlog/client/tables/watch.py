@@ -17,7 +17,7 @@ import grpc.aio
 from distlog.api.log.v1 import log_pb2
 from distlog.client.responses import topic_range_of
 from distlog.client.transport import retries
-from distlog.client.transport.attempts import Deadline
+from distlog.client.transport.attempts import Deadline, is_unknown_call
 from distlog.client.transport.nodes import RemoteNode
 from distlog.client.transport.routing import Routing
 from distlog.client.values import TopicRange
@@ -25,7 +25,6 @@ from distlog.errors import DistlogError
 
 # Nodes before version 0.6 have no watches, and others have a limit.  Try again after this time.
 REFUSED_PAUSE_S = 300.0
-REFUSALS = (grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.RESOURCE_EXHAUSTED)
 
 
 class TopicWatch:
@@ -50,7 +49,8 @@ class TopicWatch:
                         await self._until_change(topic, silence, silence_s)
                         silence.reschedule(earliest)
                 except grpc.aio.AioRpcError as failure:
-                    if failure.code() in REFUSALS:
+                    is_at_limit = failure.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
+                    if is_at_limit or is_unknown_call(failure):
                         self._refused_at = now()
                 except DistlogError:
                     pass

@@ -88,6 +88,8 @@ CLOSED_EARLY = re.compile(
 )
 # The two channels' texts before the status of a response that is not gRPC.
 HTTP_STATUS = "(HTTP status|http2 header with status:) "
+# gRPC's texts for a call that a server lacks, and for a generated method without a body.
+UNKNOWN_CALL = re.compile("Method not (found|implemented)")
 
 # A channel's text for a failed connection, and the explanation for users.  The first match counts.
 CONNECT_PROBLEMS = (
@@ -99,6 +101,11 @@ CONNECT_PROBLEMS = (
         re.compile("Trying to connect an http1.x server|it speaks HTTP/1"),
         "it speaks HTTP/1, like a node's console and its port for monitoring: take the port for "
         "clients (--listen of the node)",
+    ),
+    (
+        re.compile(HTTP_STATUS + "404"),
+        "a proxy has no route for the call (HTTP status 404): check the address, and the proxy's "
+        "rules",
     ),
     (
         re.compile(HTTP_STATUS + "413"),
@@ -200,6 +207,19 @@ def failure_text(error: DistlogError) -> str:
     return error.cause if isinstance(error, OutcomeUnknown) else str(error)
 
 
+def is_unknown_call(error: grpc.aio.AioRpcError) -> bool:
+    """Return whether a node lacks the call.  A proxy without a route causes the same code."""
+    is_from_node = UNKNOWN_CALL.search(error.details() or "") is not None
+    return error.code() is grpc.StatusCode.UNIMPLEMENTED and is_from_node
+
+
+def first_contact_error(error: grpc.aio.AioRpcError, address: str) -> DistlogError:
+    """Like `read_error`, before any node has answered.  A missing route means a wrong address."""
+    if error.code() is grpc.StatusCode.UNIMPLEMENTED and not is_unknown_call(error):
+        return AnswerInvalid(address=address, problem=f"does not know the call: {_problem(error)}")
+    return read_error(error, address)
+
+
 def is_not_relayed(error: grpc.aio.AioRpcError) -> bool:
     """Return whether an entry has refused to relay a call."""
     return isinstance(_error_in_status(error), NotRelayed)
@@ -219,7 +239,7 @@ def _refusal(error: grpc.aio.AioRpcError, address: str) -> DistlogError | None:
         return Unreachable(address, f"not relayed: {refusal.problem}")
     if refusal is not None:
         return refusal
-    if error.code() is grpc.StatusCode.UNIMPLEMENTED:
+    if is_unknown_call(error):
         return AnswerInvalid(address=address, problem="does not know the call")
     too_large = TOO_LARGE.search(error.details() or "")
     if too_large is not None:

@@ -6,8 +6,9 @@ connection.
 
 A connection that a router has dropped looks healthy, but its data is lost.  Moreover, gRPC resolves
 a name at most every 30 s, and less often while that fails.  So after a call fails without a
-response from the node, new calls use a new connection, which resolves the name again.  Streams on
-the old connection continue until keepalive finds that it is dead.
+response from the node, new calls use a new connection, which resolves the name again.  If the name
+has several addresses, that connection tries them in a random order, and so finds another node.
+Streams on the old connection continue until they or keepalive find that it is dead.
 
 On a slow line, a small call would wait behind all records on its connection, and a group would
 miss its heartbeats.  So small calls then get a *side connection*.
@@ -225,6 +226,8 @@ class Connections:
         self.assumes_no_shards = False
         # The node that has last answered `GetServers` here, on any connection.
         self.last_responder: Responder | None = None
+        # Whether a connection has ever been given up.
+        self.has_failed = False
         # Connections for new calls.  The first one with room gets the next call.
         self._connections: list[ClientConnection] = []
         # The connection of each stream, also after its end.
@@ -429,10 +432,17 @@ class Connections:
     def give_up(self, connection: ClientConnection) -> None:
         """Stop using a connection for new calls."""
         if connection in self._connections:
+            self.has_failed = True
             connection.is_given_up = True
             self._connections.remove(connection)
             self._given_up.add(connection)
             self._close_unused(connection)
+
+    def give_up_unless(self, is_wanted: Callable[[Responder], bool]) -> None:
+        """Give up each connection on which an unwanted node has answered."""
+        for connection in tuple(self._connections):
+            if connection.responder is not None and not is_wanted(connection.responder):
+                self.give_up(connection)
 
     def give_up_if_silent(self, stream: Stream, silent_s: float = 0.0) -> None:
         """Stop using the connection of `stream`, which failed or is silent, for new calls.

@@ -18,12 +18,24 @@ from distlog.client.transport.channel import (
 )
 from distlog.client.transport.host_names import canonical_host
 
+SHUFFLING = '{"loadBalancingConfig": [{"pick_first": {"shuffleAddressList": true}}]}'
+
 
 def grpcio_channel(
-    address: str, credentials: grpc.ChannelCredentials | None, known_as: str, timeouts: Timeouts
+    address: str,
+    credentials: grpc.ChannelCredentials | None,
+    known_as: str,
+    timeouts: Timeouts,
+    *,
+    shuffles: bool = False,
 ) -> Channel:
-    """Return a new channel.  Raises ClientForked where grpcio would hang."""
+    """Return a new channel.  Raises ClientForked where grpcio would hang.
+
+    With `shuffles`, the channel tries the addresses of a name in a random order.
+    """
     options = channel_options(timeouts)
+    if shuffles:
+        options.append(("grpc.service_config", SHUFFLING))
     host = (known_as or address.rpartition(":")[0]).strip("[]")
     if credentials is not None and canonical_host(host) != host:
         # grpcio compares addresses as texts.

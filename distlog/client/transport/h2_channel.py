@@ -178,6 +178,10 @@ class Http2Call:
             await self._wait(self._writable)
         self._raise_end()
 
+    async def initial_metadata(self) -> None:
+        while not (self._fields or self._is_done):
+            await self._wait(self._readable)
+
     async def write(self, request: bytes) -> None:
         if not self._is_done:
             assert not self._unsent, "a call writes one request at a time"
@@ -279,6 +283,7 @@ class Http2Call:
             self._receive(event.data)
         elif isinstance(event, events.ResponseReceived | events.TrailersReceived):
             self._fields.update(event.headers)
+            self._readable.set()
             status = self._fields.get(b":status", b"").decode(errors="replace")
             if status != "200" and b"grpc-status" not in self._fields:
                 self.lost(f"HTTP status {status}", is_sent=True)

@@ -16,6 +16,7 @@ import logging
 import os
 from collections.abc import Callable, Sequence
 from functools import partial
+from random import SystemRandom
 from typing import Any, NamedTuple, Protocol, cast
 
 from h2 import events
@@ -55,6 +56,8 @@ class Target(NamedTuple):
     tls_context: Callable[[], Any] | None = None
     # The host that the certificate must name; "" for the host of the address.
     known_as: str = ""
+    # Whether to try the addresses of a name in a random order.
+    shuffles: bool = False
 
     @property
     def host(self) -> str:
@@ -140,7 +143,15 @@ class Http2Connection(asyncio.BufferedProtocol):
             # The server name of TLS has no final dot (RFC 6066).
             server_name = target.certified_host.removesuffix(".")
             tls = {"ssl": target.tls_context(), "server_hostname": server_name}
-        await dial(self, target.host, int(port), send_timeout_ms=self._timeouts.send_ms, **tls)
+        await dial(
+            self,
+            target.host,
+            int(port),
+            send_timeout_ms=self._timeouts.send_ms,
+            # The program may have seeded the shared generator, and a fork copies its state.
+            random=SystemRandom() if target.shuffles else None,
+            **tls,
+        )
 
     def _connected(self, task: asyncio.Task[None]) -> None:
         if task.cancelled():

@@ -7,6 +7,8 @@ A *line* is the path of one connection.  When a response is late, there are thre
     bytes move, and a check is late      the line is *slow*: keep waiting
 
 A *check* is a tiny call of gRPC's health service, which waits behind all data on its connection.
+A proxy may send a check to a dead node, and the other calls to live ones.  So a late check is
+repeated, and one quick answer clears the line.
 
 Bytes can also move unseen: a tunnel takes a whole request at once, and some kernels have no
 counters.  The first attempt then times out, and the next connection *assumes* that they move.
@@ -123,6 +125,9 @@ class Line:
         self._unseen_until = -math.inf
         # When the unanswered check was sent; infinite if there is none.
         self._checked_at = math.inf
+        # That check, and the latest of its repetitions.
+        self._check: asyncio.Task[None] | None = None
+        self._repetition: asyncio.Task[None] | None = None
         # When the last check ended, and whether it was quick.
         self._check_ended_at = -math.inf
         self._was_check_quick = False
@@ -197,6 +202,7 @@ class Line:
             self._moved_at = now
         if self._moved_at > self._checked_at + self._check_late_s:
             self._note_slow()
+            self._repeat_check()
         self._lines.update_allowance()
 
     def _count(self, traffic: Traffic, now: float) -> None:
@@ -241,13 +247,29 @@ class Line:
         if self._checked_at == math.inf and now - self._check_ended_at > SAMPLE_INTERVAL_S:
             self._checked_at = now
             self._was_check_quick = False
-            task = self._loop.create_task(self._wire.check_health(LATE_MAX_S))
-            task.add_done_callback(self._check_ended)
-            self._keep(task)
+            self._check = self._loop.create_task(self._wire.check_health(LATE_MAX_S))
+            self._check.add_done_callback(self._check_ended)
+            self._keep(self._check)
+
+    def _repeat_check(self) -> None:
+        if self._repetition is None or self._repetition.done():
+            self._repetition = self._loop.create_task(self._overtake_check())
+            self._keep(self._repetition)
+
+    async def _overtake_check(self) -> None:
+        """Give up the late check if another one is quick, because the line has not delayed it."""
+        late_check = self._check
+        began_at = self._loop.time()
+        await self._wire.check_health(self._check_late_s + SAMPLE_INTERVAL_S)
+        if late_check is not None and self._loop.time() - began_at <= self._check_late_s:
+            late_check.cancel()
 
     def _check_ended(self, task: asyncio.Task[None]) -> None:
         now = self._loop.time()
-        self._was_check_quick = now - self._checked_at <= self._check_late_s
+        is_overtaken = task.cancelled()
+        if is_overtaken:
+            self._slow_at = -math.inf
+        self._was_check_quick = is_overtaken or now - self._checked_at <= self._check_late_s
         if not self._was_check_quick and self in self._lines.open:
             self._sample()
         elif self._has_counters:

@@ -16,6 +16,7 @@ from distlog.base.addresses import host_and_port, split_address
 from distlog.client.forks import FORKS
 from distlog.client.monkey_patches import check_threads, check_timers
 from distlog.client.transport.address_book import AddressBook, Advertiser
+from distlog.client.transport.attempts import is_unknown_call
 from distlog.client.transport.channel import Channel, Stream, Timeouts, source_of
 from distlog.client.transport.connections import Connections
 from distlog.client.transport.grpcio_channel import grpcio_channel
@@ -102,6 +103,8 @@ class RemoteNode:
         def open_channel(timeouts: Timeouts) -> Channel:
             if in_process is not None:
                 return in_process.channel()
+            # The first address of a name may be the one that has just failed.
+            shuffles = isinstance(self.connections, Connections) and self.connections.has_failed
             # Only grpcio can read the credentials that a program has made with grpcio.
             tls_context = getattr(credentials, "tls_context", None)
             if (avoids_grpcio or FORKS.lacks_grpcio) and (credentials is None or tls_context):
@@ -110,11 +113,11 @@ class RemoteNode:
                     from distlog.client.transport.h2_channel import Http2Channel
                     from distlog.client.transport.h2_connection import Target
 
-                return Http2Channel(Target(address, tls_context, known_as), timeouts)
-            return grpcio_channel(address, credentials, known_as, timeouts)
+                return Http2Channel(Target(address, tls_context, known_as, shuffles), timeouts)
+            return grpcio_channel(address, credentials, known_as, timeouts, shuffles=shuffles)
 
         observed = (lines or Lines()) if in_process is None else None
-        self.connections = route or Connections(
+        self.connections: Connections | MemberRoute = route or Connections(
             open_channel, login, observed, source_of(credentials)
         )
         # By open stream of records: the function that makes its reader leave this node.
@@ -168,7 +171,7 @@ def feature_attempt(
         try:
             return await getattr(getattr(node, stub), method)(request, timeout=timeout_s)
         except grpc.aio.AioRpcError as error:
-            if error.code() is grpc.StatusCode.UNIMPLEMENTED:
+            if is_unknown_call(error):
                 raise UpgradeNeeded(feature, f"{node.title} (an older version)") from None
             raise
 
@@ -250,6 +253,15 @@ class NodePool:
             return node.connections.is_confirmed
         responder = node.connections.responder
         return responder is not None and self.book.is_in_cluster(responder)
+
+    def leave_strangers(self) -> None:
+        """Give up the connections to given addresses at which a node outside the cluster answers.
+
+        A name or a balancer may lead the next connection to a member.
+        """
+        for address in self.book.given:
+            if address in self.nodes and not self.nodes[address].is_in_process:
+                self.connections_at(address).give_up_unless(self.book.is_in_cluster)
 
     def separate_node(self, address: str, known_as: str) -> RemoteNode:
         """Return a node outside the pool, which the caller must close."""

@@ -39,6 +39,7 @@ from distlog.client.transport.address_book import Advertiser, Responder
 from distlog.client.transport.attempts import (
     OnRetry,
     RetryPauses,
+    first_contact_error,
     read_error,
 )
 from distlog.client.transport.channel import NoRoute
@@ -638,6 +639,8 @@ class Routing:
         answers, problems = await self._ask(self._announced)
         if not answers:
             answers, problems = await self._ask(self._last_resort())
+        if not any(answers):
+            self.pool.leave_strangers()
         if not answers:
             self._check_shard()
             raise Unreachable(addresses=self.names_text, problem="; ".join(problems))
@@ -762,7 +765,9 @@ class Routing:
                 self._silent_at[name] = now()
             response = self._answer_instead(error)
             if response is None:
-                raise read_error(error, node.title) from None
+                has_answered = self.has_answered or self.of_shard(CONTROLLER).has_answered
+                error_of = read_error if has_answered else first_contact_error
+                raise error_of(error, node.title) from None
         if not self.has_answered:
             self.book.probe_wait_s = max(self.book.probe_wait_s, 2 * (now() - began_at))
         assert isinstance(response, log_pb2.GetServersResponse)

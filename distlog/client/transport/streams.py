@@ -1,7 +1,7 @@
 """The gRPC streams of a client: `ProduceStream` sends blocks, and `BatchStream` receives batches.
 
 A stream ends once, with an error that states what the client knows of the outcome.  The caller
-decides what to do next.  gRPC does not end a stream whose node is silent, so `IdleTimeout` does.
+decides what to do next.  gRPC does not end a stream whose node is silent, so `timeouts` do.
 """
 
 from __future__ import annotations
@@ -20,10 +20,13 @@ from distlog.client.batches import Batch, PartitionCount, batch_of
 from distlog.client.transport.attempts import read_error, write_error
 from distlog.client.transport.connections import CONNECT_TIMEOUT_S
 from distlog.client.transport.nodes import RemoteNode
-from distlog.client.transport.timeouts import IdleTimeout, LineTimeout
+from distlog.client.transport.timeouts import IdleTimeout, LineTimeout, SilenceTimeout
 from distlog.errors import OutcomeUnknown, Unreachable
 
 THROTTLED = log_pb2.ConsumeBatchResponse(is_throttled=True).SerializeToString()
+SIGN_OF_LIFE = log_pb2.ConsumeBatchResponse(is_sign_of_life=True).SerializeToString()
+# A reader leaves a node that sends nothing for this long.  Signs of life come every 4 s.
+SIGN_TIMEOUT_S = 8.0
 
 
 async def write_request(call: Any, request: bytes) -> bool:
@@ -223,6 +226,13 @@ class BatchStream:
             explains_delay=partial(self._connections.explains_delay, self._call),
             cut=self._cut_overdue,
         )
+        self._wants_signs = request.wants_signs_of_life
+        self._has_signs = False
+        self._sign_timeout = SilenceTimeout(
+            SIGN_TIMEOUT_S,
+            explains_delay=partial(self._connections.explains_delay, self._call),
+            cut=lambda: self._cut(f"it sent no sign of life for {SIGN_TIMEOUT_S:g} s"),
+        )
         self._task = asyncio.create_task(self._read_all(), name=f"consume {node.address}")
         if request.consistency != log_pb2.CONSISTENCY_LOCAL:
             node.readers[self._call] = lambda: self._cut("it hangs, or is cut off from its cluster")
@@ -276,11 +286,20 @@ class BatchStream:
 
     async def _read_all(self) -> None:
         try:
+            if self._wants_signs:
+                # Every node sends the headers at once.  Only a first sign promises further ones,
+                # because an older node ignores the wish.
+                self._sign_timeout.begin_wait()
+                await self._call.initial_metadata()
+                self._sign_timeout.end_wait()
             while self._end is None or self._next_offset < self._end:
                 while self._batches and self._size >= self._prefetch_size:
                     self._room.clear()
                     await self._room.wait()
+                if self._has_signs:
+                    self._sign_timeout.begin_wait()
                 self._take(await self._call.read())
+                self._sign_timeout.end_wait()
         except asyncio.CancelledError:
             task = asyncio.current_task()
             if not self._problem or task is None or task.cancelling():
@@ -295,12 +314,16 @@ class BatchStream:
         except BaseException as failure:
             self._failure = failure
         finally:
+            self._sign_timeout.stop()
             self._ready.set()
 
     def _take(self, data: Any) -> None:
         if data is grpc.aio.EOF:
             raise Unreachable(self._title, "it ended the stream")
         self._connections.heard(self._call)
+        if data == SIGN_OF_LIFE:
+            self._has_signs = True
+            return
         if data == THROTTLED:
             self._throttle_count += 1
             self._on_throttle()

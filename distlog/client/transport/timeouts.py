@@ -10,6 +10,9 @@ from types import TracebackType
 DelayCheck = Callable[[float, float], bool]
 # The interval at which a late wait asks again.
 RECHECK_S = 0.25
+# A silence ends with so many checks.  If the program has blocked the event loop, each check gives
+# the loop a turn to deliver the messages that have arrived meanwhile.
+SILENCE_CHECK_COUNT = 8
 
 
 class LineTimeout:
@@ -94,5 +97,51 @@ class IdleTimeout:
         elif self._explains_delay(self._timeout_s, late_s):
             loop = asyncio.get_running_loop()
             self._timer = loop.call_later(RECHECK_S, self._check, progress, late_s + RECHECK_S)
+        else:
+            self._cut()
+
+
+class SilenceTimeout:
+    """Cancels a stream whose reader has waited for `timeout_s`.  One timer serves many waits."""
+
+    def __init__(
+        self, timeout_s: float, *, explains_delay: DelayCheck, cut: Callable[[], object]
+    ) -> None:
+        self._timeout_s = timeout_s
+        self._explains_delay = explains_delay
+        self._cut = cut
+        self._loop = asyncio.get_running_loop()
+        # When the checks of the present wait begin, on the loop's clock; None without a wait.
+        self._checks_at: float | None = None
+        self._check_count = 0
+        self._timer: asyncio.TimerHandle | None = None
+
+    def begin_wait(self) -> None:
+        self._checks_at = self._loop.time() + self._timeout_s - SILENCE_CHECK_COUNT * RECHECK_S
+        self._check_count = 0
+        if self._timer is None:
+            self._timer = self._loop.call_at(self._checks_at, self._check)
+
+    def end_wait(self) -> None:
+        self._checks_at = None
+
+    def stop(self) -> None:
+        """End the wait, and stop the timer."""
+        self.end_wait()
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _check(self) -> None:
+        self._timer = None
+        if self._checks_at is None:
+            return
+        if self._loop.time() + RECHECK_S < self._checks_at:
+            self._timer = self._loop.call_at(self._checks_at, self._check)
+            return
+        late_s = (self._check_count - SILENCE_CHECK_COUNT) * RECHECK_S
+        self._check_count += 1
+        if late_s < 0 or self._explains_delay(self._timeout_s, late_s):
+            self._timer = self._loop.call_later(RECHECK_S, self._check)
         else:
             self._cut()

@@ -19,6 +19,7 @@
         blocks          checks the records of writes
         stream_budget   limits the memory for writes
         consume         Consume, ConsumeStream, ConsumeRecords and ConsumeBatch
+        signs_of_life   tells waiting readers that the node is alive
         read_budget     limits the memory for clients that read slowly
       cluster_service   the service log.v1.Cluster
         topic_descriptions  DescribeTopic and ListTopics
@@ -49,7 +50,7 @@ Invariants
 - A stream calls `propose_append` in the order of its requests.  Between reading a request and
   proposing it, it waits only for memory, and for the worker that checks compressed blocks.
 - A tail holds at most one read in memory.  A slow reader delays only its own reads.
-- A waiting tail is one future: it needs no timer, no polling and no processor time.
+- A waiting tail is one future, and polls nothing.  Only its signs of life take processor time.
 - gRPC cancels a call when its client has left or its deadline has passed.  The call's proposal goes
   on, since it may be in an entry already.
 - A call without a row in `rpcs` is not served.  Of a request, the gate reads only the

@@ -11,7 +11,7 @@ import pytest
 from distlog.base.tcp_counters import Traffic
 from distlog.client.transport.attempts import Deadline
 from distlog.client.transport.lines import LATE_MAX_S, UNSEEN_MAX_S, Line, Lines
-from distlog.client.transport.timeouts import LineTimeout
+from distlog.client.transport.timeouts import LineTimeout, SilenceTimeout
 from tests.support.running import run_by
 from tests.support.virtual_loop import VirtualLoop
 
@@ -32,12 +32,14 @@ class FakeWire:
         traffic_at: Callable[[float], Traffic | None],
         *,
         probe_s: float = math.inf,
+        lost_probe_count: int = 0,
         assumes_unseen: bool = False,
         lines: Lines | None = None,
     ) -> None:
         self._now = asyncio.get_running_loop().time
         self._traffic_at = traffic_at
         self._probe_s = probe_s
+        self._lost_probe_count = lost_probe_count
         self.heard_at = self._now()
         self.call_count = 1
         self.is_ready = True
@@ -54,9 +56,10 @@ class FakeWire:
     def traffic(self) -> Traffic | None:
         return self._traffic_at(self.age_s)
 
-    async def probe(self, timeout_s: float) -> None:
+    async def check_health(self, timeout_s: float) -> None:
         self.probe_count += 1
-        await asyncio.sleep(min(self._probe_s, timeout_s))
+        is_lost = self.probe_count <= self._lost_probe_count
+        await asyncio.sleep(timeout_s if is_lost else min(self._probe_s, timeout_s))
 
     def shut_down(self) -> None:
         self.is_shut_down.set()
@@ -164,3 +167,26 @@ async def test_heartbeat_learns_of_a_slow_line_early() -> None:
     wire.is_urgent = True
     async with asyncio.timeout(2.5):
         await wire.is_slow.wait()
+
+
+@pytest.mark.parametrize("lost_count", [1, 2])
+@run_by(on_virtual_time)
+async def test_check_that_a_proxy_loses_suspends_no_timeout(*, lost_count) -> None:
+    wire = FakeWire(download(math.inf), probe_s=0.01, lost_probe_count=lost_count)
+    assert await wire.gives_up_after_s() < TIMEOUT_S + 3
+
+
+@pytest.mark.parametrize("has_message", [False, True])
+@run_by(on_virtual_time)
+async def test_blocked_loop_can_deliver_its_message(*, has_message):
+    cuts = []
+    timeout = SilenceTimeout(8, explains_delay=lambda *_: False, cut=lambda: cuts.append("cut"))
+    timeout.begin_wait()
+    # gRPC needs several turns of the loop for a message, and the program blocks each of them.
+    for _ in range(4):
+        asyncio.get_running_loop().advance(60)
+        await asyncio.sleep(0)
+    if has_message:
+        timeout.end_wait()
+    await asyncio.sleep(2)
+    assert bool(cuts) != has_message

@@ -307,7 +307,7 @@ async def test_idle_table_leaves_a_lost_node(cluster, *, fault: str) -> None:
 @run_by(simulated)
 async def test_table_polls_a_node_without_watches(cluster, *, monkeypatch) -> None:
     async def refuse(_self, _request, call) -> None:
-        await call.context.abort(grpc.StatusCode.UNIMPLEMENTED, "an older version")
+        await call.context.abort(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
 
     monkeypatch.setattr(TopicWatches, "watch", refuse)
     async with client_of(cluster) as client, client.table():

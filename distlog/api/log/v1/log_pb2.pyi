@@ -297,7 +297,7 @@ class Error(_message.Message):
     def __init__(self, code: _Optional[int] = ..., reason: _Optional[str] = ..., text: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class ConsumeBatchRequest(_message.Message):
-    __slots__ = ("topic", "offset", "consistency", "min_offset", "partition", "attributes_known", "counts_partitions", "topic_id", "wants_throttle_notes")
+    __slots__ = ("topic", "offset", "consistency", "min_offset", "partition", "attributes_known", "counts_partitions", "topic_id", "wants_throttle_notes", "wants_signs_of_life")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
@@ -307,6 +307,7 @@ class ConsumeBatchRequest(_message.Message):
     COUNTS_PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     WANTS_THROTTLE_NOTES_FIELD_NUMBER: _ClassVar[int]
+    WANTS_SIGNS_OF_LIFE_FIELD_NUMBER: _ClassVar[int]
     topic: str
     offset: int
     consistency: Consistency
@@ -316,10 +317,11 @@ class ConsumeBatchRequest(_message.Message):
     counts_partitions: bool
     topic_id: int
     wants_throttle_notes: bool
-    def __init__(self, topic: _Optional[str] = ..., offset: _Optional[int] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., min_offset: _Optional[int] = ..., partition: _Optional[int] = ..., attributes_known: _Optional[int] = ..., counts_partitions: _Optional[bool] = ..., topic_id: _Optional[int] = ..., wants_throttle_notes: _Optional[bool] = ...) -> None: ...
+    wants_signs_of_life: bool
+    def __init__(self, topic: _Optional[str] = ..., offset: _Optional[int] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., min_offset: _Optional[int] = ..., partition: _Optional[int] = ..., attributes_known: _Optional[int] = ..., counts_partitions: _Optional[bool] = ..., topic_id: _Optional[int] = ..., wants_throttle_notes: _Optional[bool] = ..., wants_signs_of_life: _Optional[bool] = ...) -> None: ...
 
 class ConsumeBatchResponse(_message.Message):
-    __slots__ = ("base_offset", "record_count", "attributes", "timestamp_ms", "data_crc32c", "frames", "partition", "partition_count", "is_throttled")
+    __slots__ = ("base_offset", "record_count", "attributes", "timestamp_ms", "data_crc32c", "frames", "partition", "partition_count", "is_throttled", "is_sign_of_life")
     BASE_OFFSET_FIELD_NUMBER: _ClassVar[int]
     RECORD_COUNT_FIELD_NUMBER: _ClassVar[int]
     ATTRIBUTES_FIELD_NUMBER: _ClassVar[int]
@@ -329,6 +331,7 @@ class ConsumeBatchResponse(_message.Message):
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     PARTITION_COUNT_FIELD_NUMBER: _ClassVar[int]
     IS_THROTTLED_FIELD_NUMBER: _ClassVar[int]
+    IS_SIGN_OF_LIFE_FIELD_NUMBER: _ClassVar[int]
     base_offset: int
     record_count: int
     attributes: int
@@ -338,7 +341,8 @@ class ConsumeBatchResponse(_message.Message):
     partition: int
     partition_count: int
     is_throttled: bool
-    def __init__(self, base_offset: _Optional[int] = ..., record_count: _Optional[int] = ..., attributes: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., data_crc32c: _Optional[int] = ..., frames: _Optional[bytes] = ..., partition: _Optional[int] = ..., partition_count: _Optional[int] = ..., is_throttled: _Optional[bool] = ...) -> None: ...
+    is_sign_of_life: bool
+    def __init__(self, base_offset: _Optional[int] = ..., record_count: _Optional[int] = ..., attributes: _Optional[int] = ..., timestamp_ms: _Optional[int] = ..., data_crc32c: _Optional[int] = ..., frames: _Optional[bytes] = ..., partition: _Optional[int] = ..., partition_count: _Optional[int] = ..., is_throttled: _Optional[bool] = ..., is_sign_of_life: _Optional[bool] = ...) -> None: ...
 
 class TransferLeadershipRequest(_message.Message):
     __slots__ = ("node_id",)

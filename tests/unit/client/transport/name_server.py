@@ -21,6 +21,7 @@ class NameServer(asyncio.DatagramProtocol):
     """Listens on the standard DNS port, so it needs a network namespace."""
 
     def __init__(self) -> None:
+        # Several addresses of a name are separated by spaces.
         self.addresses: dict[str, str] = {}
         self._question_count = 0
         self._is_asked = asyncio.Event()
@@ -60,5 +61,6 @@ class NameServer(asyncio.DatagramProtocol):
             return HEAD.pack(number, NO_SUCH_NAME, 1, 0, 0, 0) + question
         if kind != TYPE_A:
             return HEAD.pack(number, RESPONSE, 1, 0, 0, 0) + question
-        answer = ANSWER.pack(NAME_OF_QUESTION, TYPE_A, CLASS_IN, 0, 4) + socket.inet_aton(found)
-        return HEAD.pack(number, RESPONSE, 1, 1, 0, 0) + question + answer
+        head = ANSWER.pack(NAME_OF_QUESTION, TYPE_A, CLASS_IN, 0, 4)
+        answers = [head + socket.inet_aton(each) for each in found.split()]
+        return HEAD.pack(number, RESPONSE, 1, len(answers), 0, 0) + question + b"".join(answers)

@@ -8,10 +8,12 @@ from pathlib import Path
 import pytest
 
 from distlog.client import Client
+from distlog.client.forks import FORKS
 from distlog.errors import DistlogError, Unreachable
 from tests.support.fake_cluster import FakeCluster
 from tests.support.own_network import needs_own_network, run_in_own_network
 from tests.support.running import run
+from tests.unit.client.transport.forwarder import Forwarder
 from tests.unit.client.transport.name_server import NameServer
 
 NAME = "n1.test"
@@ -84,3 +86,36 @@ async def move(names: NameServer, *, is_told: bool) -> None:
             await writing
             # Only an attempt that has already looked the name up may fail.
             assert len(failures) <= 1, failures
+
+
+@needs_own_network
+@pytest.mark.slow
+@pytest.mark.parametrize("channel", ["grpcio", "h2"])
+def test_client_leaves_the_first_address_of_a_name(tmp_path: Path, channel: str) -> None:
+    run_in_own_network(write_through_a_name, tmp_path, arguments=[channel])
+
+
+def write_through_a_name(channel: str) -> None:
+    FORKS.lacks_grpcio = channel == "h2"
+
+    async def scenario() -> None:
+        names = NameServer()
+        await names.start()
+        names.addresses[NAME] = "127.0.0.2 127.0.0.3"
+        async with FakeCluster() as cluster:
+            leader, first, second = cluster.nodes
+            for port, node in enumerate(cluster.nodes, 1):
+                node.advertised = f"127.0.0.9:{port}"
+            async with (
+                Forwarder(first.address, "127.0.0.2:8400"),
+                Forwarder(second.address, "127.0.0.3:8400") as other,
+                Client(f"{NAME}:8400", retry_pause_s=0.001) as client,
+            ):
+                await client.produce(b"a")
+                assert not other.connection_count
+                first.is_cut_off = True
+                await client.create_topic("t")
+                assert other.connection_count
+                assert "CreateTopic" in leader.calls
+
+    run(scenario())

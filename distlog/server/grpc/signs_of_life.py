@@ -1,0 +1,58 @@
+"""Tells a waiting reader that its node is alive.
+
+A proxy answers the client's pings itself, and may keep a call open long after its node has died.
+So only a message on the stream shows that the whole way works.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from typing import Any
+
+import grpc.aio
+
+from distlog.api.log.v1 import log_pb2
+
+# The time between two signs.  Clients wait twice as long.
+INTERVAL_S = 4.0
+# Streams that begin within this time send their signs in the same step of the event loop, which is
+# cheaper.  All streams at once would hold up Raft.
+GROUPING_S = 0.1
+SIGN_OF_LIFE = log_pb2.ConsumeBatchResponse(is_sign_of_life=True).SerializeToString()
+
+Write = Callable[[Any], Awaitable[None]]
+
+
+@asynccontextmanager
+async def signs_of_life(write: Write) -> AsyncIterator[Write]:
+    """Send a sign now, and further ones while the body runs.  Yield the body's `write`.
+
+    The signs continue whatever the body waits for: records, memory, a quota or an object store.
+    """
+    # gRPC allows one write at a time.
+    turn = asyncio.Lock()
+
+    async def write_in_turn(message: Any) -> None:
+        async with turn:
+            await write(message)
+
+    await write(SIGN_OF_LIFE)
+    sending = asyncio.create_task(_send_for_ever(write_in_turn))
+    try:
+        yield write_in_turn
+    finally:
+        sending.cancel()
+
+
+async def _send_for_ever(write: Write) -> None:
+    now = asyncio.get_running_loop().time
+    due_at = math.floor(now() / GROUPING_S) * GROUPING_S
+    # These errors mean that the call has ended, and its handler ends too.
+    with suppress(grpc.aio.BaseError):
+        while True:
+            due_at = max(due_at + INTERVAL_S, now())
+            await asyncio.sleep(due_at - now())
+            await write(SIGN_OF_LIFE)

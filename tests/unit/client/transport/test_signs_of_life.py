@@ -1,0 +1,89 @@
+"""A reader leaves a silent stream, although its connection and all other calls work."""
+
+import asyncio
+
+import pytest
+
+from distlog.api.log.v1 import log_pb2
+from distlog.client import Client
+from distlog.client.transport import streams, timeouts
+from distlog.server.grpc import consume, signs_of_life
+from tests.support.grpc_server import serve
+from tests.support.kafka_server import until
+from tests.support.running import run_by
+
+TIMEOUT_S = 0.6
+pytestmark = pytest.mark.usefixtures("each_channel")
+
+
+@pytest.fixture(autouse=True)
+def short_times(monkeypatch):
+    monkeypatch.setattr(signs_of_life, "INTERVAL_S", 0.02)
+    monkeypatch.setattr(streams, "SIGN_TIMEOUT_S", TIMEOUT_S)
+    monkeypatch.setattr(timeouts, "RECHECK_S", 0.05)
+
+
+def client_at(server, failures):
+    address = f"127.0.0.1:{server.port}"
+    server.node.log.peers.client_address = address
+    return Client(address, on_retry=failures.append)
+
+
+def freeze_first(monkeypatch, owner, name):
+    """Let the first call of a function hang.  Return an event that is set when it does."""
+    original = getattr(owner, name)
+    is_frozen = asyncio.Event()
+
+    async def frozen(*_):
+        monkeypatch.setattr(owner, name, original)
+        is_frozen.set()
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(owner, name, frozen)
+    return is_frozen
+
+
+@pytest.mark.parametrize("moment", ["before the headers", "after a sign"])
+@run_by(serve)
+async def test_reader_leaves_a_silent_stream(server, *, monkeypatch, moment):
+    if moment == "before the headers":
+        is_frozen = freeze_first(monkeypatch, consume.StartCheck, "check")
+    else:
+        is_frozen = freeze_first(monkeypatch, consume.BatchTail, "run")
+        freeze_first(monkeypatch, signs_of_life, "_send_for_ever")
+    failures = []
+    async with client_at(server, failures) as client, client.consume() as records:
+        waiting = asyncio.ensure_future(anext(records))
+        await is_frozen.wait()
+        await server.node.append(b"new")
+        assert (await waiting).value == b"new"
+    assert "no sign of life" in str(failures[0])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("case", ["idle", "older node"])
+@run_by(serve)
+async def test_reader_keeps_a_live_stream(server, *, monkeypatch, case):
+    if case == "older node":
+        monkeypatch.setattr(consume, "signs_of_life", consume.contextlib.nullcontext)
+    failures = []
+    async with client_at(server, failures) as client, client.consume() as records:
+        waiting = asyncio.ensure_future(anext(records))
+        await until(lambda: server.node.waiting_count)
+        await asyncio.wait([waiting], timeout=2 * TIMEOUT_S)
+        await server.node.append(b"new")
+        assert (await waiting).value == b"new"
+    assert not failures
+
+
+@run_by(serve)
+async def test_only_a_stream_that_asks_gets_signs(server):
+    plain = server.log.ConsumeBatch(log_pb2.ConsumeBatchRequest())
+    await plain.initial_metadata()
+    asking = server.log.ConsumeBatch(log_pb2.ConsumeBatchRequest(wants_signs_of_life=True))
+    for _ in range(3):
+        assert await asking.read() == log_pb2.ConsumeBatchResponse(is_sign_of_life=True)
+    await server.node.append(b"new")
+    assert (await plain.read()).record_count == 1
+    plain.cancel()
+    asking.cancel()
