@@ -257,6 +257,7 @@ bench: $(VENV)/installed-dev ## run all benchmarks, and write the tables of docs
 	python -m benchmarks.client.channels $(BENCH)
 	python -m benchmarks.client.one_address --write $(BENCH)
 	python -m benchmarks.client.many_clients $(BENCH)
+	python -m benchmarks.client.waiting_streams $(BENCH)
 	python -m benchmarks.kafka.rebalance $(BENCH)
 	python -m benchmarks.kafka.transactions $(BENCH)
 	python -m benchmarks.queues --write $(BENCH)

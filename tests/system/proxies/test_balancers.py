@@ -1,19 +1,24 @@
 """Clients that reach only a load balancer survive the faults of the nodes behind it.
 
-CI injects one fault for each balancer.  `make torture` injects all, at each node.
+CI injects one fault for each balancer.  `make torture` injects all, at each node.  `make test-full`
+also freezes nodes and drops their packets, in a cluster with a data shard.
 """
 
+import subprocess
+import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from pathlib import Path
 
 import pytest
 
 from distlog import SyncClient
 from distlog.errors import DistlogError
+from tests.support.own_network import needs_own_network, run_in_own_network
 from tests.system.celery.project import Project, wait
-from tests.system.proxies.balancers import BALANCERS, HiddenCluster, balancer
+from tests.system.proxies.balancers import BALANCERS, HiddenCluster, balancer, executable_of
 
 PACE_S = 0.1
 # The new records and tasks that must arrive in each state of the cluster.
@@ -23,7 +28,8 @@ STEP_COUNT = 5
 class Clients(ExitStack):
     """A producer, a member of a group, and Celery's sender and worker, which all keep working."""
 
-    def start(self, address, directory):
+    def start(self, address, directory, topic):
+        self._topic = topic
         self._written_count = 0
         self._sent_count = 0
         self._consumed = []
@@ -32,7 +38,7 @@ class Clients(ExitStack):
         self._worker = self._project.worker()
         self._writer = self.enter_context(SyncClient(address))
         self._reader = self.enter_context(SyncClient(address))
-        self._records = self._reader.consume("default", group="readers")
+        self._records = self._reader.consume(topic, group="readers")
         threads = self.enter_context(ThreadPoolExecutor(3))
         self.callback(self._records.stop)
         self.callback(self._stopped.set)
@@ -40,7 +46,7 @@ class Clients(ExitStack):
         self._member = threads.submit(self._consume)
 
     def _produce(self):
-        with self._writer.producer("default") as producer:
+        with self._writer.producer(self._topic) as producer:
             while not self._stopped.wait(PACE_S):
                 producer.produce(b"%d" % self._written_count)
                 self._written_count += 1
@@ -85,7 +91,8 @@ class Clients(ExitStack):
         self._await(lambda: len(set(self._tasks())) == self._sent_count, "all tasks run")
         self._records.stop()
         self._member.result()
-        assert [int(each.value) for each in self._reader.consume(end="latest")] == written
+        stored = self._reader.consume(self._topic, end="latest")
+        assert [int(each.value) for each in stored] == written
         # Groups and Celery deliver at least once.
         assert list(dict.fromkeys(self._consumed)) == written
         return (
@@ -126,27 +133,85 @@ def rolling_restart(nodes):
     yield "restarted"
 
 
+def each_node_paused(nodes):
+    for name in nodes.names:
+        nodes.pause(name)
+        yield f"{name} paused"
+        nodes.resume(name)
+        yield "resumed"
+
+
+def each_node_without_packets(nodes):
+    """Needs a network namespace."""
+    nft = executable_of("nft")
+    for name in nodes.names:
+        rules = f"ip daddr {nodes.hosts[name]} drop; ip saddr {nodes.hosts[name]} drop;"
+        table = f"table ip cut {{ chain c {{ type filter hook input priority 0; {rules} }}\n}}\n"
+        subprocess.run([nft, "-f", "-"], input=table, text=True, check=True)
+        nodes.isolate(name)
+        yield f"{name} without packets"
+        subprocess.run([nft, "delete table ip cut"], check=True)
+        nodes.heal()
+        yield "healed"
+
+
 FULL_DRILL = (isolated_entry, killed_leader, each_node_isolated, rolling_restart)
-SHORT_DRILLS = {"nginx": (killed_leader,), "haproxy": (isolated_entry,)}
+SHORT_DRILLS = {
+    "nginx": (killed_leader,),
+    "haproxy": (isolated_entry,),
+    "traefik": (isolated_entry,),
+}
+SILENT_DRILL = (each_node_paused, each_node_without_packets, killed_leader)
 
 
-@pytest.mark.parametrize("program", BALANCERS)
-def test_clients_survive_faults(program, tmp_path, pytestconfig, figure):
-    faults = FULL_DRILL if pytestconfig.getoption("--full-counts") else SHORT_DRILLS[program]
+def drill(program, faults, directory, shards=1, edit=lambda text: text):
+    """Check that the clients work during each fault, and return a summary."""
     pauses = []
     with (
-        closing(HiddenCluster()) as nodes,
-        balancer(program, nodes, tmp_path) as address,
+        closing(HiddenCluster(shards=shards)) as nodes,
+        balancer(program, nodes, directory, edit) as address,
         Clients() as clients,
     ):
-        clients.start(address, tmp_path)
+        with SyncClient(address) as log:
+            log.create_topic("drill", shards=[shards - 1])
+        clients.start(address, directory, "drill")
         clients.await_progress("no fault")
         for fault in faults:
             for state in fault(nodes):
                 began_s = time.monotonic()
                 clients.await_progress(state)
                 pauses.append(f"{state} {time.monotonic() - began_s:.1f} s")
-        figure(f"Through {program}: {clients.finish()}; {', '.join(pauses)}")
+        return f"Through {program}: {clients.finish()}; {', '.join(pauses)}"
+
+
+@pytest.mark.parametrize("program", BALANCERS)
+def test_clients_survive_faults(program, tmp_path, pytestconfig, figure):
+    faults = FULL_DRILL if pytestconfig.getoption("--full-counts") else SHORT_DRILLS[program]
+    figure(drill(program, faults, tmp_path))
+
+
+def silent_drill(program, removed_line):
+    def edit(text):
+        assert removed_line in text
+        return text.replace(removed_line, "")
+
+    with tempfile.TemporaryDirectory() as directory:
+        print(drill(program, SILENT_DRILL, Path(directory), shards=2, edit=edit))
+
+
+@needs_own_network
+@pytest.mark.full
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(
+    ("program", "removed_line"),
+    [("nginx", ""), ("nginx", "hash $connection;"), ("traefik", "")],
+    ids=["nginx", "nginx-each-call", "traefik"],
+)
+def test_clients_survive_silent_nodes(program, removed_line, tmp_path, figure):
+    executable_of(program)
+    executable_of("nft")
+    arguments = program, removed_line
+    figure(run_in_own_network(silent_drill, tmp_path, timeout_s=880, arguments=arguments))
 
 
 def test_nginx_needs_the_guides_size_limit(tmp_path):
