@@ -11,6 +11,7 @@ and committed them.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 import os
 import sys
@@ -169,7 +170,7 @@ async def main() -> None:
             count = len(addresses.split(",")) if role == "reader" else int(instance_count)
             for instance in range(count):
                 job = Job(role, instance, addresses, topic, int(partition_count))
-                if asyncio.iscoroutinefunction(work):
+                if inspect.iscoroutinefunction(work):
                     tasks.create_task(work(job))
                 else:
                     Thread(target=work, args=(job,)).start()
