@@ -6,6 +6,7 @@ import pytest
 
 from distlog.api.log.v1 import log_pb2
 from distlog.errors import InvalidRequest
+from distlog.records.block import VIEW_SIZE_MIN
 from distlog.server.grpc.produce import parse_request
 from distlog.server.grpc.requests import FIELD_COUNT_MAX, parse
 
@@ -52,3 +53,12 @@ def test_headers_within_the_appends_of_a_transaction_count() -> None:
             log_pb2.TransactRequest,
             log_pb2.TransactRequest(appends=[append] * 3).SerializeToString(),
         )
+
+
+@pytest.mark.parametrize("size", [0, 100, VIEW_SIZE_MIN - 8, VIEW_SIZE_MIN])
+def test_small_and_large_requests_lose_only_their_block(size: int) -> None:
+    block = b"b" * size
+    data = log_pb2.ProduceBatchRequest(topic="t", block=block).SerializeToString()
+    assert parse_request(data) == (log_pb2.ProduceBatchRequest(topic="t"), block)
+    with pytest.raises(InvalidRequest, match=r"is not a log\.v1\.ProduceBatchRequest"):
+        parse_request(data[:-1])
