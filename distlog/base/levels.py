@@ -124,5 +124,7 @@ DORMANT_WINDOWS_LEVEL = 8
 
 # The mirror of another distlog stores the time of its promotion, from which its retention counts.
 PROMOTION_TIMES_LEVEL = 9
+# A follower awaits a commit that the leader holds back, before it answers from its own state.
+AWAITED_COMMITS_LEVEL = 9
 
 HIGHEST_LEVEL = 9

@@ -301,6 +301,7 @@ class Node:
 
     async def stop(self) -> None:
         """Sync everything, write a checkpoint, and close all connections and files."""
+        await self.replicated_log.reads.await_commit()
         self._joining.stop()
         self.replicated_log.close()
         self.links.close()

@@ -7,6 +7,7 @@ import re
 import signal
 import socket
 import sys
+import time
 import warnings
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
@@ -41,6 +42,9 @@ CLUSTER_SETTINGS = {
 # Characters that topic names cannot contain, and how much of a test's name to use.
 UNUSUAL = re.compile(r"[^A-Za-z0-9._-]+")
 PREFIX_LENGTH_MAX = 100
+# A leader holds the commit of the last write back for 5 ms.  A fault waits for longer, so that the
+# followers that it cuts off know of the records that the test has written.
+COMMIT_WAIT_S = 0.01
 
 
 class Cluster:
@@ -283,6 +287,7 @@ class Cluster:
         Raises:
             InvalidRequest: No node has such a name.
         """
+        self._await_commit()
         for name in self._chosen(names):
             self._kill(name)
 
@@ -303,6 +308,7 @@ class Cluster:
         if not _is_majority(set(members) - self._wiped - {name}, members):
             problem = f"{name} could never join again, because no majority would keep its files"
             raise InvalidRequest("name", problem)
+        self._await_commit()
         self._erase(name)
 
     def restart(self, *names: str) -> None:
@@ -343,6 +349,7 @@ class Cluster:
         Raises:
             InvalidRequest: No node has such a name.
         """
+        self._await_commit()
         for name in self._chosen(names):
             if name in self._running:
                 # First, so that `resume` knows of the pause even if this call is interrupted.
@@ -379,6 +386,7 @@ class Cluster:
         self._require_relays("names")
         first = max(self._sides.values(), default=0) + 1
         alone = {name: side for side, name in enumerate(self._chosen(names), first)}
+        self._await_commit()
         self._set_sides(self._sides | alone)
 
     def split(self, *groups: Iterable[str]) -> None:
@@ -407,6 +415,7 @@ class Cluster:
         _largest, *others = sorted(filter(None, [rest, *listed]), key=len, reverse=True)
         if not others:
             raise InvalidRequest("groups", "a split needs at least two groups")
+        self._await_commit()
         self._set_sides({name: side for side, group in enumerate(others, 1) for name in group})
         self._create_due_topic()
 
@@ -463,6 +472,10 @@ class Cluster:
         self._supervisor.close()
         for port in self._ports.values():
             port.close()
+
+    def _await_commit(self) -> None:
+        if len(self.shards[CONTROLLER]) > 1:
+            time.sleep(COMMIT_WAIT_S)
 
     def _create_due_topic(self) -> None:
         """Create the topic if it is in use, and its shards have their majorities."""

@@ -217,6 +217,9 @@ class Machine:
                 log.reads = log.writes = log.admin = log
                 if hasattr(log, "groups"):
                     log.groups.offsets = log.groups
+            if release and not hasattr(log.reads, "await_commit"):
+                # Today's services call it, and also serve the logs of releases.
+                log.reads.await_commit = partial(asyncio.sleep, 0)
             self._log: Any = ReleasedLog(log) if release and release.is_early else log
             self._watch(node, incarnation)
             for callback in cluster.starting:

@@ -33,6 +33,8 @@ class Followers:
         self.told: dict[str, int] = {}
         # Followers that last reported waiting readers.
         self.with_readers: set[str] = set()
+        # When any follower last reported waiting readers.
+        self.readers_heard_at = float("-inf")
         # Followers that last reported a full disk.  The leader sends them no entries.
         self.full: set[str] = set()
         # Followers that last reported enough space to accept writes as a leader.
@@ -60,6 +62,7 @@ class Followers:
             self._disk_reports[follower] = (now, reply.disk_times)
         if reply.has_readers:
             self.with_readers.add(follower)
+            self.readers_heard_at = now
         elif self.with_readers:
             self.with_readers.discard(follower)
         self.free_sizes[follower] = reply.free_size

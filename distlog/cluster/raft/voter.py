@@ -840,6 +840,8 @@ class Raft:
 
     def send_timeout_now(self, voter: str) -> None:
         """Tell a voter that has caught up to start an election."""
+        # The election may fail, for example because all nodes are stopping.
+        self.announce_commit()
         self._send(voter, TimeoutNow(self.term))
 
     # --- The library's callbacks ----------------------------------------------------------------

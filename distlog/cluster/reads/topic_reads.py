@@ -33,6 +33,7 @@ from distlog.cluster.reads.status import (
 )
 from distlog.cluster.reads.tails import Tails
 from distlog.cluster.replica.attachment import STOP_RETRY_DELAY_S, Attachment, not_found
+from distlog.cluster.replica.commit_news import AWAIT_TIMEOUT_S
 from distlog.cluster.replica.isolation import CUT_OFF, Isolation
 from distlog.errors import (
     CorruptBatch,
@@ -92,6 +93,15 @@ class TopicReads:
         Raises NoLeader.
         """
         await self._attachment.replica.reads.wait()
+
+    async def await_commit(self) -> None:
+        """Wait a moment for the commit of the last entry, which the leader may be holding back.
+
+        Call it before answering a client from this node's state without `confirm`.  It asks no
+        other node, and raises nothing.
+        """
+        if (replica := self._attachment.attached) is not None:
+            await replica.reads.await_last_entry(AWAIT_TIMEOUT_S)
 
     # --- Descriptions --------------------------------------------------------------------------
 

@@ -6,6 +6,7 @@ An append is acknowledged when a majority has it on disk and the leader has appl
     attachment      the replica that a node has at the moment, for the parts above it
     proposals       packs waiting commands into entries, and returns their results
     batching_delay  decides how long waiting commands wait for further commands
+    commit_news     decides when the leader tells its followers of a commit
     members         adds, promotes and removes members, one change at a time
     checkpoints     writes checkpoints, compacts the journal, and recovers at startup
     cluster_level   tracks which parts of the replicated format all members support

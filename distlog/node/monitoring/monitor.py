@@ -81,7 +81,12 @@ class Monitor:
         for each in collectors:
             self.registry.register(ShardLabel(each, shard) if shard != CONTROLLER else each)
         pages = pages_of(self, self.exposition)
-        self._app = MonitoringApp(pages, process.clock, () if is_open else GUARDED)
+        self._app = MonitoringApp(
+            pages,
+            process.clock,
+            () if is_open else GUARDED,
+            catch_up=self._node.replicated_log.reads.await_commit,
+        )
         self._server = HttpServer(self._app, limits)
 
     async def start(

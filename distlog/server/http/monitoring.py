@@ -6,7 +6,7 @@ With TLS, some pages need a client certificate.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass
 
 from starlette.requests import Request
@@ -51,17 +51,20 @@ class MonitoringApp:
         clock: Clock,
         guarded: Collection[str] = (),
         page_age_max_s: float = PAGE_AGE_MAX_S,
+        catch_up: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         """Create the application.
 
         Args:
             pages: The function that generates each page, by path.  These functions must be fast.
             guarded: Paths that need a client certificate on encrypted connections.
+            catch_up: Brings the node's state up to date before a page.  It must be fast too.
         """
         self._pages = pages
         self._clock = clock
         self._guarded = guarded
         self._page_age_max_s = page_age_max_s
+        self._catch_up = catch_up
         # The names that `Host` may have; None allows any name.
         self.host_names: HostNames | None = None
         # The last generated version of each page, with its time.
@@ -83,6 +86,8 @@ class MonitoringApp:
         elif problem := self._host_problem(request.headers.get("host")):
             page = text_page(problem, 421)
         else:
+            if self._catch_up is not None:
+                await self._catch_up()
             is_stranger = tls is not None and tls.getpeercert(True) is None
             page = self._page(scope["path"], is_stranger=is_stranger)
         headers["content-type"] = page.content_type

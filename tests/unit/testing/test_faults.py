@@ -6,8 +6,10 @@ import sys
 import pytest
 
 from distlog import SyncClient
+from distlog.cluster.replica.commit_news import AWAIT_TIMEOUT_S
 from distlog.errors import InvalidRequest, NoLeader, NotLeader, TopicNotFound, Unreachable
 from distlog.testing import cluster
+from distlog.testing.cluster import COMMIT_WAIT_S
 
 # The second test depends on the first, so they run in a session of their own.
 PROJECT = """
@@ -37,6 +39,10 @@ def test_finds_three_voters(distlog_cluster):
 
 def values(nodes, name, topic=None):
     return [record.value for record in nodes.records(name, topic)]
+
+
+def test_fault_lets_the_last_commit_pass():
+    assert COMMIT_WAIT_S >= AWAIT_TIMEOUT_S
 
 
 def test_records_of_a_dead_or_paused_node_fail(distlog_cluster):

@@ -32,7 +32,7 @@ async def status_at(address: str, host: str | None, path: str = "/livez") -> int
         is_controller=True,
         links=SimpleNamespace(serve=lambda *_: None),
     )
-    log = SimpleNamespace(shards=shards)
+    log = SimpleNamespace(shards=shards, reads=SimpleNamespace(await_commit=None))
     parts: Any = SimpleNamespace(failed=asyncio.Future(), listen=listen, replicated_log=log)
     monitor = Monitor(ProcessFacts(parts, SystemClock(), LogMemory()), parts, with_process=False)
     port = await monitor.start(parts, address, 0, lambda: {"n1.example", "*.proxy.example"})

@@ -47,6 +47,8 @@ def serve(
     body: Callable[[Serving], Awaitable[None]],
     limits: HttpLimits = LIMITS,
     page_age_max_s: float = 0.0,
+    *,
+    catches_up: bool = False,
 ) -> None:
     async def run() -> None:
         made: list[str] = []
@@ -55,7 +57,13 @@ def serve(
             made.append("page")
             return text_page(f"made {len(made)}")
 
-        app = MonitoringApp({"/page": page, "/broken": broken}, SystemClock(), (), page_age_max_s)
+        async def catch_up() -> None:
+            made.append("caught up")
+
+        pages = {"/page": page, "/broken": broken}
+        app = MonitoringApp(
+            pages, SystemClock(), (), page_age_max_s, catch_up if catches_up else None
+        )
         server = HttpServer(app, limits)
         port = await server.start(TcpNetwork(), "127.0.0.1", 0, "--http-listen")
         try:
@@ -65,6 +73,12 @@ def serve(
             server.stop()
 
     asyncio.run(run())
+
+
+@run_by(serve, catches_up=True)
+async def test_node_catches_up_before_a_page(serving: Serving) -> None:
+    await serving.answer(CLOSING)
+    assert serving.made == ["caught up", "page"]
 
 
 @run_by(serve)
