@@ -12,6 +12,7 @@ import pytest
 
 from distlog.api.log.v1 import log_pb2
 from distlog.client.transport.nodes import RemoteNode
+from distlog.cluster.reads.status import SegmentLimits
 from distlog.cluster.replica.commit_news import (
     AWAIT_TIMEOUT_S,
     DELAY_S,
@@ -20,7 +21,6 @@ from distlog.cluster.replica.commit_news import (
     SERIES_INTERVAL_MAX_S,
 )
 from distlog.cluster.replicated_log import ReplicatedLog
-from distlog.cluster.reads.status import SegmentLimits
 from tests.support.partitions import DEFAULT
 from tests.support.running import run_by
 from tests.support.simulated_client import MachineServices
@@ -53,8 +53,7 @@ async def leader_and_followers(cluster: SimulatedCluster) -> list[ReplicatedLog]
     # Heartbeats carry the commit index too, so begin just after one.
     raft = cluster.leader().replica.raft
     sent_count = raft.sent_count
-    while raft.sent_count == sent_count:
-        await asyncio.sleep(DELAY_S)
+    await time_until(cluster, lambda: raft.sent_count > sent_count)
     await asyncio.sleep(DELAY_S)
     return [leader, *map(log_of, followers(cluster))]
 
@@ -86,10 +85,11 @@ def end_of(log):
 
 async def time_until(cluster, condition):
     began_at = cluster.loop.time()
-    async with asyncio.timeout(1):
-        while not condition():
-            await asyncio.sleep(STEP_S)
-    return cluster.loop.time() - began_at
+    while cluster.loop.time() < began_at + 1:
+        if condition():
+            return cluster.loop.time() - began_at
+        await asyncio.sleep(STEP_S)
+    pytest.fail("the condition was not met within a second")
 
 
 def is_about(time_s, wanted_s):
