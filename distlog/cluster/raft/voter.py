@@ -669,7 +669,6 @@ class Raft:
             self._space.follow_leader(is_cluster_full=message.is_cluster_full)
         admitted = self._following.admit(message, self.last_applied)
         self._library.receive(sender, admitted)
-        self._following.done()
         # Entries that every voter has are committed.  So cap `retain_from` at the commit index, in
         # case the message is wrong.
         self.retain_from = max(self.retain_from, min(message.retain_from, self.commit_index))
@@ -902,7 +901,7 @@ def _first_applied(journal: Journal, restore_point: RestorePoint | None) -> int:
 
 
 class Following:
-    """Handles one AppendEntries at a time, from its arrival to the reply."""
+    """Handles one AppendEntries at a time: `admit` sets the state that `reply` reads."""
 
     def __init__(self, journal: Journal, append_filter: AppendFilter, space: Space) -> None:
         self._journal = journal
@@ -1005,11 +1004,3 @@ class Following:
         while raft_index > lowest and term_at(raft_index - 1) == term:
             raft_index -= 1
         return raft_index
-
-    def done(self) -> None:
-        """Reset the state for the next message.
-
-        Call it after the library has processed the current message.
-        """
-        self._verified_next_index = None
-        self._dropped_entries = False

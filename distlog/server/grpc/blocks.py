@@ -59,7 +59,11 @@ class WriteRules(NamedTuple):
 
 
 def block_of(
-    request: log_pb2.ProduceRequest, record_size_max: int, rules: Callable[[], WriteRules]
+    request: log_pb2.ProduceRequest,
+    record_size_max: int,
+    rules: Callable[[], WriteRules],
+    *,
+    needs_key: bool,
 ) -> Block:
     """Return the record of a request as a block.
 
@@ -67,7 +71,7 @@ def block_of(
     """
     data = request.record
     attributes = 0
-    if not request.HasField("key") and rules().needs_key:
+    if needs_key and not request.HasField("key"):
         raise _key_missing()
     if request.headers or request.HasField("key"):
         key = request.key if request.HasField("key") else None

@@ -56,7 +56,7 @@ from distlog.server.common.deadlines import (
     write_deadline,
 )
 from distlog.server.common.quotas import GRPC_REQUEST_S, RECORD_S
-from distlog.server.grpc.blocks import block_of, block_of_records
+from distlog.server.grpc.blocks import block_of_records
 from distlog.server.grpc.requests import FIELD_COUNT_MAX, check_topic, parse
 from distlog.server.http import schemas
 from distlog.server.http.encoding import bytes_of, encode_records
@@ -417,11 +417,11 @@ class WriteRoutes:
     def _block(self, topic: str, records: list[log_pb2.NewRecord]) -> Block:
         produce = self._gateway.services.produce
         first = records[0]
-        size_max = produce.record_size_max(topic)
         if len(records) == 1 and not first.is_null and not first.HasField("timestamp_ms"):
             key = first.key if first.HasField("key") else None
             single = log_pb2.ProduceRequest(record=first.value, key=key, headers=first.headers)
-            return block_of(single, size_max, lambda: produce.rules(topic))
+            return produce.single_block(single, topic)
+        size_max = produce.record_size_max(topic)
         return block_of_records(
             records, size_max, produce.limits.batch_size_max, produce.rules(topic)
         )
