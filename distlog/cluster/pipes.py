@@ -41,7 +41,7 @@ HELD_SIZE_MAX = 64 * MIB
 # Messages of several pieces leave this much of the budget free, so that small calls still pass.
 SMALL_RESERVE_SIZE = 8 * MIB
 # Responses that pile up at the entry leave this much free, because a client may never read them.
-WRITE_RESERVE_SIZE = 24 * MIB
+WRITE_RESERVE_SIZE = 20 * MIB
 # A client that holds no more than CLIENT_SHARE_SIZE has to leave only this much free, so that the
 # paused readers of other clients do not starve it.
 SHARE_RESERVE_SIZE = 16 * MIB
