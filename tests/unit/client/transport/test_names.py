@@ -119,3 +119,16 @@ def write_through_a_name(channel: str) -> None:
                 assert "CreateTopic" in leader.calls
 
     run(scenario())
+
+
+@pytest.mark.usefixtures("each_channel")
+async def test_client_leaves_a_node_without_a_cluster() -> None:
+    async with FakeCluster(node_count=1) as empty, FakeCluster(node_count=1) as cluster:
+        empty.is_formed = False
+        empty.cluster_id = ""
+        async with (
+            Forwarder(empty.addresses[0]) as name,
+            Client(name.address, on_retry=lambda _: name.redirect(cluster.addresses[0])) as client,
+        ):
+            await client.produce(b"a")
+        assert cluster.log == [b"a"]
