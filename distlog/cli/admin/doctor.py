@@ -11,7 +11,7 @@ import argparse
 import asyncio
 import contextlib
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from distlog.base.shard_roles import CONTROLLER
@@ -38,6 +38,8 @@ EXAMPLES = ("distlog doctor", "distlog doctor --server 10.0.0.1:8400 --json")
 TIMEOUT_S = 3.0
 # 1 and 2 mean a failure of the command and a mistake in its flags, as for every command.
 EXIT_CODES = {"warning": 3, "error": 4}
+# A tunnel begins at one of these hosts, and a node on another machine may advertise the same.
+TUNNEL_HOSTS = {"127.0.0.1", "localhost", "[::1]"}
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -145,7 +147,7 @@ async def examine_nodes(routing: Routing, first: list[RemoteNode]) -> list[Findi
             nodes[result.status.node_id] = node
     survey = Survey(own)
     problems |= await unreachable_addresses(survey, TcpNetwork())
-    if is_behind_one_address(survey, problems):
+    if is_behind_one_address(survey, problems, routing.book.given):
         print_remark(
             f"skipping the advertised addresses of {', '.join(sorted(own))}, because none leads to "
             "its node from here, as through a tunnel: to check them, run `distlog doctor` in the "
@@ -189,10 +191,16 @@ async def address_problems(routing: Routing, survey: Survey) -> dict[str, str]:
     return problems
 
 
-def is_behind_one_address(survey: Survey, problems: dict[str, str]) -> bool:
+def is_behind_one_address(survey: Survey, problems: dict[str, str], given: Sequence[str]) -> bool:
     """Tell whether the nodes have answered only through a tunnel, a mapped port or a balancer."""
     addresses = [each.client_address for each in survey.members if each.client_address]
-    return bool(addresses) and all(each in problems for each in addresses)
+    # If a node's own host has answered, only the advertised port can be wrong.
+    reaches_a_host = (hosts_of(given) & hosts_of(addresses)) - TUNNEL_HOSTS
+    return bool(addresses) and not reaches_a_host and all(each in problems for each in addresses)
+
+
+def hosts_of(addresses: Iterable[str]) -> set[str]:
+    return {each.rpartition(":")[0] for each in addresses}
 
 
 async def examine_metadata(leader: RemoteNode | None) -> list[Finding]:

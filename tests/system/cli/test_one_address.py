@@ -49,13 +49,15 @@ async def test_commands_work_through_a_follower(cluster, tmp_path):
     await use_topic(address, tmp_path)
     nodes = json.loads(await run(address, "cluster status --json"))["nodes"]
     assert sorted(each["role"] for each in nodes) == ["follower", "follower", "leader"]
-    done = await distlog("doctor", "--json", "--server", address)
-    assert "skipping the advertised addresses of n1, n2, n3" in done.error
-    assert not [each for each in json.loads(done.output)["findings"] if each["severity"] == "error"]
-    # One address that works shows that the others should work too.
-    async with Forwarder(address, advertised[entry]):
-        findings = json.loads(await run(address, "doctor --json", code=4))["findings"]
-    assert [each["check"] for each in findings if each["severity"] == "error"] == ["address"] * 2
+    findings = json.loads(await run(address, "doctor --json", code=4))["findings"]
+    assert [each["check"] for each in findings if each["severity"] == "error"] == ["address"] * 3
+    async with Forwarder(address) as tunnel:
+        done = await distlog("doctor", "--json", "--server", tunnel.address)
+        assert "skipping the advertised addresses of n1, n2, n3" in done.error
+        assert "error" not in [each["severity"] for each in json.loads(done.output)["findings"]]
+        # One address that works shows that the others should work too.
+        async with Forwarder(address, advertised[entry]):
+            await run(tunnel.address, "doctor", code=4)
     assert "n9" in await run(address, "leave --node n9", code=1)
     leader = await cluster.leader()
     # The node that leaves calls the leader at its advertised address.
