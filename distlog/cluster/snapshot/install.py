@@ -35,7 +35,7 @@ from distlog.storage.incoming import Incoming, sync_directories
 from distlog.storage.journal.durability import Durability
 from distlog.storage.journal.journal import UNLIMITED_SIZE
 from distlog.storage.listing import SegmentListing, has_segment
-from distlog.storage.segment_files import SUFFIXES, list_segments, segment_path
+from distlog.storage.segment_files import SUFFIXES, list_segments, remove_segment, segment_path
 
 INSTALL_MARKER_NAME = "switch"
 PROBE_NAME = "probe"
@@ -71,8 +71,8 @@ def put_in_place(
         disk: The disk to which the replica writes.  Its reserve pays on a full node, for which the
             new state may be the only way to get rid of deleted records.
 
-    Raises SnapshotIncomplete, StorageFull and DiskFailed.  After SnapshotIncomplete nothing has
-    changed.
+    Raises SnapshotIncomplete, StorageFull and DiskFailed.  After SnapshotIncomplete the old state
+    is unchanged.
     """
     for partition_id, segments in listings.items():
         _require_all(incoming, partition_id, segments)
@@ -106,15 +106,21 @@ def _require_links(disk: Disk, incoming: Incoming) -> None:
 
 
 def _require_all(incoming: Incoming, partition_id: int, listings: Sequence[SegmentListing]) -> None:
-    """Raise SnapshotIncomplete unless a log will have exactly these segments in their range."""
+    """Make sure that a log will have exactly these segments in their range.
+
+    Raises SnapshotIncomplete.
+    """
     disk = incoming.disk
     own = incoming.own_path(partition_id)
     for listing in listings:
-        is_staged = incoming.has(partition_id, listing)
-        if not is_staged and not has_segment(disk, own, listing, exact=True):
+        if incoming.has(partition_id, listing):
+            continue
+        if not has_segment(disk, own, listing, exact=True):
             raise SnapshotIncomplete(
                 f"log {partition_id} lacks the segment of offset {listing.base_offset}"
             )
+        # An earlier transfer may have staged a shorter copy, which would replace the node's own.
+        remove_segment(disk, incoming.staged_path(partition_id), listing.base_offset)
     if listings and disk.exists(own):
         first = listings[0].base_offset
         end = listings[-1].next_offset

@@ -16,9 +16,10 @@ from distlog.cluster.snapshot import install as switch
 from distlog.errors import CorruptBatch, CorruptJournal, DiskFailed
 from distlog.storage.incoming import Incoming
 from distlog.storage.journal.journal import Journal
+from distlog.storage.segment_files import SUFFIXES, segment_path
 from tests.crash.faulty_disks import NoDirectorySync, NoSync, planted
 from tests.crash.node.crashes import crash_twice, cut_everywhere, kill_everywhere
-from tests.crash.node.switch_life import SwitchLife
+from tests.crash.node.switch_life import ORDERS, SwitchLife
 from tests.support.crash_tally import CrashTally
 from tests.support.simulated_disk import SimulatedDisk
 
@@ -95,6 +96,22 @@ def test_missing_hard_links_fail_before_install(
     monkeypatch.setattr(SimulatedDisk, "link", refuse)
     with pytest.raises(switch.SnapshotIncomplete, match="hard links"):
         life.live(0)
+    life.check(life.disk)
+
+
+def test_stale_staged_segment_replaces_no_longer_one_of_the_node() -> None:
+    """An earlier transfer has staged the beginning of a segment, which the node then completed."""
+
+    def with_leftovers(incoming: Incoming, path: str, image: Any, listings: Any, **options: Any):
+        listing = listings[ORDERS][0]
+        assert incoming.take_place(ORDERS, listing)
+        for suffix in SUFFIXES:
+            staged = segment_path(incoming.staged_path(ORDERS), listing.base_offset, suffix)
+            incoming.disk.open(staged, create=True).close()
+        switch.put_in_place(incoming, path, image, listings, **options)
+
+    life = SwitchLife(put=with_leftovers)
+    life.live(0)
     life.check(life.disk)
 
 
