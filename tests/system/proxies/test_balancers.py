@@ -162,6 +162,8 @@ SHORT_DRILLS = {
     "traefik": (isolated_entry,),
 }
 SILENT_DRILL = (each_node_paused, each_node_without_packets, killed_leader)
+# nginx never notices a frozen node, so without `hash` every third call would hang.
+EACH_CALL_DRILL = (each_node_without_packets, killed_leader)
 
 
 def drill(program, faults, directory, shards=1, edit=lambda text: text):
@@ -195,8 +197,9 @@ def silent_drill(program, removed_line):
         assert removed_line in text
         return text.replace(removed_line, "")
 
+    faults = EACH_CALL_DRILL if removed_line else SILENT_DRILL
     with tempfile.TemporaryDirectory() as directory:
-        print(drill(program, SILENT_DRILL, Path(directory), shards=2, edit=edit))
+        print(drill(program, faults, Path(directory), shards=2, edit=edit))
 
 
 @needs_own_network
