@@ -409,7 +409,7 @@ class Writes:
     async def _confirmed(self, refusal: DistlogError) -> DistlogError:
         # A later leader may have promoted the topic, or created it again as a mirror.
         is_about_mirror = isinstance(refusal, InvalidRequest) and refusal.cause in MIRROR_CAUSES
-        if not (isinstance(refusal, STALE_IF_DEPOSED) or is_about_mirror):
+        if not (may_mean_done(refusal) or is_about_mirror):
             return refusal
         raft = self._attachment.replica.raft
         term = raft.term
