@@ -17,7 +17,7 @@ from tests.support.paths import ROOT
 
 DECISIONS = sorted((ROOT / "docs" / "decisions").glob("[0-9]*.md"))
 # Numbers of decisions that were removed, or never written.
-WITHDRAWN = {4, 36, 55, 66, 100, 104, 110, 112, 118, 120, 122}
+WITHDRAWN = {4, 36, 55, 66, 100, 104, 110, 112}
 INDEX = ROOT / "docs" / "decisions" / "README.md"
 # A link to a page of ours, to a heading of one, or both.
 LINK = re.compile(r"\[[^\]]+\]\((?!https?:)([^)#]*)#?([^)]*)\)")
