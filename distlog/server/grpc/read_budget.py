@@ -5,13 +5,14 @@ earlier.  So a tail waits for room before it reads records.  A connection that h
 gets one read, so slow clients never delay the others.
 
 A proxy puts the calls of many clients on one connection.  Each client that its headers tell apart
-counts as a connection here.  Several programs may still look alike, so only the node's limit
-applies to such a client.
+gets that one read.  For further reads, they share the limit of the proxy's connection.  A proxy
+takes no more than that limit from the other connections.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from typing import NamedTuple
@@ -54,7 +55,12 @@ class ReadBudget:
         self._limits = limits
         # Bytes that all tails have read or are about to read, and that no client has taken.
         self.size = 0
-        # Connections without tails are left out.
+        # The same bytes by the address of the client or its proxy.  Zeros are left out.
+        self._address_sizes: Counter[str] = Counter()
+        # The part of `size` that counts against the node's limit: for each address, at most the
+        # limit of a connection.  The rest are first reads, which no limit refuses.
+        self._counted_size = 0
+        # Each client of a proxy has an item of its own.  Connections without tails are left out.
         self._connections: dict[ClientKey, _ConnectionMemory] = {}
         # Connections with tails that wait for room.
         self._waiting: dict[_ConnectionMemory, None] = {}
@@ -65,10 +71,8 @@ class ReadBudget:
     @contextmanager
     def reader(self, connection: ClientKey) -> Iterator[Reader]:
         """Yield the reader for one tail of a connection, and release its room at the end."""
-        size_max = self._limits.connection_unread_size_max
-        if isinstance(connection, ProxiedClient):
-            size_max = self._limits.unread_size_max
-        found = self._connections.setdefault(connection, _ConnectionMemory(size_max))
+        address = connection.proxy_address if isinstance(connection, ProxiedClient) else connection
+        found = self._connections.setdefault(connection, _ConnectionMemory(address))
         found.reader_count += 1
         reader = Reader(self, found)
         try:
@@ -96,9 +100,10 @@ class ReadBudget:
         """Tell whether a connection may hold `size` bytes more."""
         if connection.size == 0:
             return True
+        limits = self._limits
         return (
-            connection.size + size <= connection.size_max
-            and self.size + size <= self._limits.unread_size_max
+            self._address_sizes[connection.address] + size <= limits.connection_unread_size_max
+            and self._counted_size + size <= limits.unread_size_max
         )
 
     def change(self, connection: _ConnectionMemory, size: int) -> None:
@@ -108,8 +113,17 @@ class ReadBudget:
         """
         connection.size += size
         self.size += size
+        self._change_address(connection.address, size)
         if size < 0 and self._waiting:
             self._grant_soon()
+
+    def _change_address(self, address: str, size: int) -> None:
+        size_max = self._limits.connection_unread_size_max
+        old_size = self._address_sizes.pop(address, 0)
+        new_size = old_size + size
+        self._counted_size += min(new_size, size_max) - min(old_size, size_max)
+        if new_size:
+            self._address_sizes[address] = new_size
 
     def _grant_soon(self) -> None:
         # Not at once: a worker releases the room for which it has waited, takes its jobs, and only
@@ -168,8 +182,8 @@ class ReadBudget:
 class _ConnectionMemory:
     """The memory that one connection holds."""
 
-    def __init__(self, size_max: int) -> None:
-        self.size_max = size_max
+    def __init__(self, address: str) -> None:
+        self.address = address
         self.size = 0
         self.reader_count = 0
         # The bytes that each waiting tail needs, in the order in which they came.

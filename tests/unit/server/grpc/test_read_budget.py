@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import ExitStack, suppress
 
 import grpc
 import pytest
@@ -15,7 +16,7 @@ from distlog.errors import Overloaded
 from distlog.server.common.backlog_turns import TURN_COUNT
 from distlog.server.common.limits import ServerLimits
 from distlog.server.grpc.consume import READ_SIZE
-from distlog.server.grpc.read_budget import ReadBudget
+from distlog.server.grpc.read_budget import ProxiedClient, ReadBudget
 from tests.support.grpc_server import Serving, refusal, serve
 from tests.support.kafka_server import until
 from tests.support.running import run_by
@@ -249,6 +250,32 @@ async def test_worker_can_claim_the_room_that_it_has_just_released() -> None:
         await waiting
 
 
+@pytest.mark.parametrize("client_ids", ["aaaaaaaa", "aabbccdd", "abcdefgh"])
+def test_proxy_leaves_room_for_a_direct_client(client_ids) -> None:
+    limits = ServerLimits(
+        connection_unread_size_max=100, unread_size_max=200, unread_timeout_s=0.01
+    )
+
+    @run_by(run)
+    async def scenario() -> None:
+        read_budget = ReadBudget(limits)
+        with ExitStack() as tails:
+            for client_id in client_ids:
+                client = ProxiedClient("proxy", ("192.0.2.1",), client_id)
+                with suppress(Overloaded):
+                    await tails.enter_context(read_budget.reader(client)).room_for(25)
+            assert read_budget.size <= 100 + 25 * len(set(client_ids))
+            for _ in range(4):
+                await tails.enter_context(read_budget.reader("direct")).room_for(25)
+            third = tails.enter_context(read_budget.reader("third"))
+            await third.room_for(1)
+            with pytest.raises(Overloaded):
+                await tails.enter_context(read_budget.reader("third")).room_for(1)
+        assert read_budget.size == 0
+
+    scenario()
+
+
 @pytest.mark.parametrize(
     ("size_max", "header"),
     [
@@ -260,7 +287,7 @@ async def test_worker_can_claim_the_room_that_it_has_just_released() -> None:
 def test_stalled_tails_spare_other_clients_of_a_proxy(size_max, header) -> None:
     forwarded = (("x-forwarded-for", "192.0.2.1"),)
 
-    @run_by(serve, ServerLimits(connection_unread_size_max=1, unread_size_max=size_max))
+    @run_by(serve, ServerLimits(connection_unread_size_max=size_max, unread_size_max=size_max))
     async def scenario(server: Serving) -> None:
         await fill(server.node)
         stuck = server.log.ConsumeStream(ConsumeRequest(), metadata=forwarded)
