@@ -1,5 +1,6 @@
 """The guide's recipes work with TLS and the largest token, and a missing route is an outage."""
 
+import json
 import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -9,8 +10,10 @@ import pytest
 
 from distlog import SyncClient
 from distlog.api.login import TOKEN_SIZE_MAX
+from distlog.backup.node_stream import NodeCall
+from distlog.cli.main import main
 from distlog.client.tls import tls_credentials
-from distlog.errors import OutcomeUnknown, Unreachable
+from distlog.errors import DistlogError, OutcomeUnknown, Unreachable
 from tests.support.authorities import Pki
 from tests.support.tokens import AUDIENCE, ISSUER, KEY, key_set, signed
 from tests.system.celery.project import wait
@@ -116,3 +119,40 @@ def test_missing_route_is_an_outage(node, tmp_path):
         replace_routes(good)
         assert writing.result() == start
         assert [each.value for each in reading.result()] == [b"after"]
+
+
+def missing_route_while(flag):
+    """Return an edit that makes nginx answer 404 while a file exists."""
+    location = "location / {"
+    return lambda text: text.replace(location, f"{location} if (-f {flag}) {{ return 404; }}")
+
+
+def test_backup_outlasts_a_missing_route(node, tmp_path, monkeypatch, capsys):
+    flag = tmp_path / "no-route"
+    url = str(tmp_path / "backups")
+    failures = []
+    ask = NodeCall.ask
+
+    def has_met_404():
+        # If nginx resets the stream right after its page, grpcio may report only the reset.
+        return any("a proxy has no route" in str(each) for each in failures)
+
+    async def ask_without_route(call, request, timeout_s):
+        if not has_met_404():
+            flag.touch()
+        try:
+            return await ask(call, request, timeout_s)
+        except DistlogError as error:
+            failures.append(error)
+            raise
+        finally:
+            flag.unlink(missing_ok=True)
+
+    monkeypatch.setattr(NodeCall, "ask", ask_without_route)
+    with balancer("nginx", node, tmp_path, missing_route_while(flag)) as address:
+        with SyncClient(address) as log:
+            log.produce("default", b"saved")
+        assert main(["backup", url, "--server", address, "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["uploaded_size"] > 0
+    assert has_met_404()
+    assert main(["backup", "verify", url]) == 0
