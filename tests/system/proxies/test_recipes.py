@@ -156,3 +156,16 @@ def test_backup_outlasts_a_missing_route(node, tmp_path, monkeypatch, capsys):
     assert json.loads(capsys.readouterr().out)["uploaded_size"] > 0
     assert has_met_404()
     assert main(["backup", "verify", url]) == 0
+
+
+@pytest.mark.parametrize("each_channel", ["h2"], indirect=True)
+def test_h2_consumer_waits_for_its_first_route(node, tmp_path):
+    """Forked programs rely on this if they start together with their proxy."""
+    flag = tmp_path / "no-route"
+    with balancer("nginx", node, tmp_path, missing_route_while(flag)) as address:
+        with SyncClient(address) as log:
+            offset = log.produce("default", b"first")
+        flag.touch()
+        with SyncClient(address, on_retry=lambda _: flag.unlink(missing_ok=True)) as log:
+            records = log.consume(start=offset, end=offset + 1)
+            assert [each.value for each in records] == [b"first"]
