@@ -48,5 +48,5 @@ Invariants:
 Fencing has three gaps (docs/decisions/0096-a-shard-fences-itself.md):
 - A loss of only the writes since the last no-op record goes unnoticed.
 - A shard that was rolled back serves while it cannot reach the other side.
-- A group that was replaced still acknowledges writes while it reaches no other shard.
+- A group that was replaced still acknowledges writes while it reaches no shard that knows of that.
 """

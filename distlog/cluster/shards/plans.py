@@ -24,7 +24,7 @@ from distlog.cluster.shards.merging import (
 )
 from distlog.cluster.shards.moved_partitions import MovedPartitions
 from distlog.cluster.shards.schema_merging import MergedSchemas, merge_schemas
-from distlog.cluster.shards.states import RECOVER_FIRST
+from distlog.cluster.shards.states import RECOVER_FIRST, RECOVER_WITH_CONTROLLER
 from distlog.errors import InvalidRequest, ShardUnavailable
 from distlog.records.partitions import log_name
 from distlog.state.access import decode_change
@@ -75,11 +75,26 @@ class Plan(NamedTuple):
         return hashlib.sha256(msgspec.msgpack.encode(decided)).hexdigest()[:16]
 
 
-def no_group_waits(number: int) -> ShardUnavailable:
-    problem = (
-        "no group of its nodes has called shard 0: start its nodes, or new ones if they are lost, "
-        f"with --shard {number} and the present peer addresses of shard 0 in --first-shard"
-    )
+def no_group_waits(
+    number: int, former_groups: Mapping[int, str], recovery: str = RECOVER_FIRST
+) -> ShardUnavailable:
+    """Return the error for a data shard that has no acceptable group.
+
+    Clients get only the first 300 characters of the problem, so the names of nodes come last.
+    """
+    remedy = recovery.format(number=number)
+    if number in former_groups:
+        problem = (
+            "only a replaced group calls shard 0: start the group that took its place. If that is "
+            f"lost, {remedy}. The caller is {former_groups[number]}"
+        )
+    else:
+        # A group stops calling when it learns that it was replaced.
+        problem = (
+            "none of its nodes calls shard 0: start them, or new ones if they are lost, with "
+            f"--shard {number} and shard 0's peer addresses in --first-shard. To reuse replaced "
+            f"nodes, {remedy}"
+        )
     return ShardUnavailable(problem, RETRY_DELAY_S, shard=number)
 
 
@@ -107,7 +122,9 @@ def plan_data_shard(state: State, group: WaitingGroup, others: Mapping[int, Hold
     return _plan(state, own, moved, [group], state.shards.identity.retiring([old_id]))
 
 
-def plan_controller(state: State, info: ShardInfo, waiting: Sequence[WaitingGroup]) -> Plan:
+def plan_controller(
+    state: State, info: ShardInfo, waiting: Sequence[WaitingGroup], former_groups: Mapping[int, str]
+) -> Plan:
     """Plan to accept the group `info` as shard 0, and with it a group for every data shard.
 
     Raises InvalidRequest, and ShardUnavailable if a shard is missing: it may have the newest copy.
@@ -122,7 +139,7 @@ def plan_controller(state: State, info: ShardInfo, waiting: Sequence[WaitingGrou
     # An empty group with another number registers later.
     groups = [each for each in waiting if each.number in numbers or each.copy.shards]
     for number in sorted(numbers - {CONTROLLER, *(each.number for each in groups)}):
-        raise no_group_waits(number)
+        raise no_group_waits(number, former_groups, RECOVER_WITH_CONTROLLER)
     _require_new_history(state, info, groups)
     moved = MovedPartitions(state, own, merge(state, own, newest, groups), groups, {})
     merged = moved.metadata()

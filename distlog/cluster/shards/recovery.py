@@ -40,7 +40,13 @@ from distlog.cluster.shards.plans import (
 from distlog.cluster.shards.polls import own_info
 from distlog.cluster.shards.publisher import MetadataPublisher
 from distlog.cluster.shards.registration import REGISTER, RegistrationClient, RegistrationRequest
-from distlog.cluster.shards.states import RECOVER_FIRST, ShardState, message_of, rule_of
+from distlog.cluster.shards.states import (
+    RECOVER_FIRST,
+    RECOVER_WITH_CONTROLLER,
+    ShardState,
+    message_of,
+    rule_of,
+)
 from distlog.cluster.shards.usage import Usage
 from distlog.cluster.writes import Writes
 from distlog.errors import (
@@ -144,7 +150,8 @@ class ShardRecovery:
         if not self._attachment.is_leader:
             return []
         table = self._attachment.state.shards
-        if table.is_data_shard and self._links.problem(CONTROLLER):
+        # A controller that refuses the polls may have lost the replacement with its history.
+        if table.is_data_shard and (self._links.problem(CONTROLLER) or self._own.stall):
             return sorted(table.by_number.keys() - {CONTROLLER, table.number})
         reports = self._contacts.reports().items()
         return [shard for shard, report in reports if report.is_silent or not report.has_polled]
@@ -229,7 +236,7 @@ class ShardRecovery:
         if (
             not is_led
             and self._own.serves_clients
-            and (group := self._waiting.former_group(number))
+            and (group := self._waiting.former_groups().get(number))
         ):
             advice = RECOVER_FIRST.format(number=number)
             return "silent", f"{group} has called in its place. If it runs on old disks, {advice}"
@@ -349,7 +356,7 @@ class ShardRecovery:
             groups = self._checked(self._waiting.current())
             for group in groups:
                 _require_history(state, group)
-            return plan_controller(state, info, groups)
+            return plan_controller(state, info, groups, self._waiting.former_groups())
         self._require_sound()
         if not state.shards.by_number:
             problem = "no data shard has called it: check --first-shard on their nodes"
@@ -357,7 +364,7 @@ class ShardRecovery:
         for shard, report in self._contacts.reports().items():
             # Only a poll shows that shard 0 was not rolled back.
             if not report.has_polled and not report.is_silent:
-                raise no_group_waits(shard)
+                raise no_group_waits(shard, self._waiting.former_groups())
         return None
 
     def _plan_data_shard(self, number: int, others: dict[int, Holdings]) -> Plan | None:
@@ -369,7 +376,7 @@ class ShardRecovery:
         groups = self._checked(self._waiting.successors(number))
         if not groups:
             if report.is_silent or not self._links.view(number).leader_id:
-                raise no_group_waits(number)
+                raise no_group_waits(number, self._waiting.former_groups())
             if report.state is ShardState.DIVERGED:
                 raise InvalidRequest("shard", message_of(number, report.state))
             return None
@@ -415,4 +422,4 @@ def _require_history(state: State, group: WaitingGroup) -> None:
     is_fenced = group.request.poll.state == ShardState.DIVERGED.value
     if not group.registrant.is_new and (is_behind or is_fenced):
         problem = f"shard {group.number} was rolled back to an earlier state, too: "
-        raise InvalidRequest("shard", problem + RECOVER_FIRST.format(number=group.number))
+        raise InvalidRequest("shard", problem + RECOVER_WITH_CONTROLLER.format(number=group.number))

@@ -11,10 +11,12 @@ from typing import NamedTuple
 
 from distlog.base.shard_roles import CONTROLLER
 
-RECOVER_FIRST = (
+RECOVER_NODE = (
     "stop the nodes of shard {number}, run `distlog recover` on one of them, start that node, "
-    "and run `distlog shard replace {number}`"
 )
+RECOVER_FIRST = RECOVER_NODE + "and run `distlog shard replace {number}`"
+# For a data shard while the controller is not accepted itself.  One command then accepts both.
+RECOVER_WITH_CONTROLLER = RECOVER_NODE + "and run `distlog shard replace 0`"
 
 
 class ShardState(enum.Enum):

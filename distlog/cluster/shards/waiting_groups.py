@@ -64,12 +64,16 @@ class WaitingGroups:
         """Return the requests of the groups that nobody knows to be retired, by number."""
         if not self._by_id:
             return []
-        self._expire()
-        requests = [each.request for each in self._by_id.values()]
-        retired = set(self._attachment.state.shards.identity.retired_ids)
-        retired.update(*(each.identity.retired_ids for each in requests))
-        current = [each for each in requests if each.group.info.cluster_id not in retired]
+        retired = self._retired()
+        current = [each.request for key, each in self._by_id.items() if key not in retired]
         return sorted(current, key=lambda each: each.group.info.number)
+
+    def _retired(self) -> dict[str, RegistrationRequest]:
+        """Return the requests of the groups that the controller or a caller knows to be retired."""
+        self._expire()
+        retired_ids = set(self._attachment.state.shards.identity.retired_ids)
+        retired_ids.update(*(each.request.identity.retired_ids for each in self._by_id.values()))
+        return {key: each.request for key, each in self._by_id.items() if key in retired_ids}
 
     def successors(self, number: int) -> list[RegistrationRequest]:
         """Return the requests of the new groups that wait to become a data shard."""
@@ -104,10 +108,10 @@ class WaitingGroups:
                 return f"{group_text(info)}, which calls as shard {info.number},"
         return None
 
-    def former_group(self, number: int) -> str | None:
-        """Describe an earlier group of a data shard that calls again; None if none calls."""
-        infos = (each.group.info for each in self._unlisted())
-        return next((group_text(each) for each in infos if each.number == number), None)
+    def former_groups(self) -> dict[int, str]:
+        """Describe an earlier group of each data shard for which one calls again, by number."""
+        requests = (*self._retired().values(), *self._unlisted())
+        return {each.group.info.number: group_text(each.group.info) for each in requests}
 
     def _unlisted(self) -> list[RegistrationRequest]:
         """Return the requests of the groups that take themselves for shards of this cluster."""

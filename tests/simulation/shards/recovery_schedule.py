@@ -24,7 +24,7 @@ from distlog.backup.node_stream import NodeFailed
 from distlog.backup.restore import Target, restore
 from distlog.cluster.shards.contacts import IN_STEP_S
 from distlog.cluster.shards.states import ShardState
-from distlog.errors import InvalidRequest
+from distlog.errors import InvalidRequest, ShardUnavailable
 from distlog.storage.journal.durability import Durability
 from tests.simulation.backups.instants import ignore
 from tests.simulation.shards import recoveries
@@ -60,6 +60,7 @@ FAULTS = {
 # These faults destroy nothing, and each has an episode of its own.
 STRAYS = ("drill", "start_copy", "start_rival")
 TOLD_TO_RECOVER = re.compile(r"stop the nodes of shard (\d+), run `distlog recover`")
+ONLY_FORMER_GROUP = "only a replaced group calls"
 BECOMES = re.compile(r"Shard (\d+) becomes")
 NAMESAKES = re.compile(r"Of two topics with one name.*: (.*)\.")
 
@@ -496,6 +497,11 @@ class Schedule:
         except InvalidRequest as error:
             await self._follow(error.problem)
             return error.problem
+        except ShardUnavailable as error:
+            # The present nodes of every shard run, so only a group that is named needs a recovery.
+            if ONLY_FORMER_GROUP in error.problem:
+                await self._follow(error.problem)
+            raise
         is_ready = all(
             each.log and each.log.readiness().is_ready
             for group in self._shards

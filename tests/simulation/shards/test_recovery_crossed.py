@@ -9,7 +9,7 @@ import pytest
 
 from distlog.cluster.shards import registration
 from distlog.cluster.transport.limits import CALL_SIZE_MAX
-from distlog.errors import InvalidRequest
+from distlog.errors import InvalidRequest, ShardUnavailable
 from distlog.state.commands import ConfigureQueue
 from tests.simulation.object_store import tiered
 from tests.simulation.shards.backups import back_up, restore_group
@@ -295,6 +295,8 @@ async def test_forgotten_group_gets_advice(shards):
     await asyncio.sleep(NOTICE_S)
     async with client_of(shards[0]) as client:
         assert "run `distlog recover`" in (await client.list_shards())[1].problem
+    with pytest.raises(ShardUnavailable, match=r"only a replaced group.*run `distlog recover`"):
+        await plan(shards, 1)
 
 
 @two_shards

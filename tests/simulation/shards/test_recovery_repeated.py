@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
+from distlog.errors import ShardUnavailable
 from distlog.state.groups.stored import OUTSIDE, CommittedOffset
 from distlog.state.transaction_commands import StageOffsets, TransactionalProducer
 from tests.simulation.shards.kafka_client import Kafka
 from tests.simulation.shards.kafka_producer import Producer
 from tests.simulation.shards.queue_jobs import create
 from tests.simulation.shards.recoveries import (
+    NOTICE_S,
+    plan,
     read,
     recover,
     remove,
     replace,
     require_same_metadata,
+    roll_back,
     roll_back_unseen,
     snapshot,
     start_empty,
@@ -26,6 +32,7 @@ from tests.support.simulated_shards import sharded
 from tests.support.stories import wait_for_leader
 
 two_shards = run_by(sharded, 2, node_count=1)
+RECOVER = "stop the nodes of shard 1, run `distlog recover` on one of them, .* `distlog shard "
 
 
 async def replace_by_empty(shards):
@@ -142,3 +149,61 @@ async def test_copy_of_a_removed_shard_is_not_the_newest(shards, *, is_first_los
     await replace(shards, 0 if is_first_lost else 1)
     assert await read(shards, "t") == [b"new"]
     await require_same_metadata(shards)
+
+
+# --- A replaced group comes back, and its successor is lost ---------------------------------------
+
+
+async def roll_back_replacement(shards, saved):
+    """Lose shard 1, and start its first group from a snapshot, without `recover`."""
+    shards[1].kill_all()
+    shards.by_number[1] = shards.groups[1]
+    return await roll_back(shards[1], saved)
+
+
+async def recover_as_told(shards, number, cause):
+    """See `shard replace` name the way out, and take it.  Return the error's problem."""
+    with pytest.raises(ShardUnavailable, match=f"{cause}.*{RECOVER}replace {number}`") as refused:
+        await plan(shards, number)
+    await recover(shards[1])
+    await replace(shards, number)
+    assert await read(shards, "t") == [b"a"]
+    await require_same_metadata(shards)
+    return refused.value.problem
+
+
+@pytest.mark.parametrize("is_recovered", [False, True])
+@run_by(sharded, 3, node_count=1)
+async def test_refused_group_learns_of_its_replacement(shards, *, is_recovered):
+    await write(shards, "t", b"a")
+    first, second = snapshot(shards[0]), snapshot(shards[1])
+    await replace_by_empty(shards)
+    await roll_back(shards[0], first, recovers=is_recovered)
+    # Shard 0 answers, but only shard 2 knows of the replacement.
+    old = await roll_back_replacement(shards, second)
+    await asyncio.sleep(2 * NOTICE_S)
+    assert "stop them" in old.readiness().problem
+    await recover(shards[0])
+    await recover_as_told(shards, 0, "none of its nodes calls")
+
+
+@two_shards
+async def test_replaced_group_that_nobody_tells_is_named(shards):
+    await write(shards, "t", b"a")
+    first, second = snapshot(shards[0]), snapshot(shards[1])
+    await replace_by_empty(shards)
+    await shards.create(2).start()
+    await shards.ready()
+    await recover(shards[0], first)
+    # The old group has never heard of shard 2.
+    old = await roll_back_replacement(shards, second)
+    assert old.cluster_id in await recover_as_told(shards, 0, "only a replaced group calls")
+
+
+@two_shards
+async def test_replaced_group_has_a_way_back(shards):
+    await write(shards, "t", b"a")
+    saved = snapshot(shards[1])
+    await replace_by_empty(shards)
+    await roll_back_replacement(shards, saved)
+    await recover_as_told(shards, 1, "none of its nodes calls")
