@@ -13,7 +13,7 @@ import signal
 import sys
 from itertools import count
 
-from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
 TIMEOUT_S = 60
 # librdkafka hangs in `send_offsets_to_transaction`, beyond its timeout, if it has lost all brokers
@@ -48,9 +48,6 @@ def work(consumer: Consumer, producer: Producer) -> None:
                 inputs = []
             if message.error() is None:
                 inputs.append(message)
-            elif message.error().code() == KafkaError.NOT_COORDINATOR:
-                # librdkafka never asks for the offsets again (docs/reference/workarounds.md).
-                raise KafkaException(message.error())
         if not inputs or len(assignments) != assignment_count:
             continue
         offsets = {each.partition(): each.offset() + 1 for each in inputs}

@@ -40,6 +40,8 @@ Topic = TypeVar("Topic")
 # None: all topics for which the group has committed offsets.
 RequestedTopics = Sequence[OffsetFetchRequestTopic | OffsetFetchRequestTopics] | None
 NO_OFFSET = CommittedOffset(0, 0, -1)
+# librdkafka sends this version from 1.6 on.  Older ones do not all retry after KAFKA_STORAGE_ERROR.
+LIBRDKAFKA_RETRIES = 7
 
 
 class GroupOffsets(NamedTuple):
@@ -51,6 +53,8 @@ class GroupOffsets(NamedTuple):
     topics: Sequence[tuple[str | bytes, str, int, Sequence[int]]]
     offsets: Mapping[TopicPartition, CommittedOffset]
     unstable: Collection[TopicPartition] = ()
+    # The error for each partition, if it differs from `code`.
+    partition_code: int = Code.NONE
 
 
 async def offset_fetch(
@@ -105,7 +109,7 @@ async def _committed(
             )
         unstable = context.log.groups.offsets.unstable(group) if is_stable else set()
     except DistlogError as error:
-        return GroupOffsets(group_code_of(error), topics, {})
+        return _refusal(request, GroupOffsets(group_code_of(error), topics, {}))
     # Hide leader epochs that may stem from another cluster:
     # - An epoch later than the current epoch was copied.  Java's consumer would ignore all metadata
     #   until this cluster has reached that epoch.
@@ -129,6 +133,25 @@ async def _committed(
     return GroupOffsets(0, topics, found, unstable)
 
 
+def _refusal(request: Request, refused: GroupOffsets) -> GroupOffsets:
+    """Return a refusal with the codes after which the client asks the present coordinator.
+
+    After NOT_COORDINATOR, librdkafka's consumer never asks again, and reads nothing (its issue
+    5586).  Only KAFKA_STORAGE_ERROR makes it both look for the coordinator and retry.
+
+    librdkafka does not retry a request if its assignment has changed meanwhile.  From 2.4 on, it
+    then makes a new request for each partition with STALE_MEMBER_EPOCH.  UNSTABLE_OFFSET_COMMIT is
+    no substitute: librdkafka would go on by `auto.offset.reset`, and could skip records.
+    """
+    can_retry = request.caller.is_librdkafka and request.version >= LIBRDKAFKA_RETRIES
+    # A request for all topics comes from the admin API, which never retries.
+    if refused.code != Code.NOT_COORDINATOR or not can_retry or not refused.topics:
+        return refused
+    # Metrics and traces keep the true cause.
+    request.note(refused.code)
+    return refused._replace(code=Code.KAFKA_STORAGE_ERROR, partition_code=Code.STALE_MEMBER_EPOCH)
+
+
 def _key(topic: OffsetFetchRequestTopic | OffsetFetchRequestTopics, by_id: bool) -> str | bytes:
     return topic.topic_id if by_id and isinstance(topic, OffsetFetchRequestTopics) else topic.name
 
@@ -148,7 +171,7 @@ def _topics(
     """
     topics = []
     for key, name, refused, numbers in group.topics:
-        code = request.note(group.code or refused)
+        code = request.note(group.partition_code or group.code or refused)
         partitions = []
         for number in numbers:
             partition = TopicPartition(name, number)

@@ -170,6 +170,38 @@ async def test_committed_offsets_are_fetched(server: Serving, *, version: int) -
     assert version < 2 or moved.error_code == Code.NOT_COORDINATOR
 
 
+MOVED = (Code.NOT_COORDINATOR, Code.NOT_COORDINATOR)
+RETRIED = (Code.KAFKA_STORAGE_ERROR, Code.STALE_MEMBER_EPOCH)
+
+
+@pytest.mark.parametrize(
+    ("software", "version", "codes"),
+    [
+        ("librdkafka", 7, RETRIED),
+        ("confluent-kafka-python", 9, RETRIED),
+        ("librdkafka", 6, MOVED),
+        ("apache-kafka-java", 9, MOVED),
+    ],
+)
+@run_by(serve)
+async def test_only_librdkafka_gets_codes_to_retry(server, *, software, version, codes):
+    client = await server.connect()
+    names = {"client_software_name": software, "client_software_version": "2"}
+    await client.call(Key.API_VERSIONS, 3, names)
+    server.node.change_role(is_leader=False, has_leader=True)
+
+    async def fetch(topics):
+        wanted = {"group_id": "workers", "topics": topics, "member_id": None, "member_epoch": -1}
+        values = {**wanted, "groups": [wanted], "require_stable": True}
+        answer = await client.call(Key.OFFSET_FETCH, version, values)
+        return answer.groups[0] if version >= 8 else answer
+
+    refused = await fetch([{"name": "default", "partition_indexes": (0,)}])
+    assert (refused.error_code, refused.topics[0].partitions[0].error_code) == codes
+    assert (await fetch(None)).error_code == Code.NOT_COORDINATOR
+    assert server.listener.stats.by_api["OffsetFetch"].errors == {Code.NOT_COORDINATOR: 2}
+
+
 @run_by(serve)
 async def test_only_unsubscribed_offsets_are_deleted(server: Serving) -> None:
     client = await server.connect()
