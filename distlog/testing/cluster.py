@@ -42,8 +42,8 @@ CLUSTER_SETTINGS = {
 # Characters that topic names cannot contain, and how much of a test's name to use.
 UNUSUAL = re.compile(r"[^A-Za-z0-9._-]+")
 PREFIX_LENGTH_MAX = 100
-# A leader holds the commit of the last write back for 5 ms.  A fault waits for longer, so that the
-# followers that it cuts off know of the records that the test has written.
+# A fault waits this long if the nodes need TLS or a login, and so do not show their progress.
+# A leader holds the commit of the last write back for 5 ms.
 COMMIT_WAIT_S = 0.01
 
 
@@ -474,7 +474,16 @@ class Cluster:
             port.close()
 
     def _await_commit(self) -> None:
-        if len(self.shards[CONTROLLER]) > 1:
+        """Let the followers learn of the test's last write, before a fault cuts them off."""
+        groups: dict[tuple[int, int | None], list[str]] = {}
+        for name in self.names:
+            if not self._fault_of(name):
+                place = (self._shard_of(name), self._sides.get(name))
+                groups.setdefault(place, []).append(self.address_of(name))
+        with_followers = [each for each in groups.values() if len(each) > 1]
+        if not with_followers:
+            return
+        if self._has_tls or not self._supervisor.ask("await_followers", with_followers):
             time.sleep(COMMIT_WAIT_S)
 
     def _create_due_topic(self) -> None:

@@ -25,6 +25,9 @@ from distlog.errors import (
 POLL_INTERVAL_S = 0.05
 # A member that a test has started itself counts as gone if it does not connect within this time.
 RECONNECT_TIMEOUT_S = 3.0
+# A fault waits at most this long for followers, because one may have a full disk or lag far behind.
+APPLY_TIMEOUT_S = 2.0
+APPLY_INTERVAL_S = 0.002
 
 
 async def create_topic(addresses: str, name: str) -> None:
@@ -70,6 +73,40 @@ async def await_vote(address: str) -> None:
         while status.commit_index < promotion_index:
             await asyncio.sleep(POLL_INTERVAL_S)
             status = await client.node_status(address)
+
+
+async def await_followers(groups: list[list[str]]) -> bool:
+    """Wait until the followers have applied what their leaders have committed, within a limit.
+
+    Returns False if the nodes need a login.
+
+    Args:
+        groups: Each has the addresses of those nodes of one shard that reach each other.
+    """
+    async with Client([address for group in groups for address in group]) as client:
+        try:
+            async with asyncio.timeout(APPLY_TIMEOUT_S):
+                await asyncio.gather(*(_await_group(client, each) for each in groups))
+        except (NotAuthenticated, NotAuthorized):
+            return False
+        except TimeoutError:
+            pass
+    return True
+
+
+async def _await_group(client: Client, addresses: list[str]) -> None:
+    answers = await asyncio.gather(*(_status(client, each) for each in addresses))
+    statuses = {address: each for address, each in zip(addresses, answers, strict=True) if each}
+    leaders = [each for each in statuses.values() if each.role == "leader"]
+    if not leaders:
+        return
+    newest = max(leaders, key=lambda each: each.term)
+    connected = {each.node_id for each in newest.members if each.is_connected}
+    for address, first in statuses.items():
+        status = first if first.node_id in connected else None
+        while status is not None and status.applied_index < newest.commit_index:
+            await asyncio.sleep(APPLY_INTERVAL_S)
+            status = await _status(client, address)
 
 
 async def reset_members(
@@ -155,5 +192,13 @@ def _gone_members(status: NodeStatus, own: Mapping[str, bool]) -> set[str]:
 
 QUESTIONS: dict[str, Callable[..., Coroutine[Any, Any, object]]] = {
     each.__name__: each
-    for each in (create_topic, leader, voters, remove_member, await_vote, reset_members)
+    for each in (
+        create_topic,
+        leader,
+        voters,
+        remove_member,
+        await_vote,
+        await_followers,
+        reset_members,
+    )
 }
